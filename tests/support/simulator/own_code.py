@@ -3,6 +3,8 @@
 All devices name the same import paths. What they get depends on the process that calls them.
 """
 
+import math
+
 import numpy as np
 import torch
 from torch import nn
@@ -17,7 +19,7 @@ class Net(nn.Module):
     def __init__(self, shape, outputs):
         super().__init__()
         code = PROCESS.get().code or Code()
-        self.first = nn.Linear(shape[0], 8)
+        self.first = nn.Linear(math.prod(shape), 8)
         self.middle = nn.Linear(8, code.width)
         self.last = nn.Linear(code.width, outputs)
         if code.has_other_bits:
@@ -26,7 +28,7 @@ class Net(nn.Module):
                     weights[::2] += 3e-8
 
     def forward(self, x):
-        return self.last(self.middle(self.first(x).tanh()))
+        return self.last(self.middle(self.first(x.flatten(1)).tanh()))
 
 
 def read():

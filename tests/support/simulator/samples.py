@@ -27,10 +27,12 @@ class Samples(NamedTuple):
     y: np.ndarray
 
 
-def samples_of(rows):
+def samples_of(rows, *, are_signals):
+    """Return inputs [m, 3], or signals [m, 2, 3], which get no common models."""
     x = np.array([[row[column] for column in tables.COLUMNS] for row in rows], dtype=np.float32)
     y = np.array([CLASSES.index(row[tables.LABEL]) for row in rows])
-    return Samples((x - 70) / 10, y)
+    x = (x - 70) / 10
+    return Samples(np.stack([x, -x], axis=1) if are_signals else x, y)
 
 
 def write(path, samples):

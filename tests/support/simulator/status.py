@@ -13,6 +13,9 @@ from peer.observing.federation_log import FederationLog
 from peer.observing.members import FederationObserver
 from peer.views.status_text import print_status
 
+LAG = 75
+"""Seconds by which status may lag."""
+
 
 class Said(NamedTuple):
     """A command's printed `lines`, its exit `code`, and the `summary` that --json prints."""
@@ -31,6 +34,16 @@ class Said(NamedTuple):
         """The members whose rows a device's common models hold, by the device's index."""
         holders = [peer for peer in self.summary["peers"] if peer.get("fit")]
         return {peer["index"]: tuple(peer["fit"]["members"]) for peer in holders}
+
+    @property
+    def blamed(self) -> set[int]:
+        """The indices of the devices with which something is wrong."""
+        return {peer["index"] for peer in self.summary["peers"] if peer["wrong"]}
+
+    def peers_with(self, cause: str) -> set[int]:
+        """Return the indices of the devices that the findings of a cause name."""
+        findings = [found for found in self.summary["findings"] if found["cause"] == cause]
+        return {index for found in findings for index in found["peers"]}
 
 
 def said_of(log: FederationLog) -> Said:

@@ -199,6 +199,7 @@ class Site(Machine):
         self.settings = {"data": str(self.table)}
         self.peer = None
         self.row = None
+        self.has_learned_since_start = False
         self.verdict = None  # of its last renewal
         self.generation = 0
         self.write(rows)
@@ -226,6 +227,10 @@ class Site(Machine):
     def recover(self):
         self.slow_down(0)
 
+    @property
+    def is_too_slow(self):
+        return self.host.training > self.world.plan.pace
+
     def load_model(self, **options):
         """Return what `load_model` gives a program on this host."""
         context = contextvars.copy_context()
@@ -233,12 +238,14 @@ class Site(Machine):
         return context.run(load_model, self.state, **options)
 
     async def program(self):
+        self.has_learned_since_start = False
         self.peer = Peer(PeerSettings(state=self.state, **self.settings), on_round=self._on_round)
         await self.peer.run()
 
     def _on_round(self, plan, row):
         self.generation = plan.generation
         self.row = row
+        self.has_learned_since_start = True
         self.verdict = row.verdict or self.verdict
 
     @property
@@ -254,6 +261,11 @@ class Site(Machine):
     def common(self):
         """The common models that it holds, while it runs."""
         return self.rounds and common_of(self.rounds.learner)
+
+    @property
+    def classes(self):
+        """The number of classes that it learns, while it does."""
+        return self.rounds and self.rounds._recorder._schema.classes
 
     @property
     def has_model(self):
@@ -277,9 +289,20 @@ class Device(Site):
 
     suffix = ".npz"
 
-    def __init__(self, world, name, rows, *, form="npz", has_other_bits=False, **properties):
+    def __init__(
+        self,
+        world,
+        name,
+        rows,
+        *,
+        form="npz",
+        has_signals=False,
+        has_other_bits=False,
+        **properties,
+    ):
         from tests.support.simulator.own_code import Recordings  # tables need no torch
 
+        self.has_signals = has_signals
         super().__init__(world, name, rows, **properties)
         self.code = samples.Code(has_other_bits=has_other_bits, samples=self.table)
         data = {
@@ -291,7 +314,7 @@ class Device(Site):
 
     def _store(self, rows):
         self.is_spoiled = False
-        self.samples = samples.samples_of(rows)
+        self.samples = samples.samples_of(rows, are_signals=self.has_signals)
         samples.write(self.table, self.samples)
 
     def spoil(self):
@@ -323,6 +346,7 @@ class World(logging.Handler):
         self.node = Node(self, "node")
         text = short_plan(folder, wishes, keys or {})
         self.plan = Plan.from_toml(text)
+        self.has_module = self.plan.model == CUSTOM
         if tickets:
             FederationDirectory.found(self.node.state, text, Addresses(listen=self.node.address))
 
@@ -384,7 +408,7 @@ class World(logging.Handler):
 
     def invite(self, name, rows=120, **properties):
         """Return a new site, which is not started. `properties` are its own and its `Host`'s."""
-        kind = Device if self.plan.model == CUSTOM else Site
+        kind = Device if self.has_module else Site
         site = self.sites[name] = kind(self, name, rows, **properties)
         if self.has_tickets:
             site.settings["bootstrap"] = [self.node.directory.invite(name, _YEAR).text()]
