@@ -188,6 +188,10 @@ class BeganApart(PlanChanged):
     """This peer has agreed on its encoding apart from the bootstrap node's members."""
 
 
+class InitialTaken(PlanChanged):
+    """This peer has stored its federation's initial weights, in place of those it computes."""
+
+
 class StateError(_HintedError):
     """A state directory whose contents cannot be trusted: damaged, of another plan, or in use."""
 

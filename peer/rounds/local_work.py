@@ -34,7 +34,8 @@ from peer.storage.checkpoint import PeerState
 
 class LocalWork:
     """Peer `index` at w_0. From `train` to `Mix`, its `state` has w^{t-1} as `model` and w^{t-1/2}
-    as `own`. `set_aside` may move a vector that is seldom read out of memory."""
+    as `own`. `set_aside` may move a vector that is seldom read out of memory. `initial` [e]
+    replaces the learner's w_0."""
 
     def __init__(
         self,
@@ -45,11 +46,12 @@ class LocalWork:
         set_aside: Callable[[Vector], Vector] = lambda vector: vector,
         *,
         finisher: Finisher = PLAIN,
+        initial: Vector | None = None,
     ) -> None:
         self.plan, self.index, self.matcher, self.learner = plan, index, matcher, learner
         self.finisher = finisher
         self._set_aside = set_aside
-        self.initial = learner.initial()
+        self.initial = learner.initial() if initial is None else initial
         self.state = PeerState(0, self.initial, self.initial, {})
         self._trainable = learner.manifest.trainable
         self._outer_step: Vector | None = None

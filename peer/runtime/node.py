@@ -22,13 +22,19 @@ from peer.base.audit import Audit
 from peer.base.condition import Cause, Ending
 from peer.base.rng import Purpose, generator
 from peer.base.tasks import Start, background, in_own_task
-from peer.errors import BeganApart, ModelMismatchError, PanmeshError, PlanChanged, UserError
+from peer.errors import (
+    BeganApart,
+    InitialTaken,
+    ModelMismatchError,
+    PanmeshError,
+    PlanChanged,
+    UserError,
+)
 from peer.joining.agreement.contacts import Contacts
 from peer.joining.joining import Joining
 from peer.joining.ways import joining_for
-from peer.learning.learner import Learner, digest, local_state, restore
+from peer.learning.learner import Learner, local_state, restore
 from peer.learning.training.budget import spent_by
-from peer.learning.trial import other_model
 from peer.metrics.rows import MetricRow
 from peer.network.swarm.swarm import Swarm
 from peer.network.transport.router import refuse, refuse_for_now
@@ -52,6 +58,7 @@ from peer.runtime.changes import (
 from peer.runtime.data_source import prior_of
 from peer.runtime.health import Health, HealthFile, stored_fit, stored_status
 from peer.runtime.last_data import remember_data
+from peer.runtime.module.initial import InitialWeights
 from peer.runtime.preparation import LearnerFactory as LearnerFactory  # noqa: PLC0414
 from peer.runtime.preparation import Preparation
 from peer.runtime.recipients import Recipients
@@ -152,7 +159,7 @@ class Peer:
                     self._new_beginnings += 1
                     await self._in_worker(begin_with_the_others, state)
                     await asyncio.sleep(2.0**self._new_beginnings)  # while its partners give way
-                except ModelRetired:
+                except (ModelRetired, InitialTaken):
                     pass
                 except PlanChanged:
                     log.info("the federation's plan has changed; going on by the new one")
@@ -303,12 +310,12 @@ class Peer:
         state.keep_identity(identity)
         schema = None if card is None else card.schema
         common = in_common(schema, learner)
-        model = await self._in_worker(_model_digest, learner, plan)
-        if plan.model_digest not in (None, model):
-            raise other_model(model, plan.model_digest)
+        initial = await self._in_worker(InitialWeights, learner, plan, state.path, transport)
+        await initial.check_planned([*joining.settings.bootstrap, *joining.settings.peer])
+        initial.serve()
         fields = {
             "first_round": 1,
-            "model": model,
+            "model": initial.digest,
             "schema_digest": common.digest if common else "",
         }
         met = (update.record for update in preparation.contacts.roster.present())
@@ -330,6 +337,7 @@ class Peer:
         is_of_this_node = self._settings.is_invited or checkpoint is None
         may_begin = is_of_this_node and self._new_beginnings < NEW_BEGINNINGS
         swarm.may_agree_again = may_begin and preparation.has_agreed_encoding
+        swarm.mismatches.initial = initial
         joining.join(swarm)
         self._recipients.swarm = swarm
         self._reporter = Reporter(joining, self._on_round)
@@ -348,7 +356,7 @@ class Peer:
         return PeerContext(
             plan, index, learner, state, swarm, transport, recorder, self._in_worker,
             preparation.budget, transport.credentials, preparation.newer_learner,
-            preparation.members,
+            preparation.members, initial=initial.vector,
         )  # fmt: skip
 
     async def _take_part(self, joining: Joining, context: PeerContext, rounds: Rounds) -> Result:
@@ -459,13 +467,6 @@ async def _hint_at_roles(learner: Learner) -> AsyncIterator[None]:
         elif learner.manifest.frozen:
             error.hint += "; " + FROZEN_HINT
         raise
-
-
-def _model_digest(learner: Learner, plan: Plan) -> str:
-    """Return the digest of an unused model; that of release f270cb2 where the plan names it."""
-    if plan.model_digest and plan.model_digest == learner.manifest.digest(learner.initial()):
-        return plan.model_digest
-    return digest(learner)
 
 
 async def _remember(state: StateDirectory, swarm: Swarm) -> None:

@@ -6,7 +6,7 @@ import asyncio
 import logging
 import time
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from peer.errors import (
     BeganApart,
@@ -48,10 +48,22 @@ MISFITS = {
     Reason.INDEX_HELD: "has this peer's index itself",
 }
 MISFIT_HINT = "plan, model and index must fit those of the federation"
+MODEL_HINT = (
+    "give it the members' module and classes; another kind of processor can join once a member "
+    "runs release 0.6.0 or later"
+)
 _SCHEMA_HINT = (
     "column names, class names, image size and colour mode, vocabulary and scale must be the same "
     "at every peer"
 )
+
+
+class InitialSource(Protocol):
+    """What can take the initial weights of others: see `peer.runtime.module.initial`."""
+
+    async def take(self, address: str, *, is_node: bool) -> bool:
+        """Raise InitialTaken, or tell whether a later call may do so."""
+        ...
 
 
 class Mismatches:
@@ -62,6 +74,9 @@ class Mismatches:
         self._description = None if schema is None else describe(schema)
         self.foreign: dict[str, str] = {}
         """The addresses of the peers at a broker that have another schema, by peer id."""
+        self.other_models: set[str] = set()
+        """The addresses of those with another model, which may differ only by rounding."""
+        self.initial: InitialSource | None = None
         self._clash_since: float | None = None
         self._parted_since: float | None = None
 
@@ -74,7 +89,10 @@ class Mismatches:
 
     async def gives_way(self, refusal: RefusedError, address: str) -> bool:
         """Raise BeganApart if the bootstrap node at an address refuses this peer's encoding, and
-        the peer may agree again. Return True if that cannot be told until a member is present."""
+        the peer may agree again, or InitialTaken if it refuses only the last digits of w_0. Return
+        True if that cannot be told until a member is present."""
+        if refusal.reason == Reason.MODEL_MISMATCH and self.initial is not None:
+            return await self.initial.take(address, is_node=True)
         own = self._schema and self._schema.encoding
         if not (self._view.may_agree_again and own and refusal.reason == Reason.SCHEMA_MISMATCH):
             return False
@@ -90,6 +108,13 @@ class Mismatches:
         if theirs.encoding not in (None, own):
             raise BeganApart
         return False
+
+    async def gives_way_to_peer(self, address: str) -> bool:
+        """Do as `gives_way` does, where another peer refuses this one's model. A peer that has
+        learned with others keeps their weights."""
+        if self.initial is None or (self._view.has_joined and self._view.own.status.finished):
+            return False
+        return await self.initial.take(address, is_node=False)
 
     async def judge(
         self, refusal: RefusedError, who: str, address: str, *, fatal: bool = True
@@ -114,8 +139,9 @@ class Mismatches:
                 log.warning("%s; waiting to see whether it goes away", complaint)
             if time.monotonic() - self._clash_since < CLASH_PATIENCE:
                 return
-        kind = ModelMismatchError if refusal.reason == Reason.MODEL_MISMATCH else UserError
-        raise kind(complaint, MISFIT_HINT)
+        if refusal.reason == Reason.MODEL_MISMATCH:
+            raise ModelMismatchError(complaint, MODEL_HINT)
+        raise UserError(complaint, MISFIT_HINT)
 
     async def check_foreign(self) -> None:
         """Raise a UserError where for some time a broker shows only peers with other schemas.
@@ -123,6 +149,9 @@ class Mismatches:
         [choice] A peer that has met one with its schema stays. Of two that differ, the first to
         look ends: a broker does not say which was there before.
         """
+        for address in sorted(self.other_models):
+            if not await self.gives_way_to_peer(address):
+                self.other_models.discard(address)
         if self._view.has_joined or not self.foreign:
             return
         if self._parted_since is None:

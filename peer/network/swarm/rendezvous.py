@@ -237,6 +237,10 @@ class Rendezvous:
             self._view.hear(known.updates, address, liable=self._view.living_at(address))
         except RefusedError as refusal:
             fatal = address in self._view.given
+            # Where there is a bootstrap node, its members' weights count.
+            may_round = refusal.reason == Reason.MODEL_MISMATCH and (fatal or not self._bootstrap)
+            if may_round and await self._mismatches.gives_way_to_peer(address):
+                return True
             await self._mismatches.judge(refusal, f"the peer at {address}", address, fatal=fatal)
         except ProtocolError as error:
             if (record := self._view.living_at(address)) is not None:

@@ -62,15 +62,17 @@ class Swarm(View):
         self.given.update(map(dial_address, peers))
         self._formerly = formerly
         self._detector = Detector(self)
-        self._mismatches = Mismatches(self, schema)
-        self.rendezvous = Rendezvous(self, self._mismatches, bootstrap, remembered, rng)
+        self.mismatches = Mismatches(self, schema)
+        self.rendezvous = Rendezvous(self, self.mismatches, bootstrap, remembered, rng)
         transport.introduce(sender=own.peer, plan=plan.digest)
 
     def introduce(self, update: Update) -> None:
         """Take in the record that a peer has published at a broker."""
         record = update.record
         if self.membership.objection(record) is Reason.SCHEMA_MISMATCH:
-            self._mismatches.foreign[record.peer] = record.control
+            self.mismatches.foreign[record.peer] = record.control
+        elif self.membership.objection(record) is Reason.MODEL_MISMATCH:
+            self.mismatches.other_models.add(record.control)
         self.hear([update], record.peer)
 
     async def run(self) -> None:
@@ -87,7 +89,7 @@ class Swarm(View):
         """Answer the other peers from now on."""
         self._detector.serve()
         self.transport.router.add(Members, self._answer_members)
-        self.transport.router.add(Describe, self._mismatches.describe)
+        self.transport.router.add(Describe, self.mismatches.describe)
 
     def _answer_members(self, request: Members) -> Known:
         return Known(updates=fitting(self.membership.everyone(to=request.sender)))

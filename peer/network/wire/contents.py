@@ -6,6 +6,7 @@ from typing import Any, NamedTuple
 
 from peer.network.wire.messages import (
     Collect,
+    FetchStart,
     Message,
     Posted,
     Request,
@@ -47,6 +48,8 @@ def kind_of(message: Message, request: Request[Any] | None = None) -> str:
     here is a kind of its own."""
     if isinstance(message, Posted) and isinstance(request, Collect):
         return _TOPICS.get(request.topic.split()[0], message.kind)
+    if isinstance(message, Shared) and isinstance(request, FetchStart):
+        return "handshake"
     if isinstance(message, Shared) and isinstance(request, Share):
         return "columns"
     if isinstance(message, TellCondition) and '"names":' in message.condition:
@@ -62,7 +65,9 @@ def contents_of(plan: Plan) -> dict[str, Content]:
     watchers = "the bootstrap node or broker, and members who watch"
     score = "" if plan.hides_scores else ", and its score"
     found = {
-        "handshake": Content("public keys and signatures", anybody),
+        "handshake": Content(
+            "public keys, signatures, and the last digits of the untrained weights", anybody
+        ),
         "presence": Content(
             f"this device's name, address, round and what it waits for{score}", anybody
         ),

@@ -645,7 +645,10 @@ class Sync(Request[Shared]):
 
 
 class FetchStart(Request[Shared]):
-    """To the bootstrap node: send up to `MAX_SHARED` bytes of the model that replaces w_0."""
+    """To the bootstrap node: send up to `MAX_SHARED` bytes of the model that replaces w_0.
+
+    To a peer: the same of the last digits of your w_0; see `peer.learning.last_digits`.
+    """
 
     kind: Literal["fetch-start"] = "fetch-start"
     offset: Annotated[int, Field(ge=0, le=2**40)]

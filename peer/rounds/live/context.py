@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass
 from typing import TYPE_CHECKING, Any
 
 from peer.learning.learner import UNTESTED, Learner, Vector
@@ -35,6 +35,8 @@ class PeerContext:
     what may be spent of the samples' privacy; `credentials` are None without keys. `newer_learner`
     returns a learner of the peer's data if they have changed, in the state of the given one.
     `members` are the ids that the owner's floor lists; without any, all members count.
+    `initial` is the federation's w_0 [e]. The first training begins there, or at the model [e] that
+    is `carried` over from before a change of the plan.
     """
 
     plan: Plan
@@ -49,6 +51,9 @@ class PeerContext:
     credentials: Credentials | None = None
     newer_learner: Callable[[Learner], Learner | None] | None = None
     members: tuple[str, ...] = ()
+    _: KW_ONLY
+    initial: Vector
+    carried: Vector | None = None
 
 
 class LiveRounds:

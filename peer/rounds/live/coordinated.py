@@ -92,7 +92,7 @@ class Coordinated(LiveRounds):
         self._p = permutation
         # P derives from the plan's digest, and a tree keeps the P that it was begun with.
         self._other_p, self._p_is_former = former_permutation, False
-        self._initial = self.learner.initial()
+        self._initial = context.initial
         self._translation = Translation(plan, self.learner.manifest, self._initial)
         size = self._initial.size * WIDTH[plan.network.precision]
         self._transport.allow(Allowance.of_snapshots(size, 1))
@@ -295,6 +295,9 @@ class Coordinated(LiveRounds):
                 "give every peer the same secret: " + flag("secret_file", "FILE"),
             )
         if refusal.reason == Reason.MODEL_MISMATCH and not self._accepted:
+            if await self.swarm.mismatches.gives_way(refusal, self._coordinator):
+                await self._rest()
+                return
             raise ModelMismatchError(
                 f"the coordinator refuses this peer's model: {refusal.detail}",
                 "model, input shape and number of classes must be the same at every peer",
@@ -337,6 +340,8 @@ class Coordinated(LiveRounds):
         self.learner = await self._refreshed(self.learner)
         await self.service.before(self.status.finished, task.round)
         start = faded(self.plan, task.round, before, self._initial, self.learner.manifest.trainable)
+        if task.version == 0 and self._context.carried is not None:
+            start = self._context.carried
         trained: Vector = await self._in_worker(self.learner.fit, start, task.round)
         self._clock.lap("train")
         await self._in_worker(self._recorder.keep_spent)

@@ -58,8 +58,16 @@ class GossipRounds(LiveRounds):
         settings = MatcherSettings.from_plan(plan, self.index, hooks.degrees if hooks else None)
         self._matcher = create_matcher(plan.method, settings)
         self._work = LocalWork(
-            plan, self.index, self._matcher, learner, self._set_aside, finisher=finisher
+            plan,
+            self.index,
+            self._matcher,
+            learner,
+            self._set_aside,
+            finisher=finisher,
+            initial=context.initial,
         )
+        if context.carried is not None:
+            self._work.state.model = self._work.state.own = context.carried
         self._quorum = plan.quorum if hooks is None else hooks.quorum
         self._forge = None if hooks is None else hooks.forge
         self.snapshots = SnapshotStore(plan.network.history)

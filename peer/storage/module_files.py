@@ -1,0 +1,76 @@
+"""What a state knows of its module beside the checkpoints. A peer can do without each of these
+files, so a damaged one counts as none."""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from safetensors import SafetensorError, safe_open
+
+from peer.base.files.atomic import write_atomically
+from peer.base.files.checksummed import Checksummed
+from peer.base.files.formats import STATE
+from peer.base.files.tensor_file import tensor_file
+from peer.errors import StateError
+from peer.learning.learner import LocalState, Manifest
+from peer.storage.checkpoint import checksum
+
+log = logging.getLogger(__name__)
+
+INITIAL: Final = "initial.safetensors"
+"""The last digits of the federation's w_0, if this machine computes others."""
+CARRIED: Final = "carried.safetensors"
+"""The network from before a change of the plan, until the new model has had a round."""
+LAYOUT: Final = "layout.json"
+"""The names and shapes of the checkpoints' tensors, which new module code no longer tells."""
+
+
+class _Layout(Checksummed):
+    manifest: Manifest
+
+
+def keep_layout(state: Path, manifest: Manifest) -> None:
+    """Store the layout of the model that a state learns. Raises StateError."""
+    if stored_layout(state) == manifest:
+        return
+    try:
+        _Layout(manifest=manifest).write(state / LAYOUT)
+    except OSError as error:
+        raise StateError(f"cannot write {state / LAYOUT}: {error.strerror}") from None
+
+
+def stored_layout(state: Path) -> Manifest | None:
+    """Return the last of `keep_layout`. Release 0.5.0 stored none."""
+    try:
+        return _Layout.load(state / LAYOUT).manifest
+    except (FileNotFoundError, StateError):
+        return None
+
+
+def keep_tensors(file: Path, tensors: LocalState) -> None:
+    """Write tensors with their checksum. Raises StateError."""
+    metadata = STATE.metadata | {"sha256": checksum("", tensors)}
+    try:
+        write_atomically(file, tensor_file(tensors, metadata))
+    except OSError as error:
+        raise StateError(f"cannot write {file}: {error.strerror}") from None
+
+
+def stored_tensors(file: Path) -> LocalState:
+    """Return what `keep_tensors` has written, by name; nothing unless the file is whole."""
+    if not file.exists():
+        return {}
+    with (
+        suppress(OSError, SafetensorError, TypeError, ValueError),
+        safe_open(file, framework="numpy") as opened,
+    ):
+        metadata = opened.metadata() or {}
+        STATE.check(metadata, file)
+        tensors = {name: opened.get_tensor(name) for name in opened.keys()}  # noqa: SIM118
+        if metadata.get("sha256") == checksum("", tensors):
+            return tensors
+    log.warning("%s is damaged, and is ignored", file)
+    return {}
