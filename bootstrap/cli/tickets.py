@@ -16,13 +16,16 @@ from peer.base.files.user_files import text_of, write_output
 from peer.cli import table_options as table
 from peer.errors import UserError
 from peer.plan import Plan
-from peer.plan.catalog import HUB, OWN
+from peer.plan.catalog import CUSTOM, HUB, OWN
+from peer.plan.methods import AUTO, traits_of
 from peer.plan.periods import OPEN, seconds_of
 from peer.plan.safety import GROUPS_REVEAL
+from peer.runtime.plan_check import warn_of_choice
 from peer.storage.run_directory import PLAN
 
 if TYPE_CHECKING:
     from bootstrap.tickets.directory import Addresses, FederationDirectory
+    from bootstrap.tickets.first_plan import Wishes
 
 NODE_PATIENCE: Final = 20.0
 """Seconds within which a running node must have taken a revocation."""
@@ -67,6 +70,9 @@ def init(
         str | None,
         typer.Option(help="hf:NAME for texts or photographs, or custom for the sites' own module."),
     ] = None,
+    method: Annotated[
+        str, typer.Option(help="How devices choose whom to learn with, such as panm-grad or cfl.")
+    ] = AUTO,
     text: table.Texts = None,
     positive: table.Positive = None,
     omit: table.Omit = None,
@@ -76,7 +82,9 @@ def init(
     pace: Annotated[
         str | None, typer.Option(help="Time between two rounds, such as 30s; 10m with open rounds.")
     ] = None,
-    min_peers: Annotated[int, typer.Option(help="Devices that must be present to begin.")] = 2,
+    min_peers: Annotated[
+        int | None, typer.Option(help="Devices that must be present to begin; 2 if not given.")
+    ] = None,
     share: table.Share = None,
     epsilon: table.Epsilon = None,
     example: Annotated[
@@ -90,7 +98,7 @@ def init(
         Path | None, typer.Option(help="A safetensors export to start from.", metavar="FILE")
     ] = None,
     plan: Annotated[
-        Path | None, typer.Option(help="A plan of your own, instead of the options above.")
+        Path | None, typer.Option(help="A trial's plan or your own, instead of the options above.")
     ] = None,
     listen: Annotated[
         str | None,
@@ -103,12 +111,16 @@ def init(
 ) -> None:
     """Found a federation: write a commented plan and the node's key into DIR."""
     from bootstrap.tickets.directory import Addresses, FederationDirectory
-    from bootstrap.tickets.first_plan import Wishes, check_labels, example_of, plan_text
+    from bootstrap.tickets.first_plan import Wishes, check_labels, example_of
 
     if task not in (None, "classification", "regression"):
         raise UserError(f"there is no task {task!r}", "write classification or regression")
     if not (rounds == OPEN or (rounds.isascii() and rounds.isdigit() and len(rounds) < 10)):
         raise UserError(f"--rounds {rounds} is no number", "write a number, or open")
+    if traits_of(method).needs_n:
+        raise UserError(
+            f"the method {method} needs a fixed number of devices", "give a --plan FILE with n"
+        )
     roles = table.roles_of(label, task, positive=positive, omit=omit, text=text, subject=subject)
     start, content = None, None
     if start_from is not None:
@@ -133,17 +145,9 @@ def init(
         )
     wishes = Wishes(
         name, roles, task, count, pace, min_peers, start, model, metric, share and share.value,
-        epsilon, encoding,
+        epsilon, encoding, method,
     )  # fmt: skip
-    has_own = plan is not None or (directory / PLAN).exists()
-    if has_own and not FederationDirectory.is_at(directory) and (
-        wishes != Wishes(name) or (plan is not None and (directory / PLAN).exists())
-    ):  # fmt: skip
-        raise UserError(
-            f"the plan is {plan or directory / PLAN}, so options of a plan have no effect",
-            "leave them out, or name an empty directory without --plan",
-        )
-    toml = plan_text(wishes) if plan is None else text_of(plan, "the plan")
+    toml = _first_plan(directory, plan, wishes)
     if start_from is not None:
         first.check(Plan.from_toml(toml))
     made = FederationDirectory.found(
@@ -151,6 +155,37 @@ def init(
     )
     tell_of_founding(made)
     print(f"serve it: bootstrap --state {shlex.quote(str(directory))}")
+
+
+def _first_plan(directory: Path, file: Path | None, wishes: Wishes) -> str:
+    """Return the TOML of a new federation. Raises UserError for wishes that have no effect."""
+    from bootstrap.tickets.directory import FederationDirectory
+    from bootstrap.tickets.first_plan import Wishes, plan_text
+    from bootstrap.tickets.trial_plan import fleet_text, is_of_trial
+
+    has_plan = (directory / PLAN).exists()
+    if FederationDirectory.is_at(directory) or not (file or has_plan):
+        return plan_text(wishes)
+    source = file or directory / PLAN
+    given = Plan.from_toml(text := text_of(source, "the plan"), source=str(source))
+    adapts = not has_plan and is_of_trial(given)
+    allowed = [Wishes(wishes.name), Wishes(wishes.name, min_peers=2)]
+    if adapts:
+        allowed = [
+            Wishes(wishes.name, rounds=wishes.rounds, pace=wishes.pace, min_peers=wishes.min_peers)
+        ]
+    if wishes not in allowed or (file and has_plan):
+        raise UserError(
+            f"the plan is {source}, so options of a plan have no effect",
+            "leave them out, or name an empty directory without --plan",
+        )
+    if not adapts:
+        return text
+    text = fleet_text(given, wishes)
+    fleet = Plan.from_toml(text)
+    end = "without end" if fleet.until == OPEN else f"for {fleet.last} rounds"
+    print(f"{source} is a trial's plan: {fleet.n or 'any number of'} devices learn by it, {end}")
+    return text
 
 
 def addresses(stored: Addresses, listen: str | None, advertise: list[str] | None) -> Addresses:
@@ -166,7 +201,11 @@ def addresses(stored: Addresses, listen: str | None, advertise: list[str] | None
 def tell_of_founding(made: FederationDirectory) -> None:
     """Print what a new directory holds, and the next step."""
     print(f"wrote {made.path / PLAN} and the node's secret key")
-    if (plan := made.plan()).data == OWN and not plan.table.labels:
+    plan = made.plan()
+    warn_of_choice(plan)
+    if plan.model == CUSTOM:
+        print("each device names its module: peer --model MODULE:FUNCTION")
+    elif plan.data == OWN and not plan.table.labels:
         print("for tables, name the column to predict there: label, under [table]")
     if plan.task.infer:
         print("the first devices' labels decide between classification and regression")

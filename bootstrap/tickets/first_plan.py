@@ -12,10 +12,11 @@ from peer.base.logs import warn_once
 from peer.base.names import name_key, shown
 from peer.errors import UserError
 from peer.learning.task_check import TASK_METRICS, task_kind
-from peer.plan import Plan
+from peer.plan import MatchingPlan, Plan
 from peer.plan.catalog import CUSTOM, OWN
-from peer.plan.methods import AUTO, TABLE_TRAINING
-from peer.plan.module_settings import ROUNDS, module_training, module_weighting
+from peer.plan.methods import AUTO, TABLE_TRAINING, traits_of
+from peer.plan.module_settings import BATCH, CAUTIOUS, ROUNDS, module_training, module_weighting
+from peer.plan.module_settings import STEPS as MODULE_STEPS
 from peer.plan.periods import OPEN
 from peer.plan.safety import GROUPS_REVEAL
 from peer.plan.tables.common import LEAST_MEMBERS
@@ -26,14 +27,16 @@ if TYPE_CHECKING:
 
 STEPS: Final = 20
 
-_TEXT: Final = """\
+HEADER: Final = """\
 # The plan of this federation. Devices get it from the bootstrap node, which follows this file.
 # rounds, pace and renew may change at any time. Once learning has begun, any other edit takes
 # effect when you run bootstrap change, which makes the devices learn a new model.
 # The manual's page "Keys of a plan" lists every key.
-
+"""
+_TEXT: Final = """\
+{header}
 {name}
-{method}  # each device learns with those whose models fit its data
+{method}  # how devices choose whom to learn with; auto takes those whose models fit their data
 {data}  # every device names its own: peer --data FILE
 {model}
 {share}
@@ -60,7 +63,7 @@ adaptive = true  # suit the models to a table's long tails, large offsets and id
 [training]
 {training}
 {matching}[final]
-sums = true  # from three devices on, also fit trees and a linear model from masked sums
+sums = {sums}  # from three devices on, also fit trees and a linear model from masked sums
 {groups}
 {base}[network]
 # Patient enough for relays and mobile links: a silent device counts as dead after about 12 s.
@@ -83,13 +86,14 @@ class Wishes(NamedTuple):
     task: str | None = None
     rounds: int | str = OPEN
     pace: str | None = None
-    min_peers: int = 2
+    min_peers: int | None = None
     start: tuple[ModelCard, str] | None = None
     model: str | None = None
     metric: str | None = None
     share: str | None = None
     epsilon: float | None = None
     example: Encoding | None = None
+    method: str = AUTO
 
 
 def plan_text(wishes: Wishes) -> str:
@@ -101,20 +105,26 @@ def plan_text(wishes: Wishes) -> str:
     by_sums = wishes.share == "sums" or wishes.epsilon
     keys = {
         "name": re.sub("[^a-z0-9_-]+", "-", wishes.name.lower()).strip("-_")[:64] or "panmesh",
-        "method": AUTO,
+        "method": wishes.method,
         "data": OWN,
         "model": wishes.model or ("mlp" if card is None else card.model),
-        "min_peers": max(wishes.min_peers, LEAST_MEMBERS if by_sums else 0),
+        "min_peers": max(
+            2 if wishes.min_peers is None else wishes.min_peers, LEAST_MEMBERS if by_sums else 0
+        ),
         "pace": wishes.pace or ("10m" if wishes.rounds == OPEN else "0s"),
     }
     is_table = "label" in roles or wishes.epsilon or wishes.example or (card and card.base)
     is_module = keys["model"] == CUSTOM and not is_table
+    # As in a trial, a method without a blend of its own runs as its paper has it.
+    has_sums = bool(traits_of(wishes.method).blend or wishes.epsilon)
     return _TEXT.format(
+        header=HEADER,
+        sums=str(has_sums).lower(),
         **(_module_lines(wishes) if is_module else _table_lines(wishes)),
         **{key: tomli_w.dumps({key: value}).strip() for key, value in keys.items()},
         start="" if card is None else tomli_w.dumps({"seed": card.seed, "start": digest}),
         share=_share_lines(wishes),
-        groups="" if wishes.epsilon else _GROUPS,
+        groups=_GROUPS if has_sums and not wishes.epsilon else "",
         encoding=_encoding_lines(wishes.example),
         task=_task_lines(wishes, card),
         base=tomli_w.dumps(_tables_of_base(card)),
@@ -129,18 +139,33 @@ def _table_lines(wishes: Wishes) -> dict[str, object]:
         "rounds": f"{rounds}  # a number ends the federation there, and can be raised later",
         "first": Plan.model_fields["rounds"].default,
         "training": tomli_w.dumps(TABLE_TRAINING | {"steps": STEPS}),
-        "matching": "",
+        "matching": _method_lines(wishes.method),
     }
+
+
+def _method_lines(method: str) -> str:
+    """Return the table with the number that a method needs to know of the devices' groups."""
+    traits = traits_of(method)
+    if traits.several_models:
+        return "[central]\nclusters = 2  # the number of groups of devices, each with a model\n\n"
+    if traits.search:
+        comment = "partners in a round; keep it below the size of the smallest group"
+        return f"[matching]\nk = {MatchingPlan().k}  # {comment}\n\n"
+    return ""
 
 
 def _module_lines(wishes: Wishes) -> dict[str, object]:
     """Return the lines that give a user's module the settings of `simulate_sites`."""
-    weighting = module_weighting({}, by_sums=wishes.share == "sums")
-    lines = _table_lines(wishes) | {
-        "tailored": "tailored = true  # the rules for a module of your own\n",
-        "training": _TAILOR + tomli_w.dumps(module_training({})),
-        "matching": f'[matching]\nweighting = "{weighting}"\n\n',
-    }
+    lines = _table_lines(wishes)
+    lines["tailored"] = "tailored = true  # the rules for a module of your own\n"
+    if traits_of(wishes.method).blend:
+        training = module_training({})
+        weighting = module_weighting({}, by_sums=wishes.share == "sums")
+        lines["matching"] = f'[matching]\nweighting = "{weighting}"\n\n'
+    else:  # a trial takes the steps and the batch from data that the node never sees
+        by_data = {"steps": MODULE_STEPS[0], "batch": BATCH}
+        training = {**TABLE_TRAINING, **CAUTIOUS, **by_data, "tailor": [*by_data]}
+    lines["training"] = _TAILOR + tomli_w.dumps(training)
     if wishes.rounds == OPEN:
         lines["first"] = ROUNDS
         lines["rounds"] = (

@@ -11,7 +11,6 @@ import re
 import secrets
 import time
 import unicodedata
-from collections.abc import Iterable
 
 from bootstrap.tickets.directory import FederationDirectory
 from bootstrap.tickets.invitations import (
@@ -137,15 +136,6 @@ def _name_for(wanted: str, fleet: FleetTicket, saved: Saved) -> str:
     if name.casefold() in taken:
         return numbered_name(name, taken, first=2)
     return name
-
-
-def ticket_reports(fleets: Iterable[FleetTicket]) -> list[dict[str, object]]:
-    """Return what `bootstrap status --json` says of the tickets that are not withdrawn."""
-    return [
-        fleet.model_dump(include={"name", "uses", "expires"}) | {"uses_left": fleet.uses_left}
-        for fleet in fleets
-        if fleet.withdrawn is None
-    ]
 
 
 def ticket_line(fleet: FleetTicket) -> str:
