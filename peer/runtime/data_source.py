@@ -1,5 +1,5 @@
 """A live peer's data set: read, encoded as its stored model or the federation says, split as at its
-last start, and read again when its files change."""
+last start, and read again when it changes."""
 
 from __future__ import annotations
 
@@ -49,6 +49,10 @@ class UnusableDataError(UserError):
     """The data themselves are absent, cannot be read, or do not fit the stored model."""
 
 
+class OtherInputsError(StateError):
+    """The data can be read, but are not the inputs of the stored model."""
+
+
 @contextmanager
 def blaming_data() -> Iterator[None]:
     """Raise the block's plain UserError as an `UnusableDataError`; its subclasses say more."""
@@ -75,7 +79,7 @@ class DataSource:
 
     `start` is the card of the model that the federation starts from. The `guard` sees each reading
     of the device's own data, before the caller gets anything of it; by default it is the device's.
-    `on_table` gets the plan and the rows of each table that a model could be made of. A source that
+    `on_table` gets the plan and the samples of each reading that could make a model. A source that
     `is_trial` stores nothing.
     """
 
@@ -138,6 +142,8 @@ class DataSource:
                 # That checkpoint has no schema of its own; its card only guesses the colour mode.
                 schema = self.dataset.schema
                 check_schema(replace(card.schema, colour=schema.colour), schema, self._state.path)
+            elif checkpoint is not None and checkpoint.schema is not None:
+                self._check_inputs(checkpoint.schema, self.dataset.schema)
             self._sides = None if checkpoint is None else mended_sides(local, self._state.sides())
         elif checkpoint is None:
             self._local = local
@@ -172,6 +178,14 @@ class DataSource:
             self._check_size(local)
         return local
 
+    def _check_inputs(self, stored: Schema, schema: Schema) -> None:
+        """Raise OtherInputsError. Other classes are a matter of the module, and not of the data."""
+        inputs = replace(schema, classes=stored.classes, class_names=stored.class_names)
+        try:
+            check_schema(stored, inputs, self._state.path)
+        except StateError as error:
+            raise OtherInputsError(error.message, error.hint) from None
+
     def _check_size(self, local: LocalData) -> None:
         from peer.runtime.owner.size import check_size, size_of
 
@@ -190,10 +204,9 @@ class DataSource:
 
     def _publish(self, local: LocalData, dataset: Dataset | None) -> None:
         """Tell the condition and `on_table` of a usable reading."""
-        from peer.data.loading.table_data import TableData
         from peer.runtime.owner.left_out import note_left_out
 
-        if not (self.is_own and isinstance(local, TableData)):
+        if not (self.is_own and has_own_rows(self._settings)):
             return
         if dataset is not None:
             note_left_out(self._state.condition, local, dataset, self._state.path)

@@ -12,6 +12,7 @@ from peer.base.logs import collected_warnings, warn_once
 from peer.base.tasks import Start
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Dataset
+from peer.data.loading.local_data import takes_changes
 from peer.errors import UserError
 from peer.export.columns import with_order_of
 from peer.export.own_code import remember_code
@@ -158,7 +159,7 @@ class Preparation:
                 await agreement.give_way()
         agreement.serve()
         self.is_answering = True
-        if self._keeper is not None and self._takes_changes and card is not None:
+        if self._keeper is not None and takes_changes(plan) and card is not None:
             self.newer_learner = partial(self._keeper.learner_after, source, card, self._learner)
         return learner, card
 
@@ -217,7 +218,7 @@ class Preparation:
             return None  # nothing is left that would be worth a wait
         if self._settings.data is None or self._settings.dealt or self._make_learner:
             return None
-        return TableKeeper(self._settings, self._state, self._index, self._in_worker)
+        return TableKeeper(self._settings, self._state, self._plan, self._index, self._in_worker)
 
     async def _first_reading(self, read: Callable[[], Item]) -> Item:
         if self._keeper is not None:
@@ -230,7 +231,7 @@ class Preparation:
         source.store_size()
         if self._alone.has_offer:
             start(self._alone.run(), "alone")
-        if self._keeper is not None and self._takes_changes:
+        if self._keeper is not None and takes_changes(self._plan):
             start(self._keeper.run(partial(self._read_changed, source)), "table")
 
     def _read_changed(self, source: DataSource) -> None:
@@ -240,11 +241,6 @@ class Preparation:
             source.read_by(self._index, self._card)
         if self._alone.has_offer:  # a model is made of these rows before any round takes them
             source.store_size()
-
-    @property
-    def _takes_changes(self) -> bool:
-        plan = self._plan
-        return bool(plan.until is not None or plan.pace) and not plan.privacy.enabled
 
     @property
     def _learns_alone(self) -> bool:

@@ -1,5 +1,6 @@
-"""What a device does while its table is absent, broken or a stump, and when the table changes.
+"""What a device does while its data are absent, broken or a stump, and when they change.
 
+A *table* here is any kind of a device's own data: files, a function or a Dataset.
 A running device goes on with the rows that it has in memory. One that starts has none, so it waits,
 and its stored model stays in use. Both say why in the state's condition.
 """
@@ -15,15 +16,25 @@ from dataclasses import replace
 from typing import Any, Final, TypeVar
 
 from peer.base.condition import Cause
+from peer.base.user_code import HELD
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Dataset
+from peer.data.loading.local_data import takes_changes
 from peer.errors import ConsentError, RefusedError, StateError, UserError
 from peer.export.columns import with_order_of
 from peer.learning.learner import Learner, local_state, restore
 from peer.network.transport.router import Router
 from peer.network.wire.messages import Reason, Reply
+from peer.plan import Plan
 from peer.runtime import data_source
-from peer.runtime.data_source import DataSource, DataWatch, UnusableDataError, prior_of
+from peer.runtime.data_source import (
+    DataSource,
+    DataWatch,
+    OtherInputsError,
+    UnusableDataError,
+    prior_of,
+)
+from peer.runtime.function_watch import FunctionWatch, can_grow
 from peer.runtime.last_data import absolute_spec
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import CHECKPOINTS
@@ -39,6 +50,8 @@ LOOK_FOR_REMEDY: Final = 5.0
 """Seconds between two looks while the table cannot be used."""
 RETRY: Final = 600.0
 """Seconds after which such a table is read again unchanged: the fault may be a file server's."""
+RETRY_FUNCTION: Final = 60.0
+"""The same for a function or a Dataset, whose samples may be mended without a change of length."""
 _CAUSES: Final = (Cause.TABLE_ABSENT, Cause.TABLE_REFUSED, Cause.TABLE_SHRUNK)
 
 Item = TypeVar("Item")
@@ -54,6 +67,7 @@ class TableKeeper:
         self,
         settings: PeerSettings,
         state: StateDirectory,
+        plan: Plan,
         index: int,
         in_worker: Callable[..., Any],
     ) -> None:
@@ -64,6 +78,10 @@ class TableKeeper:
         self._index = index
         self._in_worker = in_worker
         self._watch = DataWatch(settings.data)
+        self._goes_on = takes_changes(plan)
+        self._function: FunctionWatch | None = None
+        if self._goes_on and can_grow(settings.sources):
+            self._function = FunctionWatch(settings.sources, plan.periods.every)
         self._retry_at = math.inf
         self._has_asked = False  # whether the owner is asked to confirm a smaller table
         self._has_news = False  # whether a look has found usable rows that no learner has yet
@@ -78,11 +96,11 @@ class TableKeeper:
         while True:
             try:
                 found: Item = await self._in_worker(read)
-            except UserError as error:
+            except (UserError, OtherInputsError) as error:
                 if not await self._in_worker(self._can_await, error):
                     self._clear()
                     raise
-                self._refuse(error, "waiting for the table; the last model stays in use")
+                self._refuse(error, "waiting for the data; the last model stays in use")
             else:
                 self._accept()
                 router.otherwise = answer
@@ -131,6 +149,8 @@ class TableKeeper:
             log.info("learning from %d training samples now", newer.samples)
             return newer
 
+        if self._function is not None:
+            self._function.count_round()
         if self._is_due() or (self._has_news and not self._watch.is_changing):
             self._has_news = False
             return self._attempt(renewed)
@@ -148,8 +168,10 @@ class TableKeeper:
 
     def _is_due(self) -> bool:
         """Tell whether the table should be read again now."""
-        if self._watch.has_changed():
+        if self._watch.has_changed() or (self._function and self._function.has_changed()):
             return True
+        if self._function is not None and time.monotonic() >= self._retry_at:
+            self._function.forget()
         is_confirmed = self._has_asked and KnownTable.stored(self._state.path).asked is None
         return (is_confirmed or time.monotonic() >= self._retry_at) and not self._watch.is_changing
 
@@ -162,14 +184,19 @@ class TableKeeper:
         self._accept()
         return found
 
-    def _can_await(self, error: UserError) -> bool:
+    def _can_await(self, error: UserError | StateError) -> bool:
         """Tell whether an error of the start will pass when the table is as it was."""
         path = self._state.path
         if isinstance(error, ShrunkError):
             return True
-        if not (isinstance(error, UnusableDataError) and self._watch.has_files):
+        has_other_inputs = isinstance(error, OtherInputsError) and self._goes_on
+        is_watched = self._watch.has_files or self._function is not None
+        if not (is_watched and (has_other_inputs or isinstance(error, UnusableDataError))):
             return False
-        is_known = KnownTable.stored(path).data == absolute_spec(self._spec)
+        last = KnownTable.stored(path).data or ""
+        # A program's object has another name at every start.
+        are_objects = last.startswith(HELD) and self._spec.startswith(HELD)
+        is_known = are_objects or last == absolute_spec(self._spec)
         return is_known and holds_model(path) and not self._fits_last_model()
 
     def _fits_last_model(self) -> bool:
@@ -185,7 +212,7 @@ class TableKeeper:
 
     def _refuse(self, error: UserError | StateError, consequence: str) -> None:
         path = self._state.path
-        self._retry_at = time.monotonic() + RETRY
+        self._retry_at = time.monotonic() + (RETRY_FUNCTION if self._function else RETRY)
         self._has_asked = isinstance(error, ShrunkError)
         if self._has_asked:
             cause = Cause.TABLE_SHRUNK
@@ -203,7 +230,7 @@ class TableKeeper:
 
     def _accept(self) -> None:
         if self._is_refused:
-            log.info("the table can be used again")
+            log.info("the data can be used again")
         self._clear()
 
     def _clear(self) -> None:
@@ -214,4 +241,4 @@ class TableKeeper:
 
 def _stay_away(_: object) -> Reply:
     # The others would wait for a peer that says "not yet".
-    raise RefusedError(Reason.GONE, "this device waits for its table")
+    raise RefusedError(Reason.GONE, "this device waits for its data")

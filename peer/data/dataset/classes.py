@@ -27,6 +27,8 @@ times the number of different labels."""
 
 REGRESSION = 'for a quantity, give the plan [task] kind = "regression"'
 
+_SPARE = "output {}"
+
 Where = Callable[[int], str]
 """Number of a sample, from 0 -> where it was read, for people."""
 
@@ -37,6 +39,23 @@ class ClassPlan:
 
     count: int | None = None
     names: tuple[str, ...] | None = None
+    may_grow: bool = False
+    """Whether a label beyond these is numbered after them, to be left out later."""
+
+
+def class_numbers(count: int) -> tuple[str, ...]:
+    """Return the labels of so many classes that have no names."""
+    return tuple(map(str, range(count)))
+
+
+def with_spare_outputs(names: tuple[str, ...], outputs: int) -> tuple[str, ...]:
+    """Return the names of classes, and one for each further output of a user's module."""
+    return (*names, *map(_SPARE.format, range(len(names), outputs)))
+
+
+def without_spares(names: Sequence[str]) -> list[str]:
+    """Return the names that `with_spare_outputs` has not added."""
+    return [name for number, name in enumerate(names) if name != _SPARE.format(number)]
 
 
 def numbered(
@@ -64,8 +83,9 @@ def numbered(
     row_of: dict[str, int] = {}
     for text, name in names.items():
         row_of.setdefault(name, first[text])
+    class_names: tuple[str, ...] | None
     if listed:
-        numbers, class_names = _listed(row_of, listed, where, plan), plan.names
+        numbers, class_names = _listed(row_of, listed, where, plan)
     else:
         numbers, class_names = _unlisted(row_of, where, plan)
     of_text = {text: numbers[name] for text, name in names.items()}
@@ -75,8 +95,8 @@ def numbered(
 
 def _listed(
     row_of: dict[str, int], listed: dict[str, int], where: Where, plan: ClassPlan
-) -> dict[str, int]:
-    """Return the number of each name by the plan's list.
+) -> tuple[dict[str, int], tuple[str, ...]]:
+    """Return the number of each name by the plan's list, and the names of the classes.
 
     [choice] Where all labels are whole numbers and the list has none, they are places in it.
     """
@@ -84,13 +104,15 @@ def _listed(
     values = {name: value for name in row_of if (value := whole(name)) is not None}
     if len(values) == len(row_of) and all(whole(name) is None for name in listed):
         known = {name: value for name, value in values.items() if 0 <= value < len(listed)}
-    for name, row in row_of.items():
-        if name not in known:
-            raise UserError(
-                f"{where(row)}: the label {printable(name)!r} is not among the plan's "
-                f"class_names ({shown(plan.names or ())})"
-            )
-    return known
+    names = plan.names or ()
+    further = [name for name in row_of if name not in known]
+    if further and not plan.may_grow:
+        raise UserError(
+            f"{where(row_of[further[0]])}: the label {printable(further[0])!r} is not among the "
+            f"plan's class_names ({shown(names)})"
+        )
+    added = {name: number for number, name in enumerate(further, len(names))}
+    return known | added, (*names, *further)
 
 
 def _unlisted(
@@ -212,15 +234,17 @@ def renumbered(
     if plan.names is None or own is None or plan.names == own:
         return *parts, plan.names or own
     places = {canonical(name): number for number, name in enumerate(plan.names)}
-    if missing := [name for name in own if canonical(name) not in places]:
+    missing = [name for name in own if canonical(name) not in places]
+    if missing and not plan.may_grow:
         raise UserError(
             f"{source} has the class {printable(missing[0])!r}, which is not among the plan's "
             f"class_names ({shown(plan.names)})",
             f"list the data set's own: {plan_line(own)}",
         )
+    places |= {canonical(name): number for number, name in enumerate(missing, len(places))}
     numbers = np.array([places[canonical(name)] for name in own])
     for _, y in parts:
         if y.dtype.kind not in "iu" or not 0 <= y.min() <= y.max() < len(own):
             raise UserError(f"{source}: labels must be whole numbers from 0 to {len(own) - 1}")
     train, test = ((x, numbers[y]) for x, y in parts)
-    return train, test, plan.names
+    return train, test, (*plan.names, *missing)

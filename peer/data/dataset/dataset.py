@@ -138,6 +138,10 @@ class Samples(NamedTuple):
     batch_size: int = 1
     task: tuple[str, str] | None = None
     """The task that a user's module and the labels make together, and why."""
+    lists_classes: bool = False
+    """Whether `class_names` are a list of the user's, and not gathered from the labels."""
+    outputs_for: Callable[[int], int] | None = None
+    """Returns how many classes a user's module tells apart, if it is built for so many."""
 
 
 def is_text(x: Array) -> bool:

@@ -168,6 +168,8 @@ def keep_sides(dataset: Dataset, stored: Sides | None) -> tuple[Dataset, Sides |
         unit = np.concatenate([dataset.train_unit, dataset.test_unit])
         for side in (True, False):  # training comes last: a unit on both sides is no test
             held[~known & np.isin(unit, unit[known & (held == side)])] = side
+    if not dataset.drawn:
+        _warn_of_moved(fresh, stored)
     if not dataset.drawn or held.all():
         return dataset, fresh
     parts: dict[str, Any] = {}
@@ -184,6 +186,16 @@ def keep_sides(dataset: Dataset, stored: Sides | None) -> tuple[Dataset, Sides |
     trained = np.concatenate([keys[train], stored.train[gone[: len(stored.train)]]])
     tested = np.concatenate([keys[test], stored.test[gone[len(stored.train) :]]])
     return replace(dataset, **parts), Sides(trained, tested)
+
+
+def _warn_of_moved(fresh: Sides, stored: Sides) -> None:
+    moved = np.isin(fresh.test, stored.train) & ~np.isin(fresh.test, stored.test)
+    if moved.any():
+        log.warning(
+            "your split now tests on %d samples that the model was trained on, so its scores are "
+            "too good; keep each sample on its side, or give the data without a split",
+            moved.sum(),
+        )
 
 
 def renamed(sides: Sides, before: Keys, now: Keys) -> Sides:

@@ -17,6 +17,7 @@ from peer.data.dataset.splits import DEFAULT_TEST, hashes, mixed, shard_indices,
 from peer.data.dataset.units import Content, Evidence, by_keys, content_of, count_of
 from peer.data.encoding.summarising import moments_of
 from peer.data.encoding.summary import ColumnSummary, Summary
+from peer.data.loading.array_classes import ArrayClasses
 from peer.data.loading.by_row.classes import check_classes
 from peer.data.loading.by_row.split import held_by_row, sample_units
 from peer.data.loading.local_data import (
@@ -87,6 +88,10 @@ class ArrayData(LocalData):
             data = replace(data, train_x=_spooled(data.train_x), test_x=_spooled(data.test_x))
         self._data = data
         self.class_names = data.class_names
+        self.classes: ArrayClasses | None = None
+        """None unless these are a device's own samples, each of one class."""
+        if self.targets == "classes" and not (samples.text or reading.dealt):
+            self.classes = ArrayClasses(samples, data.classes, reading)
 
     @cached_property
     def summaries(self) -> list[Summary]:
@@ -131,7 +136,7 @@ class ArrayData(LocalData):
     def _labelled(self, encoding: Encoding | None) -> Dataset:
         data = self._data
         if self.targets == "classes":
-            return data
+            return data if self.classes is None else self.classes.applied(data)
         train_y, test_y = (
             scaled_target(y, self.targets, encoding, self.name) for y in (data.train_y, data.test_y)
         )
@@ -203,7 +208,7 @@ def _split(
 def _parted(samples: Samples, reading: Reading, share: float | None) -> Dataset:
     """Return the samples with a test set: their own, or `share` of them that are held out."""
     request = reading.request
-    name, targets, classes = request.text, request.targets, request.classes.count
+    name, targets = request.text, request.targets
     train = _checked(*samples.train, f"{name}, training data", targets, text=samples.text)
     content = Content()
     groups, train_group, test_group = _sites_of(samples) or ((), None, None)
@@ -233,10 +238,8 @@ def _parted(samples: Samples, reading: Reading, share: float | None) -> Dataset:
         units = [content.key.view(np.int64)[side] for side in (kept, held)]
         warn_of_copies(name, [Evidence(np.isin(np.arange(len(content.key)), held), content.whole)])
     if targets == "classes":
-        if reading.is_private and reading.card is not None:
-            classes = reading.card.schema.classes
         largest = max(int(train[1].max()), int(test[1].max(initial=0)))
-        count = _class_count(largest, samples.class_names, classes or samples.classes, name)
+        count = _class_count(largest, samples, reading)
     elif (count := train[1].shape[1]) != test[1].shape[1]:
         raise UserError(f"{name}: {count} labels in training, {test[1].shape[1]} in the test data")
     if is_text(train[0]) and not all(_among(x, count) for x in (train[0], test[0])):
@@ -314,10 +317,20 @@ def _checked(
     return x, y.astype(np.int64)
 
 
-def _class_count(
-    largest: int, class_names: tuple[str, ...] | None, classes: int | None, name: str
-) -> int:
+def _class_count(largest: int, samples: Samples, reading: Reading) -> int:
     """Return the number of classes, given the largest label that occurs."""
+    request = reading.request
+    name = request.text
+    class_names = samples.class_names
+    classes = request.classes.count
+    if reading.is_private and reading.card is not None:
+        classes = reading.card.schema.classes
+    may_grow = request.classes.may_grow and not samples.text
+    # `ArrayClasses` brings the classes that are found to the model's.
+    if may_grow and class_names is None:
+        return max(largest + 1, samples.classes or 0)
+    is_listed = may_grow and (request.classes.names or request.resumed)
+    classes = None if is_listed else classes or samples.classes
     if class_names is not None and classes is not None and len(class_names) != classes:
         # Which name has which number depends on all the names: a gap cannot be guessed.
         raise UserError(
@@ -327,7 +340,7 @@ def _class_count(
     count = classes or (len(class_names) if class_names is not None else largest + 1)
     if largest >= count:
         raise UserError(f"{name}: label {largest} is not among 0 to {count - 1}")
-    if count < 2:
+    if count < 2 and not may_grow:
         raise one_class(name)
     return count
 

@@ -32,7 +32,7 @@ from peer.data.dataset.lazy_rows import unread
 from peer.data.loading.array_data import ArrayData, check_image_size
 from peer.data.loading.by_row.split import check_draw
 from peer.data.loading.item_data import ItemData
-from peer.data.loading.local_data import LocalData, Reading
+from peer.data.loading.local_data import LocalData, Reading, takes_changes
 from peer.data.loading.table_data import TableData
 from peer.data.pretrained.base import Base, uses_base
 from peer.data.pretrained.items import ArrayImages
@@ -94,6 +94,11 @@ def read_data(
         by_cell=plan.has_noise and (not dealt or encoding is not None),
         codes=card.site.codes if card and card.site else None, sources=sources,
     )  # fmt: skip
+    if request.resumed and card is not None and not dealt:
+        request = replace(request, schema=card.schema)
+    # A first start of a run that ends is watched by a person, who should hear of a mistake at once.
+    if request.schema or (is_new and not dealt and takes_changes(plan) and not plan.has_noise):
+        request = replace(request, classes=replace(request.classes, may_grow=True))
     if card is not None and card.data_version is not None:
         request = replace(request, options={**options, "version": str(card.data_version)})
     if options.get("version") == "4":  # nothing but a module's own rules has come since

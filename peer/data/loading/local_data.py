@@ -24,6 +24,11 @@ from peer.plan.tables.data import Encoding, Targets
 _IN_THE_PLAN = "give the plan an [encoding]: peer inspect --toml makes one of a public table"
 
 
+def takes_changes(plan: Plan) -> bool:
+    """Tell whether the devices of a plan read their data again while they run."""
+    return bool(plan.until is not None or plan.pace) and not plan.privacy.enabled
+
+
 @dataclass(frozen=True)
 class Reading:
     """For whom the data of `spec` are read: for all peers if `dealt`, else for peer `index`, whose

@@ -119,6 +119,7 @@ def labelled(inputs: list[Array], targets: list[Array], source: str, request: Re
         scale,
         colour=colour_of(inputs[0]),
         classes=columns,
+        lists_classes=classes.names is not None,
     )
 
 
@@ -136,7 +137,8 @@ def from_one_hot(labels: list[Array]) -> tuple[list[Array], int | None]:
 
 def _agreed(columns: int, classes: ClassPlan, source: str) -> ClassPlan:
     """Return what is known of classes from one-hot labels, too. Raises UserError."""
-    if classes.count not in (None, columns):
+    has_grown = classes.may_grow and columns > (classes.count or 0)
+    if classes.count not in (None, columns) and not has_grown:
         raise UserError(
             f"{source}: labels with {columns} columns, but the plan has {classes.count} classes",
             "one-hot labels have a column for every class of the plan",

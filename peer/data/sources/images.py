@@ -334,6 +334,8 @@ def _images(folder: Path) -> list[Path]:
 
 def _check_empty(classes: set[str], files: list[list[Path]], request: Request) -> None:
     """Raise UserError for a class without images that the plan does not list."""
+    if request.classes.may_grow:  # a new class's folder is made before its first image
+        return
     filled = {path.parent.name for part in files for path in part}
     listed = {canonical(name) for name in request.classes.names or ()}
     if empty := sorted(name for name in classes - filled if canonical(name) not in listed):
@@ -350,15 +352,16 @@ def is_hidden(path: Path) -> bool:
 
 
 def _form(headers: list[_Header], request: Request) -> Form:
-    """Return the form of all images, as the options say or as the images suggest."""
-    colour = request.options.get("colour")
+    """Return the form of all images, as the options, the stored model or the images say."""
+    stored = request.schema if request.schema and request.schema.colour in BANDS else None
+    colour = request.options.get("colour", stored.colour if stored else None)
     if colour is None:
         colour = "rgb" if any(header.colour == "rgb" for header in headers) else "grey"
     elif colour not in BANDS:
         raise UserError(f"colour={colour} is no colour mode", f"there are {', '.join(BANDS)}")
     if (wanted := request.options.get("size")) is not None:
         return Form(size_of(wanted), colour)
-    size = headers[0].size
+    size = (stored.shape[2], stored.shape[1]) if stored else headers[0].size
     if any(header.size != size for header in headers):
         warn_once(
             f"{request.text}: the images have several sizes; all are brought to that of the first, "

@@ -15,6 +15,7 @@ from peer.base.sources import Sources
 from peer.base.user_code import HELD
 from peer.data.dataset.calling import Calling
 from peer.data.dataset.classes import ClassPlan
+from peer.data.dataset.schema import Schema
 from peer.data.tables.rules import FORMS
 from peer.data.tables.table import Dialect
 from peer.errors import UserError
@@ -78,6 +79,8 @@ class Request:
     device: str = field(default="cpu", kw_only=True)
     calling: Calling | None = field(default=None, kw_only=True)
     """How the stored model calls that module."""
+    schema: Schema | None = field(default=None, kw_only=True)
+    """That of the model which a device has learned of its own data. New samples must keep to it."""
     has_own_task: bool = field(default=False, kw_only=True)
     infers_task: bool = field(default=False, kw_only=True)
     """Whether the module's outputs are to tell the task, so that `targets` do not count."""

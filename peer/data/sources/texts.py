@@ -211,11 +211,18 @@ def read_text(request: Request) -> Samples | Tables:
     if file := request.options.get("vocabulary"):
         vocabulary = read_vocabulary(Path(file), most)
     else:
-        vocabulary = most_frequent(items.words, whole_number(request.options, "words", WORDS, most))
+        count = whole_number(request.options, "words", WORDS, most)
+        vocabulary = _stored_vocabulary(request, count) or most_frequent(items.words, count)
     length = whole_number(request.options, "window", WINDOW, MAX_WINDOW)
     x, y, item = windows(items.words, vocabulary, length)
     group = None if items.topics is None else [items.topics[i] for i in item.tolist()]
     return Samples((x, y), class_names=vocabulary, group=group, item=item, text=True)
+
+
+def _stored_vocabulary(request: Request, count: int) -> tuple[str, ...] | None:
+    """Return the words of the stored model, since new text changes which are the most frequent."""
+    schema = request.schema
+    return schema.class_names if schema and schema.text and schema.classes <= count + 1 else None
 
 
 def _whole_items(path: Path, request: Request) -> Tables:

@@ -1,4 +1,4 @@
-"""Notes the classes and columns in which a site's table and the federation's encoding differ.
+"""Notes the classes and columns in which a site's data and the federation's encoding differ.
 
 The names of a notice reach the operator. So a notice has only names that this device would put into
 its summary after `bootstrap change`, without asking its owner first.
@@ -14,8 +14,10 @@ from peer.base.condition import Cause, Condition
 from peer.base.names import shown
 from peer.data.dataset.dataset import Dataset
 from peer.data.encoding.summary import ColumnSummary
+from peer.data.loading.array_data import ArrayData
 from peer.data.loading.labels import Classes
 from peer.data.loading.lacking import spare_columns
+from peer.data.loading.local_data import LocalData
 from peer.data.loading.table_data import TableData
 from peer.plan.tables.data import Encoding
 from peer.runtime.floors import Floors
@@ -23,34 +25,52 @@ from peer.runtime.owner.use import use_of
 from peer.storage.owner.consent import Consent, Extent, Use
 
 _TEXTS = {
-    Cause.CLASSES_LEFT_OUT: "the federation's models lack this table's class {}",
     Cause.COLUMNS_LEFT_OUT: "the federation's models do not read this table's column {}",
     Cause.COLUMNS_LACKING: "this table lacks the federation's column {}, which counts as missing",
 }
 
 
-def note_left_out(condition: Condition, data: TableData, dataset: Dataset, state: Path) -> None:
+def note_left_out(condition: Condition, data: LocalData, dataset: Dataset, state: Path) -> None:
     """Note or clear the three causes, for the `data` of a state and the `dataset` made of them."""
-    if dataset.encoding is None:
+    plan = data.plan
+    floors = Floors.stored(state)
+    is_planned = plan.has_noise or plan.encoding != Encoding() or plan.start is not None
+    tells = not (is_planned or floors.members)
+    agreed = None if floors == Floors() else Consent.stored(state).agreed or Use()
+    classes: dict[str, int] = {}
+    remedy = ""
+    if isinstance(data, TableData) and dataset.encoding is not None:
+        _note_columns(condition, data, dataset, agreed, tells=tells)
+        classes = _unknown_classes(data, dataset)
+    elif isinstance(data, ArrayData) and data.classes is not None:
+        classes = data.classes.unknown(dataset)
+        remedy = f"; {data.classes.remedy(dataset)}" if classes else ""
+    if not classes:
+        condition.clear(Cause.CLASSES_LEFT_OUT)
         return
+    names: tuple[str, ...] = ()
+    if tells and plan.class_names is None and (agreed is None or agreed.names_classes):
+        # A class of one row is that row's value, and is in no summary.
+        names = tuple(name for name, rows in classes.items() if rows > 1)
+    text = f"the federation's models lack this site's class {shown([*classes])}{remedy}"
+    condition.note(Cause.CLASSES_LEFT_OUT, text, names=names)
+
+
+def _note_columns(
+    condition: Condition, data: TableData, dataset: Dataset, agreed: Use | None, *, tells: bool
+) -> None:
+    """Note the columns that differ. If the device `tells` names, they are among those `agreed`."""
+    assert dataset.encoding is not None
     site = data.for_models(data.sites[0])
     spare = spare_columns(site, dataset.encoding)
-    classes = _unknown_classes(data, dataset)
     lacking = [name for name in dataset.features or () if site.table.find(name) is None]
     found = {
-        Cause.CLASSES_LEFT_OUT: list(classes),
         Cause.COLUMNS_LEFT_OUT: [column.name for column in spare],
         Cause.COLUMNS_LACKING: lacking,
     }
     told: dict[Cause, list[str]] = {}
     plan = data.plan
-    floors = Floors.stored(state)
-    is_planned = plan.has_noise or plan.encoding != Encoding() or plan.start is not None
-    if not (is_planned or floors.members):
-        agreed = None if floors == Floors() else Consent.stored(state).agreed or Use()
-        if agreed is None or agreed.names_classes:
-            # A class of one row is that row's value, and is in no summary.
-            told[Cause.CLASSES_LEFT_OUT] = [name for name, rows in classes.items() if rows > 1]
+    if tells:
         twins = use_of(data, None).twins
         told[Cause.COLUMNS_LEFT_OUT] = [
             column.name

@@ -38,6 +38,8 @@ class Reading(NamedTuple):
     ignored: tuple[int, ...] = ()
     class_axes: tuple[int, ...] = (1,)
     has_soft_labels: bool = False
+    is_doubtful: bool = False
+    """Whether some classes have no output, so that another part may rather be the label."""
 
 
 class LabelPart:
@@ -51,6 +53,12 @@ class LabelPart:
         self._targets = None if request.infers_task else request.targets
         self._has_own_task = request.has_own_task
         self._classes = request.classes
+        self._has_stored_names = bool(request.schema and request.schema.class_names)
+        stored = request.calling if request.schema else None
+        self._is_known = stored is not None and (stored.label, stored.label_kind) == (
+            name,
+            "single",
+        )
         shapes = {shape for scan in scans for shape in scan.columns[name].shapes}
         self._shape = max(shapes)
         self.is_single = all(math.prod(shape) == 1 for shape in shapes)
@@ -120,6 +128,15 @@ class LabelPart:
         """Tell whether a module has logits for more classes than the labels show."""
         return self.is_single and (reading.classes or 0) > max(2, self._class_count())
 
+    def _may_leave_out(self, outputs: int) -> bool:
+        """Tell whether the classes beyond a module's outputs are new ones, and no mistake.
+
+        [choice] Without a stored model, at least half of the classes must have an output.
+        """
+        if not self._classes.may_grow or (self._classes.count or 0) > outputs:
+            return False
+        return self._is_known or (self._is_whole and self._class_count() <= 2 * outputs)
+
     def _class_count(self) -> int:
         """Names, and numbers among which is a negative one, are numbered in their order."""
         if self._has_names or self._distinct.min(initial=0) < 0:
@@ -170,6 +187,8 @@ class LabelPart:
         is_pair = len(values) <= 2 and (is_pair or set(values) <= {-1, 0, 1})
         if is_pair and self._targets != "number":
             return Reading("single", False, "the labels are two classes", 2, (NO_LABEL,))
+        if self._targets == "classes" and self._may_leave_out(2):
+            return self._with_new_classes(2, (NO_LABEL,))
         if self._targets == "classes" or self._has_names:
             raise UserError(
                 f"the model has 1 output, and the labels are {shown([*map(str, values)])}",
@@ -191,6 +210,9 @@ class LabelPart:
         if is_numbered and values[0] == -1 and values[-1] < width != len(values):
             ignored += (-1,)  # the module has no output for it
         elif count > width or (is_numbered and values[-1] >= width):
+            if self._may_leave_out(width):
+                is_unlabelled = is_numbered and values[0] == -1 and not self._has_stored_names
+                return self._with_new_classes(width, ignored + (-1,) * bool(is_unlabelled))
             raise UserError(
                 f"the model has {width} outputs, and the labels are "
                 f"{shown([*map(str, values.tolist())])}",
@@ -198,6 +220,10 @@ class LabelPart:
                 "the plan's class_names number other labels from 0",
             )
         return Reading("single", False, "the labels are classes", width, ignored)
+
+    def _with_new_classes(self, outputs: int, ignored: tuple[int, ...]) -> Reading:
+        reading = Reading("single", False, "the labels are classes", outputs, ignored)
+        return reading._replace(is_doubtful=not self._is_known)
 
 
 def _squeezed(shape: tuple[int, ...]) -> list[int]:

@@ -66,6 +66,7 @@ class Probe:
         options = self._request.options
         columns = self._scans[0].columns
         failures: list[UserError] = []
+        doubtful: list[Found] = []
         candidates = layouts(columns, options.get("label"), split_list(options.get("omit", "")))
         first = next(iter(columns))
         with seeded(0), torch.enable_grad():
@@ -75,9 +76,15 @@ class Probe:
                     break
                 for calling in self._callings(layout):
                     try:
-                        return self._unless_it_takes_labels(self._tried(calling))
+                        tried = self._unless_it_takes_labels(self._tried(calling))
                     except UserError as failure:
                         failures.append(failure)
+                        continue
+                    if not tried.reading.is_doubtful:
+                        return tried
+                    doubtful.append(tried)
+            if doubtful:
+                return doubtful[0]
             telling = min(failures, key=lambda failure: isinstance(failure, _CannotTakeError))
             if found := self._by_own_loss(telling):
                 return found
@@ -224,6 +231,7 @@ class Probe:
                 and not is_binary
                 and (
                     reading.has_soft_labels
+                    or reading.is_doubtful
                     or self._label(name).has_idle_outputs(reading)
                     or has_idle_layers(module, logits)
                 )

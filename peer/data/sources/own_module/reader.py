@@ -13,7 +13,7 @@ from peer.base.logs import warn_once
 from peer.base.names import printable, shown
 from peer.data.dataset import lazy_rows
 from peer.data.dataset.calling import Calling
-from peer.data.dataset.classes import ClassPlan
+from peer.data.dataset.classes import ClassPlan, with_spare_outputs
 from peer.data.dataset.dataset import Samples, SampleSites
 from peer.data.dataset.lazy_rows import Array, lazy
 from peer.data.sources.arrays import labelled
@@ -90,6 +90,7 @@ def read_for_module(sites: Mapping[str, Sequence[Any]], request: Request) -> Sam
         sites=None if "" in sites else SampleSites(tuple(sites), *owners),
         calling=calling,
         decide_unit=decide_unit,
+        outputs_for=partial(runs.classes_for, found) if found.reading.classes else None,
         batch_size=sorted(sizes)[len(sizes) // 2],
         task=(
             "regression" if found.reading.is_quantity else "classification",
@@ -197,5 +198,5 @@ def _with_all_outputs(samples: Samples, count: int | None, planned: ClassPlan) -
             classes=max(count, *(int(y.max()) + 1 for _, y in filter(None, samples[:2])))
         )
     if planned.count is None:
-        names += tuple(f"output {number}" for number in range(len(names), count))
+        names = with_spare_outputs(names, count)
     return samples._replace(class_names=names)

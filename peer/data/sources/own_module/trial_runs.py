@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import ExitStack, suppress
+from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
 import numpy as np
@@ -78,6 +79,20 @@ class TrialRuns:
         keyword = batches.label_keyword(module, calling) if labelled else None
         label = {keyword: parts[calling.label]} if keyword and calling.label else {}
         return batches.call(module, batches.inputs_of(parts, calling), calling.passing, **label)
+
+    def classes_for(self, found: Found, count: int) -> int:
+        """Return how many classes the module tells apart if its factory is asked for so many.
+
+        A factory may ignore that number. Raises UserError.
+        """
+        if self.is_fixed or count == found.calling.outputs:
+            return found.reading.classes or count
+        calling = replace(found.calling, outputs=count)
+        module = self.made(calling, self._request.seed)
+        with seeded(0), torch.no_grad(), user_code_errors(f"the model of {count} classes failed"):
+            output = self.output(module, calling, self.examples[0], labelled=False)
+        logits: Tensor = batches.logits_of(output, calling.output)
+        return max(2, logits.numel() // self.sizes[0])
 
     def _copied(self, batch: Any) -> Any:
         """The module may change its inputs in place."""

@@ -40,7 +40,7 @@ def named(
     """
     labels = [y for _, y in parts]
     are_numbers = all(y.dtype.kind in "iuf" and y.size == len(y) for y in labels)
-    is_bound = request.unnamed or "version" in request.options
+    is_bound = (request.unnamed and request.schema is None) or "version" in request.options
     if is_bound or not are_numbers or request.targets != "classes":
         return labels, request
     known: dict[int, dict[int, str]] = {}
@@ -55,6 +55,9 @@ def named(
     orders = {tuple(own.values()) for own in known.values()}
     names = (*orders,)[0] if len(orders) == 1 else tuple(sorted(set().union(*orders)))
     listed = request.classes.names
+    # Folders with numbers as names keep these, also where a new one sorts between them.
+    if request.unnamed and None in map(whole, names):
+        return labels, request
     if any(name is None for part in found for name in part):
         if names and not listed:
             warn_once(

@@ -1,0 +1,152 @@
+"""Brings the labels of arrays, images and Datasets to the classes of the federation.
+
+A source numbers the classes that it finds. Here they get the model's numbers, and the samples of a
+class that the model lacks are left out.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from functools import cache
+from typing import Any
+
+import numpy as np
+
+from peer.base.logs import warn_once
+from peer.base.names import shown
+from peer.data.dataset.classes import class_numbers, one_class, with_spare_outputs, without_spares
+from peer.data.dataset.dataset import Array, Dataset, Samples
+from peer.data.loading.labels import Classes
+from peer.data.loading.local_data import Reading
+from peer.data.tables.cells import canonical
+from peer.errors import UserError
+
+
+class ArrayClasses:
+    """The classes that were found in some `samples`, and those that their model is to have.
+
+    Attributes:
+        wanted: those of the stored model, the plan or the federation; None while nobody has said.
+        counts: the number of samples of each class that was found, in the source's order.
+    """
+
+    def __init__(self, samples: Samples, count: int, reading: Reading) -> None:
+        """`count` is the number of classes that the source has numbered."""
+        self._reading = reading
+        self._found = Classes(count, samples.class_names)
+        self._are_listed = samples.lists_classes or samples.class_names is None
+        self._outputs_for = samples.outputs_for and cache(samples.outputs_for)
+        labels = np.concatenate([y for _, y in filter(None, samples[:2])]).astype(np.int64)
+        sizes = np.bincount(labels, minlength=count).tolist()
+        self.counts: dict[str, int] = dict(zip(_labels_of(self._found), sizes, strict=True))
+        self.wanted = self._given()
+
+    def _given(self) -> Classes | None:
+        card = self._reading.card
+        request = self._reading.request
+        if card is not None:
+            # A model to start from may be meant for other classes, if they are as many.
+            is_misfit = card.schema.classes != self._found.size
+            if request.resumed or (is_misfit and request.classes.may_grow):
+                return Classes(card.schema.classes, card.schema.class_names)
+        if request.classes.count is None:
+            return None
+        return Classes(request.classes.count, request.classes.names or self._found.names)
+
+    @property
+    def told(self) -> tuple[str, ...]:
+        """The labels for a summary. A name that one sample alone has is that sample's value."""
+        labels = without_spares([*self.counts])
+        return tuple(name for name in labels if self._are_listed or self.counts[name] > 1)
+
+    def room_for(self, count: int) -> int:
+        """Return how many classes the model has, if it is built for so many. Raises UserError."""
+        return count if self._outputs_for is None else self._outputs_for(count)
+
+    def agree_on(self, labels: Sequence[str]) -> None:
+        """Take the labels that the peers have merged, in their order."""
+        are_numbers = tuple(labels) == class_numbers(len(labels))
+        has_names = not are_numbers or tuple(labels) == self._found.names
+        self.wanted = Classes(len(labels), tuple(labels) if has_names else None)
+
+    def unknown(self, dataset: Dataset) -> dict[str, int]:
+        """Return the number of samples of each class that a data set's model lacks."""
+        numbers = self._numbers(Classes(dataset.classes, dataset.class_names))
+        counted = zip(self.counts.items(), numbers, strict=True)
+        return {name: count for (name, count), number in counted if count and number < 0}
+
+    def remedy(self, dataset: Dataset) -> str:
+        """Return what would bring the `unknown` classes into a data set's model."""
+        needed = max(self._found.size, dataset.classes + 1)
+        if dataset.class_names is not None:
+            needed = len(without_spares(dataset.class_names)) + len(self.unknown(dataset))
+        plan = self._reading.plan
+        steps = []
+        if self.room_for(needed) < needed:
+            steps.append(f"the module needs {needed} outputs")
+        if plan.class_names is not None:
+            steps.append("the plan's class_names must list it")
+        elif plan.classes is not None:
+            steps.append(f"the plan needs classes = {needed}")
+        steps.append("a new model must be learned, as after bootstrap change")
+        return "to bring it in, " + ", and ".join(steps)
+
+    def applied(self, data: Dataset) -> Dataset:
+        """Return a data set with the source's class numbers as one with the model's.
+
+        Raises UserError if there is one class only, or no training sample is left.
+        """
+        name = self._reading.request.text
+        classes = self._of_model()
+        if classes.size < 2:
+            raise one_class(name)
+        if classes == self._found:
+            return data
+        data = _renumbered(data, self._numbers(classes))
+        data = replace(data, classes=classes.size, class_names=classes.names)
+        if unknown := self.unknown(data):
+            known = shown(_labels_of(classes))
+            lack = f"{name}: the model's classes ({known}) lack {shown([*unknown])}"
+            if not len(data.train_y):
+                raise UserError(f"{lack}, so no sample is left", "name classes alike at all peers")
+            share = f"{sum(unknown.values()):,} of {sum(self.counts.values()):,}"
+            warn_once(f"{lack}; left out {share} samples; {self.remedy(data)}")
+        return data
+
+    def _of_model(self) -> Classes:
+        """Return the wanted classes, or else the found ones, cut or filled to a fixed head."""
+        classes = self.wanted or self._found
+        if classes.size < 2 or self._reading.request.classes.count is not None:
+            return classes
+        room = self.room_for(classes.size)
+        if classes.names is None:
+            return Classes(room, None)
+        names = classes.names
+        if self.wanted is None:
+            frequent = set(sorted(names, key=lambda name: -self.counts[name])[:room])
+            names = tuple(name for name in names if name in frequent)
+        return Classes(room, with_spare_outputs(names[:room], room))
+
+    def _numbers(self, classes: Classes) -> Array:
+        """Return the number among some `classes` of each found one, or -1."""
+        if classes == self._found:
+            return np.arange(len(self.counts))
+        return classes.numbers([*map(canonical, self.counts)])
+
+
+def _labels_of(classes: Classes) -> tuple[str, ...]:
+    return classes.names or class_numbers(classes.size)
+
+
+def _renumbered(data: Dataset, numbers: Array) -> Dataset:
+    """Return a data set whose class i is `numbers[i]`, and is left out where that is -1."""
+    parts: dict[str, Any] = {}
+    for side in ("train", "test"):
+        y = numbers[getattr(data, f"{side}_y")]
+        kept = np.flatnonzero(y >= 0)
+        parts[f"{side}_y"] = y[kept]
+        for key in (f"{side}_x", f"{side}_group", f"{side}_unit"):
+            if len(kept) < len(y) and (values := getattr(data, key)) is not None:
+                parts[key] = values[kept]
+    return replace(data, **parts)
