@@ -11,6 +11,7 @@ from peer.cli.commands.membership import federation_app, keys_app
 from peer.cli.commands.model import export, predict
 from peer.cli.commands.observing import status, watch
 from peer.cli.commands.report import report
+from peer.cli.commands.rollback import rollback
 from peer.cli.commands.run import run
 from peer.cli.commands.serve import serve
 from peer.cli.entry_points import make_callable
@@ -29,7 +30,7 @@ _OTHER_MEANINGS = {
 app = Commands(pretty_exceptions_enable=False)
 app.arrange(OUTLINE, _OTHER_MEANINGS)
 app.callback(invoke_without_command=True)(run)
-_OF_DATA_AND_MODEL = (inspect, doctor, report, predict, export, serve, cache)
+_OF_DATA_AND_MODEL = (inspect, doctor, report, predict, export, serve, rollback, cache)
 _OF_MEMBERS = (status, watch, audit, agree, leave, health)
 for _command in (*_OF_DATA_AND_MODEL, *_OF_MEMBERS):
     app.command()(_command)

@@ -16,6 +16,7 @@ OUTLINE = Outline(
             "predict": "Apply the model to new rows, texts or images.",
             "export": "Write the model to a file.",
             "serve": "Answer requests for predictions over HTTP.",
+            "rollback": "List the last models, or go back to one.",
         },
         "As a member": {
             "status": "Show who runs, who gains, and who learns with whom.",

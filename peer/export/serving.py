@@ -13,7 +13,7 @@ import numpy as np
 
 from peer.base.logs import collected_warnings, warn_once
 from peer.data.tables.rules import options_text
-from peer.errors import StateError, UserError
+from peer.errors import UserError
 from peer.export.columns import site_columns
 from peer.export.estimator import class_labels
 from peer.export.json_server import MOST_BYTES, TOO_LARGE, JsonServer, Reply, refusal
@@ -87,9 +87,9 @@ def description(model: LearnedModel) -> dict[str, Any]:
 class ModelServer(JsonServer):
     """Answers by one `model` at HOST:PORT.
 
-    If the model was made alone, `successor` is asked at each request, until it returns the
-    federation's first model. `hosts` are the names that requests may give to the server beside
-    those of loopback. Without any, a server that is open to the network takes every name.
+    `successor` is asked at each request, and may return a model to answer by from then on. `hosts`
+    are the names that requests may give to the server beside those of loopback. Without any, a
+    server that is open to the network takes every name.
 
     Raises UserError where it cannot listen, and for a host that is no name.
     """
@@ -113,13 +113,9 @@ class ModelServer(JsonServer):
     def model_in_use(self) -> LearnedModel:
         """Return the model for the next answer."""
         with self._succession:
-            if self.model.is_made_alone:
-                try:
-                    self.model = self._successor() or self.model
-                except (UserError, StateError) as error:
-                    # A state that cannot be read just now must not cost an answer.
-                    warn_once(f"the model that was made alone stays in use: {error}")
-                _introduce(self.model)
+            if (model := self._successor() or self.model) is not self.model:
+                self.model = model
+                _introduce(model)
             return self.model
 
     def _answer(self, request: WSGIEnvironment) -> Reply:

@@ -160,14 +160,10 @@ def pin_model(state: Path, number: int) -> None:
         _Pin(number=number).write(state / PIN)
 
 
-def lift_pin(state: Path) -> bool:
-    """Let the newest model be used again, and tell whether there was a pin. Raises OSError."""
-    try:
-        (state / PIN).unlink()
-    except FileNotFoundError:
-        return False
+def lift_pin(state: Path) -> None:
+    """Let the newest model be used again. Raises OSError."""
+    (state / PIN).unlink(missing_ok=True)
     sync_directory(state)
-    return True
 
 
 def describe_model(folder: Path) -> KeptModel:

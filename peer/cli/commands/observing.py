@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import shlex
+import sys
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, TextIO
 
 import typer
 
@@ -102,6 +103,7 @@ def status(context: typer.Context, *, source: SourceFlags, as_json: AsJson = Fal
             print("\nThis is one device's own record. To ask the node and the others, run:")
             print(harmless(f"peer status --state {shlex.quote(str(paths[0]))} --ask"))
     for state in paths or ([] if _named_places(settings, source) else [settings.state]):
+        _tell_of_pin(state, sys.stderr if as_json else sys.stdout)
         is_healthy &= not _waits_for_consent(state, says_so=not as_json)
     if not is_healthy:
         raise typer.Exit(1)
@@ -155,6 +157,16 @@ def _is_member(state: Path) -> bool:
 
     is_device = (state / ADMISSION).exists() and not (state / INVITATIONS).exists()
     return is_device and not is_revoked(state)
+
+
+def _tell_of_pin(state: Path, output: TextIO) -> None:
+    from peer.storage.kept_models import pin_notice, pinned_model
+
+    try:
+        if (pinned := pinned_model(state)) is not None:
+            print(f"\nIn {harmless(str(state))}, {pin_notice(pinned)}.", file=output)
+    except StateError as error:  # the device learns all the same
+        print(harmless(f"\n{error.message}; {error.hint}"), file=output)
 
 
 def _waits_for_consent(state: Path, *, says_so: bool) -> bool:

@@ -29,6 +29,9 @@ def serve(
             metavar="NAME", help="Host name by which a reverse proxy is called; repeatable."
         ),
     ] = None,
+    follow: Annotated[
+        bool, typer.Option("--follow", help="Serve each renewed or pinned model without a restart.")
+    ] = False,
     threshold: Threshold = None,
     model: Pretrained = None,
     task: OwnTask = None,
@@ -36,14 +39,14 @@ def serve(
 ) -> None:
     """Answer requests for predictions over HTTP: POST rows as JSON to /predict.
 
-    The model is read once, at the start. Serve an export to keep the same model after a restart.
-    Only a model that the site has made alone is replaced, by the federation's first one.
+    Without --follow the model is read once, and only one that the site has made alone is replaced,
+    by the federation's first. Serve an export to keep the same model after a restart.
     """
     from peer.data.pretrained.base import Base
+    from peer.export.following import Follower
     from peer.export.model import LearnedModel, read_model
     from peer.export.serving import ModelServer
     from peer.export.threshold import threshold_text
-    from peer.storage.generations import has_federated_model
 
     path = settings_of(context, state=state).state
 
@@ -53,10 +56,8 @@ def serve(
             Base.of_card(learned.card.base)
         return learned
 
-    def successor() -> LearnedModel | None:
-        return loaded() if has_federated_model(path) else None
-
-    with ModelServer(loaded(), listen, successor, allow_host or ()) as server:
+    follower = Follower(path, loaded, follows=follow)
+    with ModelServer(follower.model, listen, follower.current, allow_host or ()) as server:
         signal.signal(signal.SIGTERM, lambda *_: server.shutdown())
         if not server.is_local:
             print(
