@@ -41,13 +41,15 @@ def allow_open_files(replicas: int = 1) -> None:
         )
 
 
-def warn_of_few_files(n: int) -> None:
-    """Log when a federation of n peers can need more open files than there may be."""
-    needed = FEWEST + OF_ANOTHER * min(n - 1, MOST_CONNECTED)
+def warn_of_few_files(n: int, hosted: int = 1) -> None:
+    """Log when the `hosted` peers of this process, among n, can need too many open files."""
+    connections = hosted * OF_ANOTHER * min(n - 1, MOST_CONNECTED)
+    needed = FEWEST + MORE_OF_A_REPLICA * (hosted - 1) + connections
     if (allowed := _allowed()) is not None and allowed < needed:
         log.warning(
-            "this process may open %d files, and a peer among %d can need %d; raise the limit: %s",
+            "this process may open %d files, and %s among %d can need %d; raise the limit: %s",
             allowed,
+            "a peer" if hosted == 1 else f"{hosted} peers",
             n,
             needed,
             _HINT,

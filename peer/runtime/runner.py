@@ -29,6 +29,7 @@ from peer.metrics.rows import MetricRow
 from peer.network.wire.address import is_loopback, parse_address
 from peer.plan import Plan
 from peer.rounds.result import Result
+from peer.runtime.file_limit import allow_open_files, warn_of_few_files
 from peer.runtime.node import LearnerFactory, Peer
 from peer.runtime.python.hosted import Hosted, hosted_for
 from peer.runtime.python.news import device_news
@@ -82,6 +83,8 @@ async def host(
     The arguments are those of `Peer`; a `worker` that is given stays open. Raises what the first
     failing peer raises; the others are then ended cleanly.
     """
+    if settings.replicas > 1:  # each peer counts only its own files
+        warn_of_few_files(max(settings.replicas, plan.n if plan else 0), settings.replicas)
     training = worker or ThreadPoolExecutor(1, thread_name_prefix="train")
     context = zmq.asyncio.Context()
     first_address: asyncio.Future[str] = asyncio.get_running_loop().create_future()
@@ -155,6 +158,7 @@ def run(
     threads = sys.modules["torch"].get_num_threads() if "torch" in sys.modules else None
     try:
         with plain_torch(), hosted_for(plan, settings) as hosted, ExitStack() as stack:
+            allow_open_files(hosted.settings.replicas)
             if scratch is not None and hosted.settings.is_invited:
                 warn_once(
                     "state is not given, so this device loses its membership and its model when "
