@@ -9,11 +9,12 @@ signs of life, and is replaced by their true entries when it is used up, or when
 
 from __future__ import annotations
 
+import hashlib
 import json
 import os
 import time
 from collections.abc import Callable, Iterable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from contextvars import ContextVar
 from datetime import UTC, datetime
 from pathlib import Path
@@ -23,9 +24,13 @@ from pydantic import TypeAdapter, ValidationError
 
 from peer.base.files.atomic import OWNER_ONLY, write_atomically
 from peer.base.files.formats import AUDIT
+from peer.base.files.full_disk import is_disk_full, note_failed_write, watching_disk
 from peer.errors import StateError
 
 FILE = "audit.jsonl"
+RESERVE = "audit.reserve"
+RESERVE_BYTES = 32_768
+"""Room that is given up on a full disk, so that the device can still tell its node why it ends."""
 KEPT, KEPT_DAYS = 5000, 10_000
 """[choice] Single messages, and daily totals, that stay when the file is folded."""
 GROWTH = 1_000_000
@@ -70,6 +75,8 @@ class Audit:
 
     def __init__(self, state: Path) -> None:
         self._path, self._file, self._room = state / FILE, -1, 0
+        self._reserve = state / RESERVE
+        self._entered = ExitStack()
         self.name_of: Callable[[str], str] = str
         self.spent: Callable[[], float | None] = lambda: None
         self.allowed: frozenset[str] | None = None
@@ -78,15 +85,17 @@ class Audit:
         self._covered: list[Entry] = []  # not written yet
 
     def __enter__(self) -> Audit:
-        self._token = _current.set(self)
+        self._entered.callback(_current.reset, _current.set(self))
+        self._entered.enter_context(watching_disk(self._path.parent))
         return self
 
     def __exit__(self, *_: object) -> None:
-        _current.reset(self._token)
+        self._entered.close()
         if self._advances:
             with suppress(StateError):  # the advances stay, so nothing is missing
                 self._settle([], {})
         self._close()
+        self._free_reserve()
 
     def _close(self) -> None:
         if self._file >= 0:
@@ -123,14 +132,35 @@ class Audit:
     def _append(self, line: bytes) -> None:
         if self._file < 0:  # not earlier: the state of another release must first be recognised
             self._fold()
-        try:
-            self._room -= len(line)
-            while line:
+            self._make_reserve()
+        self._room -= len(line)
+        while line:
+            try:
                 line = line[os.write(self._file, line) :]
-        except OSError as error:
-            raise StateError(f"cannot write {self._path}: {error.strerror}") from None
-        if self._room < 0:
-            self._fold()
+            except OSError as error:
+                note_failed_write(self._path, error)
+                if not (is_disk_full() and self._free_reserve()):
+                    raise StateError(f"cannot write {self._path}: {error.strerror}") from None
+        if self._room < 0 and not is_disk_full():
+            try:
+                self._fold()
+            except StateError:
+                if not is_disk_full():  # else the old file serves until the device has ended
+                    raise
+
+    def _make_reserve(self) -> None:
+        # Zeros would take no room on a file system that compresses.
+        content = hashlib.shake_128().digest(RESERVE_BYTES)
+        with suppress(OSError):
+            write_atomically(self._reserve, content, mode=OWNER_ONLY)
+
+    def _free_reserve(self) -> bool:
+        """Remove the reserve, and tell whether there was one."""
+        try:
+            self._reserve.unlink()
+        except OSError:
+            return False
+        return True
 
     def _fold(self) -> None:
         """Write the file anew, without a torn line. A small one keeps its single messages."""
@@ -142,8 +172,8 @@ class Audit:
         entries = folded(entries) if self._room < 0 or len(entries) > KEPT else entries
         text = f"{json.dumps(AUDIT.fields)}\n{''.join(map(_line, entries))}"
         try:
-            self._close()
             write_atomically(self._path, text, mode=OWNER_ONLY)
+            self._close()
             self._file, self._room = os.open(self._path, os.O_WRONLY | os.O_APPEND), GROWTH
         except OSError as error:
             raise StateError(f"cannot write {self._path}: {error.strerror}") from None

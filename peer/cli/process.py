@@ -19,6 +19,7 @@ from typing import Any, NoReturn
 from unicodedata import category
 
 from peer.base.files.environment import SUPERVISED
+from peer.base.files.full_disk import says_disk_full
 from peer.base.logs import with_usage
 from peer.cli.entry_points import is_command
 from peer.errors import StateError, UserError
@@ -114,9 +115,7 @@ def _fail(message: str, hint: str = "") -> NoReturn:
         print(f"{ERROR}{harmless(message)}", file=sys.stderr)
         if hint:
             print(f"{HINT}{harmless(with_usage(hint))}", file=sys.stderr)
-    # Whoever turns an OSError into a message keeps the system's words, but not its number.
-    is_full = any(os.strerror(number) in message for number in (errno.ENOSPC, errno.EDQUOT))
-    sys.exit(TRY_AGAIN if is_full and os.getenv(SUPERVISED) == "1" else USER_ERROR)
+    sys.exit(TRY_AGAIN if says_disk_full(message) and os.getenv(SUPERVISED) == "1" else USER_ERROR)
 
 
 def harmless(text: str) -> str:

@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import errno
 import math
-import os
 import time
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
 from peer.base.condition import Condition, Ending
+from peer.base.files.full_disk import end_on_full_disk, is_disk_full, says_disk_full
 from peer.errors import PanmeshError, ProtocolError, RefusedError, UnreachableError
 from peer.network.transport.transport import Transport
 from peer.network.wire.address import dial_address
@@ -31,8 +30,7 @@ AFTER_REFUSAL: Final = 600.0
 
 def ending_by(error: BaseException) -> Ending:
     """Return the ending of a device that an error ends."""
-    # Errors of the disk are passed on in words, from many places.
-    is_full = any(os.strerror(code) in str(error) for code in (errno.ENOSPC, errno.EDQUOT))
+    is_full = is_disk_full() or says_disk_full(str(error))
     return Ending.DISK_FULL if is_full else Ending.ERROR
 
 
@@ -48,13 +46,16 @@ class Teller:
         self._condition = condition
 
     async def run(self) -> None:
-        """Keep the nodes up to date until cancelled."""
+        """Keep the nodes up to date until cancelled. A full disk ends this, and so the device."""
         async with asyncio.TaskGroup() as group:
+            group.create_task(end_on_full_disk(), name="end-on-full-disk")
             for address in self._nodes:
                 group.create_task(self._keep_told(address), name="tell-condition")
 
     async def end(self, ending: Ending) -> None:
         """Try briefly to tell the nodes how the device ends."""
+        if ending is Ending.INTERRUPTED and is_disk_full():  # the task that met it cancels the rest
+            ending = Ending.DISK_FULL
 
         async def tell(address: str) -> None:
             with suppress(PanmeshError, TimeoutError):

@@ -11,6 +11,7 @@ from functools import partial
 from pathlib import Path
 from typing import IO
 
+from peer.base.files.full_disk import note_failed_write
 from peer.errors import StateError
 from peer.wording import flag
 
@@ -132,6 +133,7 @@ def write_atomically(
     except OSError as error:
         with suppress(OSError):
             temporary.unlink(missing_ok=True)
+        note_failed_write(path, error)
         # A full disk has no name by itself, and the temporary one says nothing to a person.
         raise OSError(error.errno, error.strerror, os.fspath(path)) from None
     sync_directory(path.parent)

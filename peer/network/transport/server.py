@@ -14,6 +14,7 @@ from typing import Any, Final
 import zmq
 import zmq.asyncio
 
+from peer.base.files.full_disk import is_disk_full
 from peer.errors import ProtocolError, RefusedError, UserError, VersionError
 from peer.network.security.limits import Allowance, Limiter
 from peer.network.security.zap import METADATA, ZapHandler
@@ -255,6 +256,8 @@ class Server:
                     self._endpoint.blame(Fault.REFUSED, who, detail, level=level)
                 await self._respond(channel, routing_id, request, refused)
             except Exception as error:  # whatever a handler does wrong, the peer lives on
+                if is_disk_full():  # the device is ending, and says why
+                    return
                 self._endpoint.counters.fault(Fault.HANDLER)
                 if (failure := (request.kind, type(error))) not in self._failures:
                     self._failures.add(failure)
