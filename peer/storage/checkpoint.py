@@ -2,6 +2,9 @@
 
 Checkpoints alternate between two files; each carries a checksum of all it says, and the newest
 whole one counts. If all are damaged, a person must see that: no peer silently starts anew.
+
+A resting device spares its disk: where the model of the round before can serve as one of its
+vectors, a checkpoint only refers to the other file. Its own model is always in it.
 """
 
 from __future__ import annotations
@@ -64,6 +67,16 @@ USABLE = "usable.safetensors"
 RESTORE_OR_LEAVE = "restore it from a copy, or begin anew with another " + flag("state")
 
 
+class FromRoundBefore(BaseModel):
+    """Which vectors of a checkpoint are the model of the round before, which has the `digest`."""
+
+    model_config = ConfigDict(extra="forbid", frozen=True)
+
+    digest: str
+    own: bool
+    previous: bool
+
+
 class _Meta(BaseModel):
     """What a checkpoint says beside the model."""
 
@@ -76,6 +89,7 @@ class _Meta(BaseModel):
     counters: dict[str, int]
     data_schema: Schema | None = None
     frozen: str = ""
+    from_before: FromRoundBefore | None = None  # up to version 12, each file had all its vectors
 
 
 @dataclass
@@ -91,7 +105,7 @@ class Checkpoint(PeerState, _Owner):
 
     `is_version_1`: release f270cb2 wrote it. `has_former_split`: 4d309dc or an earlier one did,
     which split the data as `#version=3` does. `frozen` is the digest of the model's frozen tensors,
-    which its factory makes again.
+    which its factory makes again. `from_before` names the vectors that it lacks.
     """
 
     counters: dict[str, int]
@@ -99,6 +113,7 @@ class Checkpoint(PeerState, _Owner):
     is_version_1: bool = False
     frozen: str = ""
     has_former_split: bool = False
+    from_before: FromRoundBefore | None = None
 
     def check_frozen(self, manifest: Manifest, path: Path) -> None:
         """Raise StateError when the model in `path` was trained on other frozen tensors."""
@@ -112,7 +127,7 @@ class Checkpoint(PeerState, _Owner):
     @property
     def file_name(self) -> str:
         """That of its file, which is not the one of the round before."""
-        return f"checkpoint-{self.t % GENERATIONS}.safetensors"
+        return _file_name(self.t)
 
     def encoded(self) -> Iterable[Part]:
         """Return the content of its file."""
@@ -124,6 +139,7 @@ class Checkpoint(PeerState, _Owner):
             counters=self.counters,
             data_schema=self.schema,
             frozen=self.frozen,
+            from_before=self.from_before,
         ).model_dump_json()
         tensors: LocalState = {_MODEL: np.ascontiguousarray(self.model, dtype=np.float32)}
         if not np.array_equal(self.own, self.model):
@@ -134,6 +150,52 @@ class Checkpoint(PeerState, _Owner):
         tensors |= {f"{_LOCAL}{name}": value for name, value in self.local.items()}
         metadata = STATE.metadata | {"meta": meta, "sha256": checksum(meta, tensors)}
         return tensor_file(tensors, metadata)
+
+
+def _file_name(t: int) -> str:
+    return f"checkpoint-{t % GENERATIONS}.safetensors"
+
+
+def vector_digest(vector: Vector) -> str:
+    """Return what a checkpoint knows the model [e] of the round before by."""
+    return checksum("", {_MODEL: vector})
+
+
+def referring_back(checkpoint: Checkpoint, before: str) -> Checkpoint:
+    """Return a checkpoint without the vectors for which the model of the round before can serve.
+
+    That model has the digest `before`, and its training has not diverged. It usually is `previous`,
+    bit for bit. It also stands in for `own`, which was trained from it: that vector is read only
+    if the first training after a restart diverges.
+    """
+    previous = checkpoint.previous
+    from_before = FromRoundBefore(
+        digest=before,
+        own=not np.array_equal(checkpoint.own, checkpoint.model),
+        previous=previous is not None and vector_digest(previous) == before,
+    )
+    if not (from_before.own or from_before.previous):
+        return checkpoint
+    if from_before.previous:
+        previous = None
+    return replace(checkpoint, own=checkpoint.model, previous=previous, from_before=from_before)
+
+
+def with_all_vectors(checkpoint: Checkpoint, path: Path) -> Checkpoint:
+    """Return a checkpoint of a state directory with the vectors that it refers to.
+
+    If the other file is damaged, the peer goes on without them, as after it has adopted a model.
+    """
+    if (wanted := checkpoint.from_before) is None:
+        return checkpoint
+    checkpoint = replace(checkpoint, from_before=None)
+    before = _read(path / _file_name(checkpoint.t - 1))
+    if before is not None and vector_digest(before.model) == wanted.digest:
+        if wanted.own:
+            checkpoint.own = before.model
+        if wanted.previous:
+            checkpoint.previous = before.model
+    return checkpoint
 
 
 def newest_checkpoint(path: Path) -> Checkpoint | None:
@@ -241,6 +303,7 @@ def _read(path: Path) -> Checkpoint | None:
         personal=tensors.get(_PERSONAL),
         is_version_1=version_1,
         frozen=meta.frozen,
+        from_before=meta.from_before,
         has_former_split=metadata.get(STATE.key, "1") in map(str, range(8)),
     )
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import shutil
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -25,11 +26,18 @@ from peer.metrics.rows import (
 from peer.network.wire.counters import Counters
 from peer.network.wire.messages import Status
 from peer.plan import Plan
-from peer.storage.checkpoint import Checkpoint, PeerState
+from peer.storage.checkpoint import Checkpoint, PeerState, referring_back, vector_digest
 from peer.storage.generations import keep_for_rollback
 from peer.storage.journal import Journal
-from peer.storage.run_directory import KEPT_ROUNDS, SUMMARY, RunWriter, read_metrics, read_topology
-from peer.storage.state import StateDirectory
+from peer.storage.run_directory import (
+    KEPT_ROUNDS,
+    MODELS,
+    SUMMARY,
+    RunWriter,
+    read_metrics,
+    read_topology,
+)
+from peer.storage.state import MODEL_CARD, StateDirectory
 
 log = logging.getLogger(__name__)
 
@@ -92,6 +100,7 @@ class Recorder:
         """In how many rounds so far training diverged, those before a restart included."""
         self._untrained: bool | None = None
         self._hinted = False
+        self._saved_digests: dict[int, str] = {}  # of the last saved model, by its round
         self._started = time.monotonic()
 
     @property
@@ -179,11 +188,23 @@ class Recorder:
             frozen=self._manifest.frozen_digest,
         )
         has_finished = state.t >= self.plan.last
-        self._state.save(checkpoint, is_usable=ends and not has_finished)
+        self._state.save(self._sparing(checkpoint), is_usable=ends and not has_finished)
         if has_finished:
             self._state.keep_usable(None)
         if ends:
             keep_for_rollback(self._state.path, has_finished=has_finished)
+
+    def _sparing(self, checkpoint: Checkpoint) -> Checkpoint:
+        """Return what is written of a checkpoint: all of it, unless the device rests after it."""
+        plan = self.plan
+        is_hurried = plan.rolls and checkpoint.t < plan.rounds
+        if not plan.pace or is_hurried or checkpoint.t >= plan.last:
+            return checkpoint
+        before = self._saved_digests.get(checkpoint.t - 1)
+        self._saved_digests = {checkpoint.t: vector_digest(checkpoint.model)}
+        if before is None or (self.last is not None and self.last[0].diverged):
+            return checkpoint
+        return referring_back(checkpoint, before)
 
     def record(
         self,
@@ -231,8 +252,17 @@ class Recorder:
             self._on_round(self.plan, self.last[0])
 
     def write_model(self, learner: Learner, model: Vector) -> None:
-        """Write the final model [e] by the names of its tensors, with those of the learner."""
-        self._writer.write_model(self.index, tensors_of(learner, model))
+        """Write the final model [e] by the names of its tensors, with those of the learner.
+
+        A paced device does not write a module's blend again at each renewal. That has several
+        networks, and `load_model` reads them from the usable checkpoint.
+        """
+        path = self._state.path
+        can_be_loaded = self._state.has_usable and (path / MODEL_CARD).exists()
+        if self.plan.pace and self.plan.tailors_blend and can_be_loaded:
+            shutil.rmtree(path / MODELS, ignore_errors=True)  # an old one would pass for the newest
+        else:
+            self._writer.write_model(self.index, tensors_of(learner, model))
 
     def write_account(self) -> None:
         """Write traffic and summary; what was sent since the last round's row belongs to it.

@@ -50,6 +50,7 @@ from peer.storage.checkpoint import (
     Checkpoint,
     checksum,
     newest_checkpoint,
+    with_all_vectors,
 )
 from peer.storage.originals import keep_original
 from peer.storage.owner.spare import read_record, write_record
@@ -70,8 +71,8 @@ CARD_COPY = "model-copy.json"
 SIDES = "split.safetensors"
 NOTES = "notes.txt"
 ORIGIN = "origin.json"
-"""Marks an upgraded state that `predates_0_5`. It is a file of its own, because 0.5.0 reads the
-same version of the state, and refuses unknown keys."""
+"""Marks an upgraded state that `predates_0_5`. It is a file of its own, because the identity loses
+its old version at the upgrade."""
 _VERSION_OF_0_4 = 9
 
 
@@ -225,7 +226,7 @@ class StateDirectory:
         found = newest_checkpoint(self.path)
         if found is None and self._identity is not None and self._identity.learned:
             raise StateError(f"the checkpoints in {self.path} are gone", RESTORE_OR_LEAVE)
-        return found
+        return found and with_all_vectors(found, self.path)
 
     def keep_spent(self, spent: Sequence[Spent]) -> None:
         """Write what was spent of epsilon: before anything leaves the peer that it was spent on."""

@@ -9,7 +9,8 @@ import pytest
 from panmesh import Plan, held_out
 from peer.errors import ConsentError
 from peer.runtime.floors import Floors
-from peer.storage.generations import retire_model, stored_plan
+from peer.storage.generations import keep_for_rollback, retire_model, stored_plan
+from peer.storage.kept_models import pin_model
 from peer.storage.state import StateDirectory, stored_sides
 from simulations.running.launcher import free_port
 from tests.privacy.devices import read
@@ -71,12 +72,22 @@ async def test_members_go_on_with_their_test_rows_and_their_spent_budget(name, m
     def have_renewed(rows):
         return all(any(row.verdict and row.t > ROUNDS for row in own) for own in rows.values())
 
+    usable = (folder / "north/usable.safetensors").read_bytes()
     before = spent, count, test_rows = kept()
     assert (bool(spent), len(test_rows)) == (name == "noisy", count)
     address = f"127.0.0.1:{free_port()}"
     with serving(folder, address):
         await take_part(folder, {member: [address] for member in members}, have_renewed)
     assert kept() == before
+    assert (folder / "north/before-upgrade/usable.safetensors").read_bytes() == usable
+
+
+def test_the_stored_models_of_both_generations_can_be_pinned(answers):
+    state = Path("changed/north")
+    keep_for_rollback(state)
+    for number, folder in ((1, state / "earlier/1"), (2, state)):
+        pin_model(state, number)
+        assert_same_answers(str(state), answers["models"][str(folder)])
 
 
 @pytest.mark.parametrize("omit", [["state"], []])

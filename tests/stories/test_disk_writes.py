@@ -1,0 +1,146 @@
+"""What a device writes to its state, and a disk that takes no more. -s shows the figures."""
+
+import errno
+import json
+import os
+from collections import Counter
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from peer.base.audit import RESERVE, read_audit
+from peer.errors import StateError
+from peer.runtime.health import HealthFile
+from peer.storage.checkpoint import newest_checkpoint
+from tests.support.simulator.seams import simulate, simulated
+from tests.support.simulator.world import World
+
+WIDTH = 4_545
+"""It gives the simulator's module 50,029 weights."""
+PACE = 600
+RENEWAL = 10
+
+
+async def written_during(world, seconds):
+    """Return the bytes that each site writes meanwhile, by the first word of a file's place."""
+    written = {name: Counter() for name in world.sites}
+    replace = os.replace
+    refresh = HealthFile._refresh
+
+    def count(path, size):
+        site, place, *_ = Path(path).relative_to(world.folder).parts
+        if site in written:
+            written[site][place.replace("-", ".").split(".")[0]] += size
+
+    def count_logs(sign):
+        for log in world.folder.glob("*/*.jsonl"):
+            count(log, sign * log.stat().st_size)
+
+    def replacing(source, target):
+        if (new := Path(source).stat()).st_nlink == 1:
+            # A log counts by its size at the end, and so with what it loses here.
+            count(target, target.stat().st_size if target.suffix == ".jsonl" else new.st_size)
+        replace(source, target)
+
+    def refreshing(health, report):
+        if is_written := refresh(health, report):
+            file = health._state.path / "health.json"
+            count(file, file.stat().st_size)
+        return is_written
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(os, "replace", replacing)
+        patch.setattr(HealthFile, "_refresh", refreshing)
+        count_logs(-1)
+        await world.wait(seconds)
+        count_logs(1)
+    return written
+
+
+@pytest.mark.parametrize("method", ["auto", "panm-grad", "cfl"])
+@simulated
+async def test_a_round_at_rest_writes_at_most_one_and_a_half_models(tmp_path, method):
+    async with World(tmp_path, model="custom", min_peers=3, keys={"method": method}) as world:
+        sites = [world.invite(name) for name in "abc"]
+        for site in sites:
+            site.install(width=WIDTH)
+            site.start()
+        await world.until(lambda: all(site.has_model for site in sites))
+        await world.wait(PACE / 2)
+        before = sites[0].round
+        written = await written_during(world, RENEWAL * PACE)
+        assert sites[0].round == before + RENEWAL
+    model = newest_checkpoint(sites[0].state).model.nbytes
+    models = [own.total() / RENEWAL / model for own in written.values()]
+    for own, total in zip(written.values(), models, strict=True):
+        by_file = {name: size // RENEWAL for name, size in own.items()}
+        print(f"{method}: {total:.2f} models a round; in bytes: {by_file}")
+    assert 1 < min(models) <= max(models) <= 1.5
+
+
+async def final_models(folder, *, kill_after=None):
+    """Return the models of a paced run with outer momentum, whose devices may all be killed."""
+    folder.mkdir()
+    keys = {"pace": 30, "until": 8, "rolling": True, "n": 2}
+    async with World(folder, model="custom", keys=keys) as world:
+        sites = world.join("a", "b")
+        if kill_after:
+            await world.until(lambda: all(site.round == kill_after for site in sites))
+            for site in sites:
+                await site.kill()
+                assert newest_checkpoint(site.state).from_before.previous
+            for site in sites:
+                site.start()
+        await world.until(lambda: all(site.round == 8 for site in sites))
+    return [newest_checkpoint(site.state).model for site in sites]
+
+
+def test_a_run_that_resumes_at_rest_repeats_in_every_bit(tmp_path):
+    resumed = simulate(lambda: final_models(tmp_path / "resumed", kill_after=6))
+    np.testing.assert_array_equal(resumed, simulate(lambda: final_models(tmp_path / "whole")))
+
+
+@pytest.mark.parametrize("first", ["audit", "checkpoint", "health", "admission"])
+@simulated
+async def test_a_full_disk_is_told_wherever_it_strikes_first(tmp_path, first):
+    async with World(tmp_path, keys={"pace": 30}) as world:
+        a, _ = world.join("a", "b")
+        await world.until(lambda: a.has_model)
+        a.may_exit = True
+        refused = []
+        write = os.write
+        replace = os.replace
+
+        def check_room(name):
+            if refused or name.startswith(first):
+                refused.append(name)
+                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+        def writing(descriptor, content):
+            if descriptor == a.peer._audit._file and (a.state / RESERVE).exists():
+                check_room("audit")
+            return write(descriptor, content)
+
+        def replacing(source, target):
+            if Path(target).parent == a.state:
+                check_room(Path(target).name)
+            replace(source, target)
+
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(os, "write", writing)
+            patch.setattr(os, "replace", replacing)
+            if first == "admission":
+                world.join("c")
+            await world.until(lambda: not a.is_running)
+        assert isinstance(a.error, StateError)
+        assert os.strerror(errno.ENOSPC) in a.error.message
+        assert not a.logged("Traceback")
+        health = json.loads((a.state / "health.json").read_bytes())
+        assert health["condition"]["ending"] == "disk-full"
+        assert health["error"].startswith("cannot write")
+        assert "disk-full" in json.dumps((await world.status()).summary)
+        assert read_audit(a.state)[1] == 0
+        last = a.round
+        a.start()
+        await world.until(lambda: a.round > last)
