@@ -66,6 +66,14 @@ class ModelMismatchError(UserError):
     """The federation refuses this peer's model."""
 
 
+class OtherModuleError(UserError):
+    """This device's module code is newer or older than that of its federation."""
+
+
+class SchemaMismatchError(UserError):
+    """The federation means something else by inputs or classes than this peer."""
+
+
 class StreamedDataError(UserError):
     """Inputs that are read batch by batch, where all would have to be in memory."""
 

@@ -6,7 +6,7 @@ import shlex
 import textwrap
 from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -21,6 +21,9 @@ from peer.plan.omissions import kept_out, let_in
 from peer.plan.safety import GROUPS_REVEAL
 from peer.plan.tables.data import Encoding
 from peer.storage.run_directory import PLAN
+
+if TYPE_CHECKING:
+    from bootstrap.tickets.rollout import Rollout
 
 
 def change(
@@ -50,8 +53,12 @@ def change(
         Path | None,
         typer.Option(help="A public table with the new columns, as for init.", metavar="FILE"),
     ] = None,
+    module_of: Annotated[
+        str | None,
+        typer.Option(help="Roll out the module code that this device has.", metavar="DEVICE"),
+    ] = None,
 ) -> None:
-    """Make the devices learn a new model: with new columns, or another label, task or model.
+    """Make the devices learn a new model: with new columns, classes or code, or another task.
 
     To add a column, let the sites add it to their tables, and then run this without options. Edits
     of plan.toml take effect too. Members and keys stay, and each device predicts with its last
@@ -60,6 +67,7 @@ def change(
     from bootstrap.registry.results import front_in
     from bootstrap.tickets.changed_plan import Change, next_text
     from bootstrap.tickets.directory import FederationDirectory, check_change, checked
+    from bootstrap.tickets.rollout import check_one_module, members_of, rollout_of
 
     if task not in (None, "classification", "regression"):
         raise UserError(f"there is no task {task!r}", "write classification or regression")
@@ -67,8 +75,16 @@ def change(
     file, served = directory.path / PLAN, directory.served()
     roles = table.roles_of(label, task, positive=positive, omit=omit)
     written = text_of(file, "the plan")
+    devices = members_of(directory, served) if served else []
+    if module_of is not None and model is not None:
+        raise UserError("--module-of and --model exclude each other", "leave one out")
+    rollout = None if module_of is None else rollout_of(devices, module_of)
+    if rollout is None and model is None:
+        check_one_module(devices)
     with table.in_terms_of_flags():
-        wanted = Change(roles, task, metric, model, epsilon, example)
+        wanted = Change(
+            roles, task, metric, model, epsilon, example, rollout.module if rollout else None
+        )
         text = next_text(written, served, wanted)
     plan = checked(Plan.from_toml(text, source="the changed plan"))
     check_change(directory, plan)
@@ -81,7 +97,7 @@ def change(
     if members < plan.quorum:
         print(f"warning: {plan.quorum} devices must be present to begin, and {members} are invited")
         print(f"hint: invite more, or lower min_peers in {file}")
-    for paragraph in _consequences(served or plan, plan):
+    for paragraph in (*_of_rollout(rollout, plan), *_consequences(served or plan, plan)):
         print(textwrap.fill(paragraph, 100))
     lost = let_in(kept_out(served or plan), plan)
     # The file may have had omissions that the node has not served yet.
@@ -107,6 +123,22 @@ def _tell_of_new_features(plan: Plan, lost: Sequence[str], labels: Sequence[str]
     if further := [name for name in (*lost, *former) if name_key(name) not in no_features]:
         names = ",".join(name.replace(",", "\\,") for name in (*plan.table.omit, *further))
         print(f"hint: to omit {shown(further)}, run this again with --omit {shlex.quote(names)}")
+
+
+def _of_rollout(rollout: Rollout | None, plan: Plan) -> Iterator[str]:
+    """Yield who has the module that a change names, and who must still get it."""
+    if rollout is None:
+        return
+    yield f"The federation now learns the module of {shown(rollout.ready)}."
+    if rollout.waiting:
+        yield f"These keep predicting until they are started with it: {shown(rollout.waiting)}."
+    if len(rollout.ready) < plan.quorum:
+        yield f"The rounds go on when {plan.quorum} devices have it."
+    if rollout.untold:
+        yield (
+            f"Nothing is known of the module of {shown(rollout.untold)}. A device of release 0.5.0 "
+            "or earlier cannot read this plan and ends: upgrade it together with its module."
+        )
 
 
 def _consequences(before: Plan, plan: Plan) -> Iterator[str]:

@@ -113,7 +113,10 @@ class DeviceLog:
             return  # its report begins when it has read its table
         self._admit(index, peer)
         self._heard[index] = time.time()
+        is_news = _of_module(self._reports[index].condition) != _of_module(condition)
         self._set(index, condition=condition)
+        if condition.module and is_news:
+            self._due = 0.0  # `bootstrap change` reads the modules from the file
         is_starting = index in self._outside_until or self._reports[index].state not in _RUNNING
         if condition.ending not in (None, Ending.INTERRUPTED):
             self._enter(index, DeviceState.LEFT)
@@ -193,6 +196,10 @@ class DeviceLog:
         pause = REST_INTERVAL if self._reports[index] == before else SAVE_INTERVAL
         due = time.monotonic() + pause
         self._due = due if self._due is None else min(self._due, due)
+
+
+def _of_module(condition: ToldCondition | None) -> object:
+    return condition and (condition.module, condition.is_outside)
 
 
 @contextmanager

@@ -31,6 +31,7 @@ class Change(NamedTuple):
     model: str | None = None
     epsilon: float | None = None
     example: Path | None = None
+    module: str | None = None
 
 
 def edited(text: str, keys: Mapping[str, Any]) -> str:
@@ -74,6 +75,7 @@ def next_text(text: str, served: Plan | None, change: Change) -> str:
     """
     plan, roles = Plan.from_toml(text), change.roles.model_dump(exclude_defaults=True)
     keys: dict[str, Any] = {"start": None}  # a model to start from would fix the columns again
+    keys["module"] = change.module  # it holds for one generation
     if served is not None:
         keys["generation"] = max(served.generation + 1, plan.generation)
     is_new_label = roles.get("label", plan.table.label) != plan.table.label

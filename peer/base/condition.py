@@ -40,6 +40,8 @@ class Cause(StrEnum):
     """The bootstrap node serves an earlier generation of the plan than this device has."""
     PLAN_REFUSED = "plan-refused"
     """The device cannot follow the changed plan, and waits for other data or another plan."""
+    OTHER_MODULE = "other-module"
+    """The device has another module than the federation, and waits for other code or a change."""
     AWAITS_CONSENT = "awaits-consent"
     """The plan asks for a use of the table that the owner has not agreed to."""
     TABLE_ABSENT = "table-absent"
@@ -61,6 +63,7 @@ BLOCKING = frozenset(
         Cause.UNKNOWN_TO_NODE,
         Cause.NODE_BEHIND,
         Cause.PLAN_REFUSED,
+        Cause.OTHER_MODULE,
         Cause.AWAITS_CONSENT,
         Cause.TABLE_ABSENT,
         Cause.TABLE_REFUSED,
@@ -122,6 +125,8 @@ class Condition:
     fit: HeldFit | None = None
     has_begun: bool = False
     """Whether this start has come as far as the rounds."""
+    module: str | None = None
+    """The name of the device's own module, as a plan's key `module` would have it."""
 
     @property
     def is_outside(self) -> bool:

@@ -519,12 +519,26 @@ def read_model(
     device: str = "cpu",
 ) -> LearnedModel:
     """Do what `load_model` does for a command, whose errors name its flags."""
-    from peer.learning.build import rebuild
-
     state = user_path(state)
     if state.is_file():
         return _load_export(state, task, model, device).with_threshold(threshold)
-    state = directory_in_use(state, says_so=True)
+    folder = directory_in_use(state, says_so=True)
+    learned = model_in(folder, task=task, model=model, device=device)
+    if not learned.is_made_alone:
+        warn_if_unfinished(folder, learned.checkpoint.t)
+    return learned.with_threshold(threshold)
+
+
+def model_in(
+    state: Path,
+    *,
+    task: object = None,
+    model: str | Callable[..., Any] | None = None,
+    device: str = "cpu",
+) -> LearnedModel:
+    """Return the model in this very folder of a state, in use or not; see `load_model`."""
+    from peer.learning.build import rebuild
+
     checkpoint = usable_checkpoint(state)
     if checkpoint is None:
         if replicas := replica_states(state):
@@ -560,12 +574,12 @@ def read_model(
     except ValueError:
         fits = False
     if not fits:
-        raise UserError(f"the model of {state} has changed: its factory makes another layout now")
+        raise UserError(
+            f"the model of {state} has changed: its factory makes another layout now",
+            "install the code of before, or start the peer with the new code and wait a minute",
+        )
     checkpoint.check_frozen(learner.manifest, state)
-    learned = LearnedModel(learner, card, checkpoint, device)
-    if not learned.is_made_alone:
-        warn_if_unfinished(state, checkpoint.t)
-    return learned.with_threshold(threshold)
+    return LearnedModel(learner, card, checkpoint, device)
 
 
 def _with_model(card: ModelCard, model: str | Callable[..., Any] | None) -> ModelCard:

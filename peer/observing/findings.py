@@ -42,6 +42,8 @@ WORDS: Final[Mapping[str, str]] = {
     Cause.UNKNOWN_TO_NODE: "the bootstrap node does not know this member",
     Cause.NODE_BEHIND: "the bootstrap node serves an earlier plan than the one in use here",
     Cause.PLAN_REFUSED: "cannot follow the changed plan; its own log has the reason",
+    Cause.OTHER_MODULE: "the module is not the federation's, so nothing is learned there; install "
+    "the federation's code, or roll this one out by bootstrap change --module-of NAME",
     Cause.AWAITS_CONSENT: AWAITS_CONSENT,
     Cause.TABLE_ABSENT: "the table is missing; any last model stays in use",
     Cause.TABLE_REFUSED: "the changed table is refused, so no new rows are learned; peer status "

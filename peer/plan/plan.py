@@ -21,7 +21,7 @@ from peer.plan.digests import digest_of, without_new_defaults
 from peer.plan.methods import AUTO, BY_SUMS, USUAL_GATE, MethodTraits, traits_of
 from peer.plan.mistakes import DIGEST, MODEL, NAME, TITLE, describe, meant_key
 from peer.plan.periods import ENDLESS, OPEN, Periods, seconds_of
-from peer.plan.tables.common import LEAST_MEMBERS, MAX_PEERS, ClassName, PlanTable
+from peer.plan.tables.common import LEAST_MEMBERS, MAX_PEERS, MODULE, ClassName, PlanTable
 from peer.plan.tables.data import Encoding, TablePlan, TaskPlan
 from peer.plan.tables.matching import CentralPlan, CflPlan, MatchingPlan
 from peer.plan.tables.network import NetworkPlan
@@ -157,6 +157,12 @@ class Plan(PlanTable):
     )
     model_digest: str | None = Field(
         default=None, pattern=DIGEST, description="hash of the model's layers and initial weights"
+    )
+    module: str | None = Field(
+        default=None,
+        pattern=MODULE,
+        description="hash of the layers of the custom module that is being rolled out; devices "
+        "with another one wait. bootstrap change --module-of sets it",
     )
     data: Name = Field(
         default="digits", description="a built-in data set, or own: every peer names its own"

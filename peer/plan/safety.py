@@ -35,7 +35,8 @@ def _keys(top: str = "", **tables: str) -> list[str]:
 
 _KEYS_BY_EFFECT: Final = {
     Effect.NONE: _keys(
-        "name n min_peers seed rounds until pace renew rolling devices generation model_digest",
+        "name n min_peers seed rounds until pace renew rolling devices generation model_digest "
+        "module",
         task="metric direction",
         matching="l k t1 tau alpha fade evidence sketch_buckets merge merge_rounds outer_momentum "
         "ema naem",

@@ -4,27 +4,47 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
+import time
 from pathlib import Path
 
 from peer.base.condition import Cause
 from peer.base.names import name_key, shown
+from peer.base.user_code import HELD
 from peer.data.dataset.card import ModelCard
-from peer.errors import ConsentError, PlanChanged, RefusedError, UserError
+from peer.errors import (
+    ConsentError,
+    ModelMismatchError,
+    OtherModuleError,
+    PlanChanged,
+    RefusedError,
+    SchemaMismatchError,
+    UserError,
+)
 from peer.network.transport.router import Router, refuse_for_now
 from peer.network.wire.devices import AWAITS_CONSENT
 from peer.network.wire.messages import Reason, Reply
 from peer.plan import Plan
+from peer.plan.catalog import CUSTOM
 from peer.plan.safety import GROUPS_REVEAL
 from peer.runtime.data_source import DataWatch
 from peer.runtime.floors import Floors
-from peer.storage.generations import earlier_models, retire_model, stored_plan
+from peer.runtime.last_data import absolute_spec
+from peer.runtime.module.new_code import carry_over
+from peer.settings import PeerSettings
+from peer.storage.checkpoint import CHECKPOINTS
+from peer.storage.generations import earlier_models, is_behind, retire_model, stored_plan
 from peer.storage.owner.consent import Consent
+from peer.storage.owner.known_table import KnownTable
 from peer.storage.state import StateDirectory, stored_card
 
 log = logging.getLogger(__name__)
 
 LOOK = 1.0
 """Seconds between two looks at the data files of a device that cannot follow the plan."""
+RETRY = 600.0
+"""Seconds after which it tries again if it has no files to look at, but a function or a Dataset."""
+_MISFITS = (ModelMismatchError, OtherModuleError, SchemaMismatchError)
 
 
 class ModelRetired(PlanChanged):
@@ -32,20 +52,23 @@ class ModelRetired(PlanChanged):
 
 
 class Refusals:
-    """Keeps a device running when it cannot follow a plan that changed while it was learning.
+    """Keeps a member running when it cannot follow the plan, or the federation refuses its model.
 
     Otherwise one mistyped label would end every device, and each would need a person to start it.
-    A device of the `state` that only lacks its owner's consent also waits if it was just started.
+    A device that has never learned with the others exits, unless it only lacks its owner's consent.
     """
 
-    def __init__(self, state: StateDirectory) -> None:
+    def __init__(self, state: StateDirectory, settings: PeerSettings) -> None:
         self._state = state.path
         self._condition = state.condition
-        self.has_learned = False
-        """Whether this process has taken part in rounds, by any plan."""
-        self._has_waited = False
-        self._tried: str | None = None  # the digest of the plan whose start is under way
-        self._refused: str | None = None
+        self._settings = settings
+        self._may_wait = False  # whether an error of a start is unlikely to be a mistyped command
+        self._is_member = False  # whether it has learned before, or has run through a change
+        self._first_generation = 0  # of the plans that this process has tried
+        self._is_starting = False
+        self._tried: Plan | None = None  # the plan of this start
+        self._refused: Plan | None = None
+        self._cause = Cause.PLAN_REFUSED
         self._reason = ""  # as the others are told it
         self._explanation = ""  # as the owner is told it
         self._watch: DataWatch | None = None
@@ -53,39 +76,66 @@ class Refusals:
     async def wait_for_remedy(self, plan: Plan, data: str | None, router: Router) -> None:
         """Return at once, unless this plan was just refused: then wait until the data change, or
         until the owner agrees. Another plan ends the wait from outside, by `PlanChanged`."""
-        if plan.digest == self._refused:
+        if self._refused is not None and plan.digest == self._refused.digest:
             router.otherwise = self._stay_away
-            cause = Cause.AWAITS_CONSENT if self._reason == AWAITS_CONSENT else Cause.PLAN_REFUSED
-            self._condition.note(cause, self._explanation)
-            while self._watch is None or not self._watch.has_changed():  # noqa: ASYNC110
-                await asyncio.sleep(LOOK)
+            self._condition.note(self._cause, self._explanation)
+            await self._await_change()
             router.otherwise = refuse_for_now
-            self._condition.clear(cause)
-            log.info("the data or the consent have changed; trying the federation's plan again")
-        if data is not None and (self.has_learned or Floors.stored(self._state) != Floors()):
+            self._condition.clear(self._cause)
+            log.info("trying the federation's plan again")
+        has_begun = any(self._state.glob(CHECKPOINTS))
+        self._is_member = has_begun or bool(earlier_models(self._state))
+        if (self._is_member and not has_begun) or is_behind(self._state, plan):
+            # A power cut must not end a device that would have waited through this change.
+            self._may_wait |= self._are_known(data)
+        self._first_generation = self._first_generation or plan.generation
+        self._is_member |= plan.generation > self._first_generation
+        has_floors = Floors.stored(self._state) != Floors()
+        if data is not None and (self._may_wait or self._is_member or has_floors):
             self._watch = DataWatch(data)
-        self._tried = plan.digest
+        self._tried = plan
+        self._is_starting = True
         self._refused = None
 
+    async def _await_change(self) -> None:
+        watch = self._watch
+        retry_at = math.inf
+        if watch is not None and not watch.has_files and self._cause is not Cause.AWAITS_CONSENT:
+            retry_at = time.monotonic() + RETRY
+        while time.monotonic() < retry_at and not (watch and watch.has_changed()):  # noqa: ASYNC110
+            await asyncio.sleep(LOOK)
+
+    def _are_known(self, data: str | None) -> bool:
+        """Tell whether the device has learned from the data of this spec."""
+        last = KnownTable.stored(self._state).data
+        if data is None or last is None:
+            return False
+        return last == absolute_spec(data) or (last.startswith(HELD) and data.startswith(HELD))
+
     def begin_rounds(self) -> None:
-        """Note that the plan could be followed; an error from now on ends the peer."""
-        self.has_learned = True
-        self._tried = None
+        """Note that the plan could be followed. From now on, only a misfit is outlived."""
+        self._may_wait = True
+        self._is_starting = False
 
     def would_outlive(self, error: UserError) -> bool:
-        """Tell whether the peer goes on after an error of its start."""
-        may_wait = self.has_learned or self._has_waited or isinstance(error, ConsentError)
-        return may_wait and self._tried is not None
+        """Tell whether the peer goes on after an error."""
+        if self._tried is None:
+            return False
+        if not self._settings.is_invited:  # no change can come, and the state may be a stranger's
+            return self._is_member and isinstance(error, OtherModuleError)
+        if isinstance(error, _MISFITS):
+            return self._is_member
+        return self._is_starting and (self._may_wait or isinstance(error, ConsentError))
 
     def outlives(self, error: UserError) -> bool:
-        """Tell whether the peer goes on after an error of its start, and log that error if so."""
-        lacks_consent = isinstance(error, ConsentError)
-        self._has_waited |= lacks_consent
+        """Tell whether the peer goes on after an error, and log that error if so."""
         self._refused = self._tried if self.would_outlive(error) else None
         self._tried = None
         if self._refused is None:
             return False
-        if lacks_consent and self._watch is not None:
+        self._may_wait = True
+        if isinstance(error, ConsentError) and self._watch is not None:
+            self._cause = Cause.AWAITS_CONSENT
             self._reason = AWAITS_CONSENT
             self._explanation = AWAITS_CONSENT
             self._watch.await_consent(self._state)
@@ -95,10 +145,18 @@ class Refusals:
                 log.warning("to keep a column out, start the peer with it in #omit")
             log.warning("%s", error.hint)
             return True
-        self._reason = "this device cannot follow the plan"
-        reason = "; ".join(filter(None, (error.message, error.hint)))
-        self._explanation = f"cannot follow the changed plan: {reason}"
-        log.error("this device cannot follow the changed plan: %s", error.message)
+        if self._refused.model == CUSTOM and isinstance(
+            error, ModelMismatchError | OtherModuleError
+        ):
+            self._cause = Cause.OTHER_MODULE
+            trouble = "waits for the same module as the others have"
+            self._reason = f"this device {trouble}"
+        else:
+            self._cause = Cause.PLAN_REFUSED
+            trouble = "cannot follow the changed plan"
+            self._reason = "this device cannot follow the plan"
+        self._explanation = f"{trouble}: " + "; ".join(filter(None, (error.message, error.hint)))
+        log.error("this device %s: %s", trouble, error.message)
         if error.hint:
             log.error("hint: %s", error.hint)
         log.warning("its last model stays in use; it tries again when its data or the plan change")
@@ -112,6 +170,7 @@ class Refusals:
 def begin_generation(state: StateDirectory, plan: Plan) -> None:
     """Put the state's model aside for one of a later generation. Raises StateError."""
     before = stored_plan(state.path)
+    carry_over(state.path, before, plan)
     retire_model(state)
     state.condition.fit = None
     log.info(

@@ -17,11 +17,13 @@ from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Dataset
 from peer.data.dataset.splits import keep_sides
 from peer.errors import StateError, UserError
-from peer.learning.learner import Learner, local_state
+from peer.learning.learner import Learner, LocalState, local_state
 from peer.plan import Plan
 from peer.plan.methods import ALONE
 from peer.rounds import rules
 from peer.rounds.blending import BLENDING
+from peer.runtime.module.new_code import with_fitting
+from peer.storage import made_alone
 from peer.storage.checkpoint import Checkpoint, newest_checkpoint
 from peer.storage.generations import has_federated_model
 from peer.storage.made_alone import MARK, drop_models_alone, keep_model_alone
@@ -117,18 +119,29 @@ class ModelAlone:
             await asyncio.sleep(PATIENCE / LOOKS)
         return False
 
-    async def _make(self, plan: Plan, rows: Callable[[], Dataset]) -> None:
-        """Train round by round, and give way whenever the federation's rounds move."""
+    async def stand_in(self, tensors: LocalState) -> None:
+        """Make a model of the last offer at once, from those of the `tensors` that fit, to stand in
+        for one that needs older module code. Raises UserError or StateError."""
+        if self._offer is not None:
+            plan, rows = self._offer
+            self._offer = None
+            await self._make(plan_without_others(plan), rows, tensors)
+
+    async def _make(
+        self, plan: Plan, rows: Callable[[], Dataset], tensors: LocalState | None = None
+    ) -> None:
+        """Train round by round. All but a stand-in give way when the federation's rounds move."""
         dataset = await self._in_worker(rows)
         learner, card = await self._in_worker(self._build, plan, dataset)
-        model = learner.initial()
+        carried = with_fitting(learner, learner.initial(), tensors or {})
+        model = learner.initial() if carried is None else carried
         for t in range(1, plan.rounds + 1):
             fit = partial(learner.fit, t=t)
             trained = await self._in_worker(rules.train, fit, model, model, plan, learner.manifest)
             if trained.diverged and not plan.blends:  # a blend has other candidates
                 raise UserError("its training has diverged")
             model = trained.model
-            if not await self._await_standstill():
+            if tensors is None and not await self._await_standstill():
                 return
         for step in BLENDING.steps(plan, plan.rounds, own_only=True):
             model = await self._in_worker(step, learner, model)
@@ -145,8 +158,9 @@ class ModelAlone:
             local=local_state(learner),
         )
         _, sides = await self._in_worker(keep_sides, dataset, None)
+        kind = made_alone.ALONE if tensors is None else made_alone.STAND_IN
         # Not in the worker, which might still write after a stop has given up the state.
-        keep_model_alone(self._state.path, plan, card, checkpoint, sides)
+        keep_model_alone(self._state.path, plan, card, checkpoint, sides, kind=kind)
         log.info(
             "made a model of this site's rows alone, and sent nothing for it; predictions and "
             "exports use it until the federation has one"

@@ -147,7 +147,7 @@ class Peer:
         self._settings.check_addresses()
         with StateDirectory(self._settings.state) as state, Audit(state.path) as self._audit:
             finish_retiring(state)
-            self._refusals = Refusals(state)
+            self._refusals = Refusals(state, self._settings)
             task = asyncio.current_task()
             assert task is not None
             earlier_stops = task.cancelling()
@@ -164,7 +164,7 @@ class Peer:
                 except PlanChanged:
                     log.info("the federation's plan has changed; going on by the new one")
                 except UserError as error:
-                    if not (self._settings.is_invited and self._refusals.outlives(error)):
+                    if not self._refusals.outlives(error):
                         raise
                 await self._in_worker(lambda: None)  # a step of the old plan may still write
                 if self._is_stopping():
@@ -268,7 +268,7 @@ class Peer:
     def _ending_by(self, error: BaseException) -> Ending:
         """Return what it means that a start ends by an exception."""
         is_passing = isinstance(error, asyncio.CancelledError | PlanChanged)
-        if isinstance(error, UserError) and self._settings.is_invited:
+        if isinstance(error, UserError):
             is_passing = self._refusals.would_outlive(error)
         if isinstance(error, KeyboardInterrupt) or (is_passing and self._is_stopping()):
             return Ending.STOPPED
@@ -313,6 +313,7 @@ class Peer:
         initial = await self._in_worker(InitialWeights, learner, plan, state.path, transport)
         await initial.check_planned([*joining.settings.bootstrap, *joining.settings.peer])
         initial.serve()
+        carried = await self._in_worker(preparation.module.carried, learner, initial.vector)
         fields = {
             "first_round": 1,
             "model": initial.digest,
@@ -356,7 +357,7 @@ class Peer:
         return PeerContext(
             plan, index, learner, state, swarm, transport, recorder, self._in_worker,
             preparation.budget, transport.credentials, preparation.newer_learner,
-            preparation.members, initial=initial.vector,
+            preparation.members, initial=initial.vector, carried=carried,
         )  # fmt: skip
 
     async def _take_part(self, joining: Joining, context: PeerContext, rounds: Rounds) -> Result:

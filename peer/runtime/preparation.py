@@ -22,7 +22,7 @@ from peer.joining.errands import fetch_start
 from peer.joining.joining import Joining
 from peer.joining.task_guess import awaits_task, decided_task, guess_task, tell_guess, with_task
 from peer.learning.blend.access import Proxy
-from peer.learning.learner import Learner
+from peer.learning.learner import Learner, LocalState
 from peer.learning.personal import with_personal
 from peer.learning.training.budget import Budget, SharedBudget
 from peer.learning.trial import try_learner
@@ -33,6 +33,7 @@ from peer.rounds.live.scales import MaskedAgreement
 from peer.runtime.data_source import DataSource, UnusableDataError, blaming_data
 from peer.runtime.floors import Floors
 from peer.runtime.model_alone import ModelAlone
+from peer.runtime.module.keeper import ModuleKeeper
 from peer.runtime.plan_check import check_own_learner
 from peer.runtime.start_checks import check_learner
 from peer.runtime.table_keeper import TableKeeper
@@ -89,6 +90,7 @@ class Preparation:
         )
         self.members = Floors.stored(state.path).members
         self._alone = ModelAlone(state, own.index, self._learner_alone, in_worker)
+        self.module = ModuleKeeper(plan, self._settings, state, in_worker)
         self._keeper: TableKeeper | None = None
         self._card: ModelCard | None = None
         self.is_answering = False
@@ -104,6 +106,9 @@ class Preparation:
         Raises UserError or StateError when data, model and checkpoint do not fit each other.
         """
         with collected_warnings() as notes:
+            self._keeper = await self._in_worker(self._make_keeper, checkpoint)
+            if self._keeper is not None:
+                await self.module.check_code(checkpoint, self._stand_in)
             prepared = await self._prepare(checkpoint, start)
         self._state.keep_notes(notes)
         return prepared
@@ -112,7 +117,6 @@ class Preparation:
         self, checkpoint: Checkpoint | None, start: Start
     ) -> tuple[Learner, ModelCard | None]:
         plan, index, state, contacts = self._plan, self._index, self._state, self.contacts
-        self._keeper = await self._in_worker(self._make_keeper, checkpoint)
         if self._settings.is_invited and awaits_task(plan):
             await self._guess_task(start)
         self._start = await self._fetch_start()
@@ -144,6 +148,7 @@ class Preparation:
         dataset, sides = await self._in_worker(source.take)
         learner, card = await self._in_worker(self._learner, dataset)
         await self._in_worker(fit_to_checkpoint, learner, card, checkpoint, plan, self._settings)
+        await self._in_worker(self.module.accept, learner, card)
         if card is not None:
             _warn_of_lost_step(state.card() if checkpoint else None, card)
             card = self._in_known_order(card, checkpoint)
@@ -162,6 +167,14 @@ class Preparation:
         if self._keeper is not None and takes_changes(plan) and card is not None:
             self.newer_learner = partial(self._keeper.learner_after, source, card, self._learner)
         return learner, card
+
+    async def _stand_in(self, plan: Plan, card: ModelCard | None, tensors: LocalState) -> None:
+        source = self._source(plan)
+        if card is None:
+            await self._in_worker(source.read_alone, self._index)
+        else:
+            await self._in_worker(source.read_by, self._index, card)
+        await self._alone.stand_in(tensors)
 
     def _in_known_order(self, card: ModelCard, checkpoint: Checkpoint | None) -> ModelCard:
         """Return the card with the order of columns in which the site's programs pass arrays.

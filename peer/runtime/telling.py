@@ -71,7 +71,7 @@ class Teller:
         due = -math.inf
         retry = LOOK
         while True:
-            current = (condition.notices, condition.fit, condition.has_begun)
+            current = (condition.notices, condition.fit, condition.has_begun, condition.module)
             # Behind a new connection may be a node that was restored, and has forgotten.
             may_be_new = self._transport.connected_at(address) != connected_at
             if current != told or may_be_new or time.monotonic() >= due:

@@ -20,7 +20,7 @@ from peer.plan import Plan
 from peer.storage import run_directory as run
 from peer.storage.checkpoint import CHECKPOINTS, USABLE, usable_checkpoint
 from peer.storage.kept_models import keep_model, kept_models, pin_notice, pinned_model
-from peer.storage.made_alone import MADE_ALONE, models_alone
+from peer.storage.made_alone import MADE_ALONE, STAND_IN, STANDS_IN, models_alone
 from peer.storage.originals import copy_whole
 from peer.storage.remembered import REMEMBERED
 from peer.storage.state import (
@@ -47,13 +47,24 @@ a restart to which generation the rest belongs."""
 def directory_in_use(state: Path, *, says_so: bool = False) -> Path:
     """Return the directory with the model that a device uses for predictions, exports and reports.
 
-    That is the pinned one, and else the `model_directory`, whose arguments and errors these are.
+    That is the pinned one, and else the `model_directory` or its `stand_in`. The arguments and
+    errors are those of `model_directory`.
     """
-    if (pinned := pinned_model(state)) is None:
+    pinned = pinned_model(state)
+    if (folder := pinned or stand_in(state)) is None:
         return model_directory(state, says_so=says_so)
     if says_so:
-        warn_once(pin_notice(pinned))
-    return pinned
+        warn_once(STANDS_IN if pinned is None else pin_notice(pinned))
+    return folder
+
+
+def stand_in(state: Path) -> Path | None:
+    """Return the directory of the model that new module code uses until the federation has one."""
+    if not (folders := models_alone(state, STAND_IN)):
+        return None
+    own = stored_plan(folders[-1])
+    newest = stored_plan(model_directory(state))
+    return folders[-1] if own and newest and own.generation == newest.generation else None
 
 
 def model_directory(state: Path, *, says_so: bool = False) -> Path:

@@ -17,6 +17,13 @@ from peer.storage.run_directory import RunWriter
 from peer.storage.state import StateDirectory
 
 ALONE: Final = "alone"
+STAND_IN: Final = "stand-in"
+"""The like folder for a model of new module code, while the federation's one needs the old code.
+Its plan has the generation of the model that it stands in for."""
+STANDS_IN: Final = (
+    "the federation's last model does not fit the new module code: this one has the tensors that "
+    "still fit, and was trained on this device's samples alone"
+)
 MARK: Final = {"made_alone": True}
 """What the checkpoint of such a model has in place of a matcher's state."""
 MADE_ALONE: Final = (
@@ -24,19 +31,25 @@ MADE_ALONE: Final = (
 )
 
 
-def models_alone(state: Path) -> list[Path]:
+def models_alone(state: Path, kind: str = ALONE) -> list[Path]:
     """Return the directories of the models that a device has made alone, the newest last."""
-    found = (path for path in (state / ALONE).glob("*") if path.name.isdecimal())
+    found = (path for path in (state / kind).glob("*") if path.name.isdecimal())
     return sorted(found, key=lambda path: int(path.name))
 
 
 def keep_model_alone(
-    state: Path, plan: Plan, card: ModelCard, checkpoint: Checkpoint, sides: Sides
+    state: Path,
+    plan: Plan,
+    card: ModelCard,
+    checkpoint: Checkpoint,
+    sides: Sides,
+    *,
+    kind: str = ALONE,
 ) -> None:
     """Store a newer model, which appears whole or not at all. Raises StateError."""
-    folder = state / ALONE
+    folder = state / kind
     unfinished = folder / ".part"
-    older = models_alone(state)
+    older = models_alone(state, kind)
     # The last one stays, because a prediction may be reading it.
     for stale in (unfinished, *older[:-1]):
         shutil.rmtree(stale, ignore_errors=True)
@@ -54,6 +67,6 @@ def keep_model_alone(
         raise StateError(f"cannot write to {folder}: {error.strerror}") from None
 
 
-def drop_models_alone(state: Path) -> None:
+def drop_models_alone(state: Path, kind: str = ALONE) -> None:
     """Remove them all, once the federation's model has replaced them."""
-    shutil.rmtree(state / ALONE, ignore_errors=True)
+    shutil.rmtree(state / kind, ignore_errors=True)

@@ -23,31 +23,32 @@ log = logging.getLogger(__name__)
 INITIAL: Final = "initial.safetensors"
 """The last digits of the federation's w_0, if this machine computes others."""
 CARRIED: Final = "carried.safetensors"
-"""The network from before a change of the plan, until the new model has had a round."""
+"""The network from before a change of the plan, of which round 1 takes what fits."""
 LAYOUT: Final = "layout.json"
 """The names and shapes of the checkpoints' tensors, which new module code no longer tells."""
 
 
-class _Layout(Checksummed):
+class Layout(Checksummed):
+    """The name of the `module` that a state learns, and the `manifest` of its checkpoints."""
+
+    module: str
     manifest: Manifest
 
+    @classmethod
+    def stored(cls, state: Path) -> Layout | None:
+        """Return that of a state. Release 0.5.0 stored none."""
+        try:
+            return cls.load(state / LAYOUT)
+        except (FileNotFoundError, StateError):
+            return None
 
-def keep_layout(state: Path, manifest: Manifest) -> None:
-    """Store the layout of the model that a state learns. Raises StateError."""
-    if stored_layout(state) == manifest:
-        return
-    try:
-        _Layout(manifest=manifest).write(state / LAYOUT)
-    except OSError as error:
-        raise StateError(f"cannot write {state / LAYOUT}: {error.strerror}") from None
-
-
-def stored_layout(state: Path) -> Manifest | None:
-    """Return the last of `keep_layout`. Release 0.5.0 stored none."""
-    try:
-        return _Layout.load(state / LAYOUT).manifest
-    except (FileNotFoundError, StateError):
-        return None
+    def keep(self, state: Path) -> None:
+        """Store it, if it is new. Raises StateError."""
+        try:
+            if self.stored(state) != self:
+                self.write(state / LAYOUT)
+        except OSError as error:
+            raise StateError(f"cannot write {state / LAYOUT}: {error.strerror}") from None
 
 
 def keep_tensors(file: Path, tensors: LocalState) -> None:

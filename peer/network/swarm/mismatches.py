@@ -13,6 +13,7 @@ from peer.errors import (
     ModelMismatchError,
     ProtocolError,
     RefusedError,
+    SchemaMismatchError,
     UnreachableError,
     UserError,
 )
@@ -131,7 +132,7 @@ class Mismatches:
             self._transport.blame(Fault.CONTENT, ("misfit", who), complaint, level=level)
             return
         if refusal.reason == Reason.SCHEMA_MISMATCH:
-            await self._part(address, UserError(complaint, _SCHEMA_HINT))
+            await self._part(address, SchemaMismatchError(complaint, _SCHEMA_HINT))
             return
         if refusal.reason == Reason.INDEX_CLASH:
             if self._clash_since is None:
@@ -176,7 +177,7 @@ class Mismatches:
             self._parted_since = time.monotonic()
         with suppress(UnreachableError):
             if (parted := await self._parting_at(address)) is not None:
-                raise parted
+                raise SchemaMismatchError(parted.message, parted.hint)
         if time.monotonic() >= self._parted_since + SCHEMA_PATIENCE:
             raise otherwise
 

@@ -18,6 +18,7 @@ from peer.metrics.groups import MOST_COLUMNS, Grouping, Place
 from peer.metrics.verdict import OMITTED_IF_NONE
 from peer.network.wire.messages import Index, Pong
 from peer.plan import Plan
+from peer.plan.tables.common import MODULE
 
 MAX_NAMES: Final = 32
 MAX_MEMBERS: Final = 1024
@@ -116,6 +117,7 @@ class ToldCondition(_Told):
     fit: ToldFit | None = None
     ending: Ending | None = None
     is_outside: bool = False
+    module: Annotated[Annotated[str, Field(pattern=MODULE)] | None, OMITTED_IF_NONE] = None
 
     @classmethod
     def of(cls, condition: Condition, ending: Ending | None = None) -> ToldCondition:
@@ -131,7 +133,13 @@ class ToldCondition(_Told):
         )
         held = condition.fit
         fit = None if held is None else ToldFit.of(held)
-        return cls(notices=notices, fit=fit, ending=ending, is_outside=condition.is_outside)
+        return cls(
+            notices=notices,
+            fit=fit,
+            ending=ending,
+            is_outside=condition.is_outside,
+            module=condition.module,
+        )
 
     def notice(self, cause: Cause) -> ToldNotice | None:
         """Return the notice of a cause, if there is one."""

@@ -19,4 +19,6 @@ LEAST_MEMBERS = 3
 MANY_MEMBERS = 6
 """[choice] Among fewer, two sums of one figure, such as of a mean and of its square, may let a
 member solve for the others' figures. So the second of such sums takes only rough values."""
+MODULE = r"^[0-9a-f]{32}-([0-9]{1,5}|100000)$"
+"""The name of a user's module: the digest of its layers, and the classes that it was made for."""
 ClassName = Annotated[str, Field(min_length=1, max_length=200)]

@@ -1,0 +1,139 @@
+"""What a device needs for new module code: a name for its module, and the tensors that still fit.
+
+docs/guides/fleet.md has the steps of a rollout.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection
+from dataclasses import replace
+from pathlib import Path
+
+from peer.base.names import shown
+from peer.base.sources import Sources
+from peer.data.dataset.card import ModelCard
+from peer.errors import OtherModuleError, StateError, UserError
+from peer.learning.learner import Learner, LocalState, Vector, local_state, restore
+from peer.plan import Plan
+from peer.plan.digests import digest_of
+from peer.storage.checkpoint import newest_checkpoint
+from peer.storage.module_files import CARRIED, Layout, keep_tensors, stored_tensors
+from peer.wording import flag
+
+log = logging.getLogger(__name__)
+
+_PERSONAL = "personal/"
+"""Marks the tensors that have never left the device, so that no change makes them shared."""
+
+
+def with_module(card: ModelCard, sources: Sources) -> ModelCard:
+    """Return a stored card with the module and the task that the device was started with."""
+    return replace(card, factory=sources.texts.model, code=sources.code())
+
+
+def module_name(card: ModelCard, personal: Collection[str], classes: int | None = None) -> str:
+    """Return DIGEST-CLASSES: the digest of the names and shapes of a card's module, if it is made
+    for so many `classes`, by default the card's. `personal` tensors may differ between devices, and
+    do not count. Raises UserError if the module cannot be made."""
+    from torch.nn.parameter import is_lazy
+
+    from peer.learning.build import module_of
+
+    if classes not in (None, card.schema.classes):
+        card = replace(card, schema=replace(card.schema, classes=classes, class_names=None))
+    module = module_of(card)
+    shapes = {
+        name: None if is_lazy(tensor) else list(tensor.shape)
+        for name, tensor in (*module.named_parameters(), *module.named_buffers())
+        if name not in personal
+    }
+    return f"{digest_of(shapes)}-{card.schema.classes}"
+
+
+def check_module(plan: Plan, card: ModelCard, personal: Collection[str], own: str) -> None:
+    """Raise OtherModuleError if the plan names another module than the card's, whose name is `own`.
+
+    The change that has named it may also have brought in a class.
+    """
+    if plan.module is None or plan.module == own:
+        return
+    if module_name(card, personal, int(plan.module.partition("-")[2])) != plan.module:
+        raise OtherModuleError(
+            "the federation has gone on to another module than this device has",
+            "install the new code, and start the device again with its " + flag("model"),
+        )
+
+
+def can_load(folder: Path, sources: Sources | None = None) -> bool:
+    """Tell whether the model in a folder fits the module of the `sources`; by default, the one
+    that is installed now under the import path that the model was made with."""
+    from peer.export.model import model_in
+
+    try:
+        if sources is None:
+            model_in(folder)
+        else:
+            model_in(folder, task=sources.task, model=sources.model)
+    except (UserError, StateError):
+        return False
+    return True
+
+
+def last_network(state: Path) -> LocalState:
+    """Return the tensors of the network that a state has trained last, by name.
+
+    There are none unless the state has stored their layout. Raises StateError.
+    """
+    layout = Layout.stored(state)
+    checkpoint = newest_checkpoint(state)
+    if checkpoint is None:
+        return stored_tensors(state / CARRIED)
+    if layout is None or layout.manifest.size != checkpoint.model.size:
+        return {}
+    personal = {_PERSONAL + name: checkpoint.local[name] for name in layout.manifest.personal}
+    return layout.manifest.unflatten(checkpoint.model) | personal
+
+
+def carry_over(state: Path, before: Plan | None, plan: Plan) -> None:
+    """Store the `last_network` for the next generation's plan. Raises StateError.
+
+    Epsilon would not cover what was learned before, and a table's change may be meant to forget a
+    column. So nothing is carried in these cases.
+    """
+    is_same_task = before is not None and (before.task, before.table) == (plan.task, plan.table)
+    if is_same_task and not plan.has_noise and (tensors := last_network(state)):
+        keep_tensors(state / CARRIED, tensors)
+    else:
+        (state / CARRIED).unlink(missing_ok=True)
+
+
+def with_fitting(learner: Learner, initial: Vector, tensors: LocalState) -> Vector | None:
+    """Return w_0 = `initial` [e] with those of a `last_network`'s tensors that have the same name
+    and shape, and give an unused learner the personal ones among them.
+
+    Returns None if the layout is the same: such a change asks for a model from the start.
+    """
+    if not tensors:
+        return None
+    model = initial.copy()
+    state = local_state(learner)
+    places: LocalState = {**learner.manifest.unflatten(model)}
+    places |= {_PERSONAL + name: state[name] for name in learner.manifest.personal}
+    fitting = [
+        name for name in places if name in tensors and tensors[name].shape == places[name].shape
+    ]
+    if not fitting or len(fitting) == len(places) == len(tensors):
+        return None
+    for name in fitting:
+        places[name][...] = tensors[name]
+    if learner.manifest.personal:
+        restore(learner, state)
+    anew = [name.removeprefix(_PERSONAL) for name in places if name not in fitting]
+    log.info(
+        "keeping %d of %d tensors of the last model; to be learned anew: %s",
+        len(fitting),
+        len(places),
+        shown(anew) if anew else "none",
+    )
+    return model

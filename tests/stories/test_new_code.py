@@ -1,0 +1,99 @@
+"""New module code is rolled out device by device."""
+
+import numpy as np
+import pytest
+
+from peer.base.condition import Cause
+from peer.errors import UserError
+from peer.learning.training.torch_learner import TorchLearner
+from peer.runtime.module.new_code import last_network
+from peer.storage.module_files import CARRIED, stored_tensors
+from tests.support.simulator.seams import simulated
+from tests.support.simulator.world import World
+
+
+async def update(site, width):
+    await site.stop()
+    site.install(width=width)
+    site.start()
+
+
+def width_in_use(site):
+    entries = site.load_model()._learner.manifest.entries
+    return next(entry.size for entry in entries if entry.name == "middle.bias")
+
+
+async def waiting_for_code(world):
+    said = await world.status()
+    found = [one for one in said.summary["findings"] if one["cause"] == Cause.OTHER_MODULE]
+    assert said.code == bool(found), said.text
+    return [index for one in found for index in one["peers"]]
+
+
+@pytest.mark.parametrize("method", ["auto", "cfl"])
+@simulated
+async def test_a_rollout_keeps_the_fitting_tensors_and_everybody_predicts(tmp_path, method):
+    keys = {"method": method, "pace": 60, "renew": 2}
+    async with World(tmp_path, model="custom", keys=keys) as world:
+        a, b, c = sites = world.join("a", "b", "c")
+        await world.until(lambda: all(site.has_model for site in sites))
+        old = width_in_use(a)
+        await update(a, 9)
+        learned = last_network(a.state)["first.weight"]
+        before = b.round
+        await world.wait(70)
+        assert await waiting_for_code(world) == [0]
+        assert b.round > before
+        assert width_in_use(a) == 9
+
+        with pytest.raises(UserError, match="a has another module than"):
+            world.change()
+        world.change(module_of="a")
+        await world.wait(40)
+        await c.kill()
+        c.start()
+        await world.wait(30)
+        assert await waiting_for_code(world) == [1, 2]
+        assert [width_in_use(site) for site in sites] == [9, old, old]
+
+        starts = []
+        fit = TorchLearner.fit
+
+        def watched(learner, model, t):
+            starts.append(learner.manifest.unflatten(model)["first.weight"].copy())
+            return fit(learner, model, t)
+
+        world.patch.setattr(TorchLearner, "fit", watched)
+        await update(b, 9)
+        await world.until(lambda: a.has_model and b.has_model)
+        assert any(np.array_equal(start, learned) for start in starts)
+        await update(c, 9)
+        await world.until(lambda: c.has_model)
+        await world.wait(40)
+        assert await waiting_for_code(world) == []
+        for site in sites:
+            assert width_in_use(site) == 9
+            assert not site.load_model().is_made_alone
+
+
+@simulated
+async def test_the_old_code_brings_the_old_model_back(tmp_path):
+    async with World(tmp_path, model="custom", keys={"pace": 60, "renew": 2}) as world:
+        a, b = world.join("a", "b")
+        await world.until(lambda: a.has_model and b.has_model)
+        old = width_in_use(a)
+        await update(a, 9)
+        await world.wait(30)
+        assert a.load_model().is_made_alone
+        before = a.round
+        await update(a, old)
+        await world.until(lambda: a.round > before)
+        assert not a.load_model().is_made_alone
+
+        # With the same layout, a change still means a model from the start.
+        world.change()
+        await world.until(lambda: a.generation == 2)
+        assert stored_tensors(a.state / CARRIED)
+        assert a.rounds._context.carried is None
+        with pytest.raises(UserError, match="no member is named"):
+            world.change(module_of="z")
