@@ -24,7 +24,7 @@ from urllib.parse import unquote, urlsplit
 
 from pydantic import SecretStr
 
-from peer.base import audit
+from peer.base import audit, traffic
 from peer.base.tasks import background, wait_at_most
 from peer.errors import UserError
 from peer.network.wire.address import is_loopback, parse_address, without_password
@@ -276,6 +276,7 @@ class Broker:
     async def _read(self, client: aiomqtt.Client) -> None:
         async for message in client.messages:
             topic, payload = str(message.topic), bytes(message.payload or b"")
+            traffic.count(len(topic) + len(payload))
             if topic in self._held:
                 self._echoed.set()
                 if self._held[topic] != payload:
@@ -297,6 +298,7 @@ class Broker:
                 topic = self._due.pop()
                 kind = "progress" if topic.split("/")[2:3] == ["metrics"] else "presence"
                 audit.record(f"broker {self._login.place}", kind, len(self._held[topic]))
+                traffic.count(len(topic) + len(self._held[topic]))
                 await client.publish(topic, self._held[topic], qos=1, retain=True)
                 _heed_cancellation()
                 self._said.set()

@@ -17,6 +17,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
+from peer.base import traffic
 from peer.base.tasks import wait_at_most
 from peer.errors import UnreachableError, UserError
 from peer.network.reach import calls
@@ -281,6 +282,7 @@ class Beacon:
                     if limit.when() is None:
                         limit.reschedule(asyncio.get_running_loop().time() + SILENCE - HEARTBEAT)
                     connection.send(b"\0")
+                    traffic.count(1)
                     await self._activity.pause(HEARTBEAT, resting)
 
         async with asyncio.timeout(None) as limit:

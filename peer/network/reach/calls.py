@@ -20,7 +20,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 import msgpack
 
-from peer.base import audit
+from peer.base import audit, traffic
 from peer.errors import (
     DeniedError,
     OtherNodeError,
@@ -134,6 +134,7 @@ async def read(connection: socket.socket, size: int) -> bytes:
         if not part:
             raise ConnectionResetError(0, "the connection was closed")
         content += part
+    traffic.count(size)
     return content
 
 
@@ -141,6 +142,7 @@ async def _send(connection: socket.socket, to: str, content: bytes | Signed) -> 
     if isinstance(content, Signed):
         content = len(frame := content.pack()).to_bytes(2) + frame
     audit.record(to, "handshake", len(content))
+    traffic.count(len(content))
     await asyncio.get_running_loop().sock_sendall(connection, content)
 
 

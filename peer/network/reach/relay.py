@@ -13,6 +13,7 @@ from collections import Counter
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Self
 
+from peer.base import traffic
 from peer.errors import DeniedError
 from peer.network.reach import calls
 from peer.network.reach.calls import PATIENCE, Denial, Verb
@@ -103,6 +104,7 @@ class Relay:
     def notify(self, peer: str, notice: Notice) -> None:
         """Send a notice to the holder of a reservation. Raises DeniedError without one."""
         reservation = self._reservations.get(peer)
+        traffic.count(NOTICE_BYTES)
         try:
             if reservation is None or reservation.connection.send(notice.pack()) < NOTICE_BYTES:
                 raise BlockingIOError
@@ -176,7 +178,7 @@ class Relay:
             self._charged -= Counter([caller])
             raise
         buckets = self._bucket("", limits.rate), self._bucket(caller, limits.rate / 2)
-        splice = Splice(visit.take(), arrival.result(), self._end, buckets)
+        splice = Splice(visit.take(), arrival.result(), self._end, buckets, is_relayed=True)
         self._sessions[splice] = caller, peer
 
     def _bucket(self, member: str, rate: float) -> TokenBucket:

@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
-from peer.base import audit
+from peer.base import audit, traffic
 from peer.errors import DeniedError, ProtocolError, UnreachableError
 from peer.network.reach import calls
 from peer.network.reach.calls import Denial, Verb
@@ -82,6 +82,7 @@ async def tell_sealed(
         (other,) = values
         sealed = _cipher(own, other).encrypt(_NONCE, content, None)
         audit.record(node, "handshake", len(sealed))
+        traffic.count(len(sealed))
         async with asyncio.timeout(TRANSFER):
             await loop.sock_sendall(connection, sealed)
             await loop.sock_recv(connection, 1)  # the gateway closes the connection

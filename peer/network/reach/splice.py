@@ -17,6 +17,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
+from peer.base import traffic
 from peer.network.security.limits import TokenBucket
 
 BLOCK: Final = 1 << 19
@@ -84,7 +85,8 @@ class Splice:
     """Owns two connected, non-blocking sockets until either ends, and then calls `on_end`.
 
     Every byte costs a token of each of the `buckets`; an empty one pauses the reading. `on_bytes`
-    is told how many bytes have come from `other`.
+    is told how many bytes have come from `other`. What `is_relayed` crosses this host's link twice,
+    and ends at the device's daily cap.
     """
 
     def __init__(
@@ -93,10 +95,13 @@ class Splice:
         other: socket.socket,
         on_end: Callable[[Splice], None],
         buckets: Sequence[TokenBucket] = (),
+        *,
+        is_relayed: bool = False,
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._sockets = one, other
         self._on_end, self._buckets = on_end, buckets
+        self._is_relayed = is_relayed
         self._is_open = True
         self.on_bytes: Callable[[int], None] | None = None
         self._listen(one, other)
@@ -118,6 +123,9 @@ class Splice:
             self._loop.add_reader(source, self._read, source, sink)
 
     def _read(self, source: socket.socket, sink: socket.socket) -> None:
+        if self._is_relayed and traffic.is_spent():
+            self.close()
+            return
         now = self._loop.time()
         if (pause := max((bucket.debt(now) for bucket in self._buckets), default=0.0)) > 0:
             self._loop.remove_reader(source)
@@ -133,6 +141,7 @@ class Splice:
         if not size:
             self.close()
             return
+        traffic.count(size, times=2 if self._is_relayed else 1)
         if self.on_bytes is not None and source is self._sockets[1]:
             self.on_bytes(size)
         for bucket in self._buckets:

@@ -14,6 +14,7 @@ from collections.abc import Callable, Sequence
 
 import zmq
 
+from peer.base import traffic
 from peer.network.wire.messages import Buffer
 
 # As plain numbers: pyzmq's enums compute in Python.
@@ -24,9 +25,13 @@ _MESSAGES, _FRAMES = 16, 1000
 
 
 class Channel:
-    """The traffic of a plain `socket`. Call `stop` before the socket is closed."""
+    """The traffic of a plain `socket`. Call `stop` before the socket is closed.
 
-    def __init__(self, socket: zmq.Socket[bytes]) -> None:
+    If it `is_metered`, its bytes count for the device's daily cap.
+    """
+
+    def __init__(self, socket: zmq.Socket[bytes], *, is_metered: bool = False) -> None:
+        self._is_metered = is_metered
         self.socket = socket
         self._loop = asyncio.get_running_loop()
         self._descriptor = socket.fileno()
@@ -83,6 +88,8 @@ class Channel:
             except zmq.ZMQError:
                 return False
             else:
+                if self._is_metered:
+                    traffic.count(sum(map(len, frames)))
                 return True
             finally:
                 if self._has_input():
@@ -131,6 +138,8 @@ class Channel:
         for _ in range(_FRAMES):
             # What libzmq shows the beginning of has arrived as a whole: this never waits.
             frame = self.socket.recv(_NOBLOCK, copy=False)
+            if self._is_metered:
+                traffic.count(len(frame.buffer))
             if len(self._frames) <= self._most:
                 self._frames.append(frame)
             if not frame.more:

@@ -82,6 +82,7 @@ class Endpoint:
         self._shared_context = None if credentials is not None else context
         self._open: dict[zmq.Socket[Any], None] = {}
         self._running: dict[asyncio.Task[None], None] = {}
+        self._is_spliced = False  # if so, the splices count the bytes
         self._logged: set[object] = set()
 
     @property
@@ -162,7 +163,7 @@ class Endpoint:
         """Return a new socket with the options of all; `channels` has its traffic."""
         created: zmq.Socket[bytes] = zmq.Socket(self.context, kind)
         self._open[created] = None
-        self.channels[created] = Channel(created)
+        self.channels[created] = Channel(created, is_metered=not self._is_spliced)
         created.set(zmq.RCVHWM, 4)
         created.set(zmq.HANDSHAKE_IVL, round(1000 * HANDSHAKE))
         created.set(zmq.RECONNECT_IVL, 100)

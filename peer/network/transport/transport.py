@@ -105,6 +105,7 @@ class Transport(Endpoint):
     ) -> None:
         super().__init__(credentials, context, shaper)
         self._dialer = dialer
+        self._is_spliced = dialer is not None
         place = parse_address(listen, listening=True)
         self._advertise = HostPort(place.host, 0)
         if advertise is not None:
