@@ -13,9 +13,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Literal, Self
 
 from pydantic import (
+    ByteSize,
     Field,
     PrivateAttr,
     SecretStr,
+    TypeAdapter,
     ValidationError,
     field_serializer,
     field_validator,
@@ -61,6 +63,8 @@ if TYPE_CHECKING:
 
 ANY_MEMBER = "any"
 """The value of `members` that lifts that floor."""
+LEAST_DAILY_BYTES = 100_000
+"""Less would not last for a start, and is more likely a number without its unit."""
 _SOURCES = {"data": "data", "model": "model", "task": "task", "train": "step"}
 """The settings that may be objects, and their names in `Sources`."""
 
@@ -97,6 +101,9 @@ class PeerSettings(BaseSettings):
     )
     relay_limit: float = Field(
         default=100.0, ge=0.01, le=1e6, description="megabytes per second to relay at most"
+    )
+    daily_bytes: ByteSize | None = Field(
+        default=None, description="bytes to send and receive in a day at most, such as 50MB"
     )
     plan: UserPath | None = Field(
         default=None, description="a plan file, to run without a bootstrap node"
@@ -257,6 +264,18 @@ class PeerSettings(BaseSettings):
         if not isinstance(value, list) or not all(isinstance(item, str) for item in value):
             return value
         return [part.strip() for item in value for part in item.split(",") if part.strip()]
+
+    @field_validator("daily_bytes", mode="before")
+    @classmethod
+    def _size(cls, given: Any) -> Any:
+        if given is None:
+            return None
+        # Pydantic alone would read 50,5MB as 50 bytes, and ignore words after a unit.
+        if re.fullmatch(r"\d{1,18}(\.\d+)? ?(([kmgt]i?)?b)?", str(given), re.IGNORECASE | re.ASCII):
+            size = TypeAdapter(ByteSize).validate_python(given)
+            if size >= LEAST_DAILY_BYTES:
+                return size
+        raise ValueError("give a size of 100kB or more, such as 50MB")
 
     @field_validator("members")
     @classmethod

@@ -34,6 +34,8 @@ class Cause(StrEnum):
     """The last fit was lost, and will be tried again."""
     BUDGET_SPENT = "budget-spent"
     """There are no common models, and too little epsilon is left to fit any."""
+    BYTES_SPENT = "bytes-spent"
+    """The device has reached its cap of bytes, and is offline until its next day."""
     UNKNOWN_TO_NODE = "unknown-to-node"
     """The bootstrap node does not know this member, as after a restored backup."""
     NODE_BEHIND = "node-behind"
@@ -131,7 +133,8 @@ class Condition:
     @property
     def is_outside(self) -> bool:
         """Whether something keeps the device from coming as far as the rounds."""
-        return not self.has_begun and not BLOCKING.isdisjoint(self.notices)
+        is_kept_out = Cause.BYTES_SPENT in self.notices or not BLOCKING.isdisjoint(self.notices)
+        return not self.has_begun and is_kept_out
 
     def note(
         self, cause: Cause, text: str, *, members: tuple[int, ...] = (), names: tuple[str, ...] = ()

@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Annotated, Any, Literal, get_args, get_origin
 
 import typer
+from pydantic import ByteSize
 
 from peer.cli.parsing import FlagGroup, Flags, flag, name_of
 from peer.settings import PeerSettings
@@ -37,6 +38,8 @@ _HELP = {
         "--advertise HOST[:PORT]": "Address at which the others reach this device; auto finds it.",
         "--relay": "Pass on encrypted traffic for devices that nobody can connect to.",
         "--relay-limit": "Megabytes per second to relay at most.",
+        "--daily-bytes SIZE": "Bytes to send and receive in a day, such as 50MB; the device then "
+        "goes offline until its next day.",
     },
     "Pretrained or custom models, and hardware": {
         "--model MODEL": "The plan's pretrained model as hf:NAME (may download it) or hf:FOLDER; "
@@ -90,6 +93,8 @@ def setting_flags(*names: str) -> FlagGroup:
 
 def _flag_type(annotation: Any) -> Any:
     """Return a setting's type without None, limits and choices: the settings check the value."""
+    if annotation is ByteSize:
+        return str
     origin = get_origin(annotation)
     if origin in (None, list):
         return annotation

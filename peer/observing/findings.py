@@ -39,6 +39,7 @@ WORDS: Final[Mapping[str, str]] = {
     Cause.FIT_FAILED: "the fit of the common models has failed, and is tried again",
     Cause.BUDGET_SPENT: "there is no common model, and too little epsilon is left to fit one; "
     "bootstrap change --epsilon sets a higher total",
+    Cause.BYTES_SPENT: "has used its bytes for the day, and comes back by itself within 24 hours",
     Cause.UNKNOWN_TO_NODE: "the bootstrap node does not know this member",
     Cause.NODE_BEHIND: "the bootstrap node serves an earlier plan than the one in use here",
     Cause.PLAN_REFUSED: "cannot follow the changed plan; its own log has the reason",
@@ -56,9 +57,11 @@ WORDS: Final[Mapping[str, str]] = {
     Cause.COLUMNS_LACKING: "the table lacks the column {names}, which counts as missing",
 }
 """What others are told of each cause. An owner reads the notice's own text instead."""
+_BACK_WITHIN: Final = 25 * 3600.0
+"""Seconds after which a device that has used its bytes is overdue."""
 _RUNNING: Final = (Presence.ALIVE, Presence.JOINING)
 _UNSURE: Final = (Presence.SUSPECT, Presence.UNKNOWN)
-_ABOUT_ONE: Final = (Cause.PLAN_REFUSED, Cause.AWAITS_CONSENT)
+_ABOUT_ONE: Final = (Cause.BYTES_SPENT, Cause.PLAN_REFUSED, Cause.AWAITS_CONSENT)
 """Causes whose words have one device as their subject."""
 
 
@@ -130,6 +133,9 @@ def _noticed(
     for index, seen in members.items():
         if seen.condition is None:
             continue
+        spent = seen.condition.notice(Cause.BYTES_SPENT)
+        if spent is not None and seen.presence is Presence.LEFT and not seen.texts:
+            yield _offline(index, spent, now)
         stuck = stuck_causes(plan, seen.condition, now, has_begun=has_begun)
         for notice in seen.condition.notices:
             # A class stays left out while its site is away.
@@ -142,6 +148,13 @@ def _noticed(
                 since = None if notice.names else notice.since
                 is_stuck = notice.cause in stuck
                 yield Finding(notice.cause, printable(text, 1000), is_stuck, (index,), since)
+
+
+def _offline(index: int, spent: ToldNotice, now: float) -> Finding:
+    """Return what is known of a device that has left at its cap, and gives no sign of life."""
+    is_overdue = now > spent.since + _BACK_WITHIN
+    text = "has used its bytes, and has not come back" if is_overdue else WORDS[spent.cause]
+    return Finding(spent.cause, text, is_overdue, (index,), spent.since)
 
 
 def _is_arriving(seen: Sighting, now: float) -> bool:

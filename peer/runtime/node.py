@@ -55,6 +55,7 @@ from peer.runtime.changes import (
     begin_with_the_others,
     tell_of_columns,
 )
+from peer.runtime.daily_bytes import BytesSpent, DailyBytes
 from peer.runtime.data_source import prior_of
 from peer.runtime.health import Health, HealthFile, stored_fit, stored_status
 from peer.runtime.last_data import remember_data
@@ -152,14 +153,17 @@ class Peer:
             assert task is not None
             earlier_stops = task.cancelling()
             self._is_stopping: Callable[[], bool] = lambda: task.cancelling() > earlier_stops
+            start = partial(self._run, state)
+            if self._settings.daily_bytes is not None:
+                start = partial(DailyBytes(state, self._settings.daily_bytes).run, start)
             while True:
                 try:
-                    return await in_own_task(partial(self._run, state), "start")
+                    return await in_own_task(start, "start")
                 except BeganApart:
                     self._new_beginnings += 1
                     await self._in_worker(begin_with_the_others, state)
                     await asyncio.sleep(2.0**self._new_beginnings)  # while its partners give way
-                except (ModelRetired, InitialTaken):
+                except (BytesSpent, ModelRetired, InitialTaken):
                     pass
                 except PlanChanged:
                     log.info("the federation's plan has changed; going on by the new one")

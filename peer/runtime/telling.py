@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
-from peer.base.condition import Condition, Ending
+from peer.base.condition import Cause, Condition, Ending
 from peer.base.files.full_disk import end_on_full_disk, is_disk_full, says_disk_full
 from peer.errors import PanmeshError, ProtocolError, RefusedError, UnreachableError
 from peer.network.transport.transport import Transport
@@ -56,6 +56,8 @@ class Teller:
         """Try briefly to tell the nodes how the device ends."""
         if ending is Ending.INTERRUPTED and is_disk_full():  # the task that met it cancels the rest
             ending = Ending.DISK_FULL
+        if ending is Ending.INTERRUPTED and Cause.BYTES_SPENT in self._condition.notices:
+            ending = Ending.STOPPED  # or its silence would soon count as its death
 
         async def tell(address: str) -> None:
             with suppress(PanmeshError, TimeoutError):

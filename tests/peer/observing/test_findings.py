@@ -25,6 +25,7 @@ SUMS = MODELS.model_copy(update={"share": "sums"})
 NOISE = SUMS.model_copy(update={"epsilon": 4.0})
 WELL = ToldCondition()
 HARMLESS = {
+    Cause.BYTES_SPENT,
     Cause.AWAITS_THREE,
     Cause.AWAITS_CONTRIBUTORS,
     Cause.FITTING,
