@@ -16,11 +16,14 @@ from peer.network.wire.devices import AWAITS_CONSENT
 from peer.network.wire.stuck import MEETING, stuck_causes
 from peer.observing.presence import GONE, NO_MEMBER, Presence, Sighting
 from peer.plan import Plan
+from peer.plan.choice import lack_of_choice
 from peer.plan.quorum import quorum_of_round
 from peer.plan.tables.common import LEAST_MEMBERS
 
 PAUSED: Final = "paused"
 """The cause of the finding that too few members are running."""
+NO_CHOICE: Final = "no-choice"
+"""The cause of the finding that matching.k reaches the number of the other members."""
 ENDINGS: Final[Mapping[Ending, str]] = {
     Ending.ERROR: "has ended with an error; its own log has the reason",
     Ending.DISK_FULL: "has ended because its disk is full; make room, and start it again",
@@ -99,6 +102,8 @@ def findings(
         if (same := merged.setdefault(key, found)) is not found:
             since = min(filter(None, (same.since, found.since)), default=None)
             merged[key] = same._replace(peers=same.peers + found.peers, since=since)
+    if not partial and (warning := lack_of_choice(plan, plan.n or len(members))):
+        merged[NO_CHOICE] = Finding(NO_CHOICE, warning, is_stuck=False)
     return [*([] if pause is None else [pause]), *merged.values()]
 
 

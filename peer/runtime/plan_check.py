@@ -11,6 +11,7 @@ from peer.learning.task_check import check_learning, check_without_base
 from peer.matching.registry import check_method
 from peer.plan import MatchingPlan, Plan, PrivacyPlan
 from peer.plan.catalog import CUSTOM, DATA_SETS, HUB, LANGUAGE_MODEL, MODELS, OWN, model_of
+from peer.plan.choice import lack_of_choice
 from peer.plan.safety import dependent_draw
 from peer.plan.tables.common import LEAST_MEMBERS
 from peer.plan.tables.pretrained import LoraPlan
@@ -134,16 +135,9 @@ def _asks_for_cosine_of_g(matching: MatchingPlan) -> bool:
 
 
 def warn_of_choice(plan: Plan) -> None:
-    """Warn when a peer averages with all others, so that nothing is left to choose.
-
-    Of two peers that is so whatever k is.
-    """
-    k = plan.matching.k
-    if plan.traits.search and 2 < plan.n <= k + 1:
-        warn_once(
-            f"matching.k = {k}: a peer averages with all {plan.n - 1} others, and chooses none; "
-            "k should be below the size of the smallest cluster"
-        )
+    """Warn when a peer averages with all others, so that nothing is left to choose."""
+    if warning := lack_of_choice(plan):
+        warn_once(warning)
 
 
 def knows_clusters(plan: Plan, *, data: str | None) -> bool:

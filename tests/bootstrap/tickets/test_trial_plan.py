@@ -4,10 +4,14 @@ import pytest
 import torch
 from torch.utils.data import DataLoader, TensorDataset
 
+from bootstrap.cli.main import check
 from bootstrap.cli.tickets import init
 from panmesh import Plan, simulate_sites
+from peer.base.logs import warn_once
 from peer.errors import UserError
 from peer.learning.training.tailoring import Sizes, tailored
+from peer.observing.findings import findings
+from peer.observing.presence import Presence, Sighting
 from tests.support.simulator import tables
 from tests.support.simulator.seams import simulate
 from tests.support.simulator.world import World
@@ -81,6 +85,18 @@ def test_more_and_other_devices_than_a_trial_had_learn_on_by_its_plan(tmp_path):
 def test_who_learns_by_a_trials_plan_and_for_how_long(tmp_path, keys, options, expected):
     fleet = founded(tmp_path, Plan(**TRIAL, **keys), **options)
     assert (fleet.n, fleet.quorum, fleet.rounds, fleet.until, fleet.pace) == expected
+
+
+@pytest.mark.parametrize(("members", "is_warned"), [(4, True), (5, False)])
+def test_init_check_and_status_warn_if_k_leaves_no_choice(tmp_path, caplog, members, is_warned):
+    warn_once.cache_clear()
+    plan = founded(tmp_path, method="panm-grad", min_peers=members)
+    warn_once.cache_clear()
+    check(tmp_path / "fleet" / "plan.toml")
+    assert caplog.text.count("until there are 5 devices") == 2 * is_warned
+    sightings = {index: Sighting(Presence.ALIVE) for index in range(members)}
+    found = findings(plan, sightings, 0.0, partial=False)
+    assert [(own.cause, own.is_stuck) for own in found] == [("no-choice", False)] * is_warned
 
 
 def test_a_plan_of_another_name_stays_as_it_is(tmp_path):
