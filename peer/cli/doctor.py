@@ -33,6 +33,7 @@ from peer.runtime.omissions import warn_of_columns_let_in
 from peer.runtime.owner.guard import Guard
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import CHECKPOINTS, newest_checkpoint
+from peer.storage.kept_models import MOST_KEPT, kept_models
 from peer.storage.state import stored_spent
 
 LEAST_FREE: Final = 50 * 10**6
@@ -198,7 +199,10 @@ def _disk(settings: PeerSettings) -> Iterator[Finding]:
     sizes = [0]
     with suppress(OSError):  # a running peer replaces them
         sizes += [file.stat().st_size for file in state.glob(CHECKPOINTS)]
-    free, needed = shutil.disk_usage(nearest).free, LEAST_FREE + 3 * max(sizes)
+    kept = len(kept_models(state))
+    still_to_keep = max(0, MOST_KEPT - kept) if kept else 0
+    free = shutil.disk_usage(nearest).free
+    needed = LEAST_FREE + (3 + still_to_keep) * max(sizes)
     text = f"{human_bytes(free)} free for {state}"
     if free < needed:
         hint = f"free {human_bytes(needed)}, or give another --state"

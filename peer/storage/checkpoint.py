@@ -29,6 +29,7 @@ from peer.errors import StateError
 from peer.learning.learner import Learner, LocalState, Manifest, Vector, digest, local_state
 from peer.learning.trial import other_model
 from peer.network.wire.messages import Index, Round
+from peer.storage.repeated import Slice, slices_of
 from peer.wording import flag
 
 log = logging.getLogger(__name__)
@@ -89,7 +90,9 @@ class _Meta(BaseModel):
     counters: dict[str, int]
     data_schema: Schema | None = None
     frozen: str = ""
-    from_before: FromRoundBefore | None = None  # up to version 12, each file had all its vectors
+    # Up to version 12, a file had all its tensors in full, and neither of these.
+    from_before: FromRoundBefore | None = None
+    slices: dict[str, Slice] = {}
 
 
 @dataclass
@@ -131,6 +134,17 @@ class Checkpoint(PeerState, _Owner):
 
     def encoded(self) -> Iterable[Part]:
         """Return the content of its file."""
+        model = np.ascontiguousarray(self.model, dtype=np.float32)
+        tensors: LocalState = {}
+        if not np.array_equal(self.own, self.model):
+            tensors[_OWN] = np.ascontiguousarray(self.own, dtype=np.float32)
+        for name, vector in ((_PREVIOUS, self.previous), (_PERSONAL, self.personal)):
+            if vector is not None:
+                tensors[name] = np.ascontiguousarray(vector, dtype=np.float32)
+        tensors |= {f"{_LOCAL}{name}": value for name, value in self.local.items()}
+        slices = {} if self.personal is None else slices_of(model, tensors)
+        written = {name: value for name, value in tensors.items() if name not in slices}
+        tensors = {_MODEL: model, **written}
         meta = _Meta(
             plan=self.plan,
             index=self.index,
@@ -140,14 +154,8 @@ class Checkpoint(PeerState, _Owner):
             data_schema=self.schema,
             frozen=self.frozen,
             from_before=self.from_before,
+            slices=slices,
         ).model_dump_json()
-        tensors: LocalState = {_MODEL: np.ascontiguousarray(self.model, dtype=np.float32)}
-        if not np.array_equal(self.own, self.model):
-            tensors[_OWN] = np.ascontiguousarray(self.own, dtype=np.float32)
-        for name, vector in ((_PREVIOUS, self.previous), (_PERSONAL, self.personal)):
-            if vector is not None:
-                tensors[name] = np.ascontiguousarray(vector, dtype=np.float32)
-        tensors |= {f"{_LOCAL}{name}": value for name, value in self.local.items()}
         metadata = STATE.metadata | {"meta": meta, "sha256": checksum(meta, tensors)}
         return tensor_file(tensors, metadata)
 
@@ -274,10 +282,11 @@ def _read(path: Path) -> Checkpoint | None:
             metadata = file.metadata() or {}
             tensors = {name: file.get_tensor(name) for name in file.keys()}  # noqa: SIM118
         model = tensors[_MODEL]
-        own, previous = tensors.get(_OWN, model), tensors.get(_PREVIOUS)
         meta = _Meta.model_validate_json(metadata["meta"])
         whole = checksum(metadata["meta"], tensors) == metadata["sha256"]
         version_1 = not whole and is_version_1(metadata["meta"], tensors, metadata["sha256"])
+        tensors |= {name: place.of(model) for name, place in meta.slices.items() if whole}
+        own, previous = tensors.get(_OWN, model), tensors.get(_PREVIOUS)
         vectors = [v for v in (model, own, previous, tensors.get(_PERSONAL)) if v is not None]
         whole = (whole or version_1) and all(v.dtype == np.float32 and v.ndim == 1 for v in vectors)
     except (OSError, SafetensorError, KeyError, TypeError, ValueError):

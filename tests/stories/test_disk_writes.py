@@ -16,10 +16,26 @@ from peer.storage.checkpoint import newest_checkpoint
 from tests.support.simulator.seams import simulate, simulated
 from tests.support.simulator.world import World
 
-WIDTH = 4_545
-"""It gives the simulator's module 50,029 weights."""
 PACE = 600
 RENEWAL = 10
+
+
+def module(_, classes):
+    """Return a network of 50,436 weights for signals [3, 64] of four classes."""
+    from torch import nn
+
+    return nn.Sequential(nn.Flatten(), nn.Linear(192, 256), nn.ReLU(), nn.Linear(256, classes))
+
+
+def join_with_signals(world, name, count=80):
+    site = world.invite(name)
+    labels = np.arange(count) % 4
+    waves = np.sin(np.arange(64) * (1 + labels[:, None, None]) / 8)
+    noise = np.random.default_rng(ord(name)).normal(0, 4, (count, 3, 64))
+    np.savez(site.table, x=(waves + noise).astype(np.float32), y=labels)
+    site.settings["model"] = f"{__name__}:module"
+    site.start()
+    return site
 
 
 async def written_during(world, seconds):
@@ -62,10 +78,7 @@ async def written_during(world, seconds):
 @simulated
 async def test_a_round_at_rest_writes_at_most_one_and_a_half_models(tmp_path, method):
     async with World(tmp_path, model="custom", min_peers=3, keys={"method": method}) as world:
-        sites = [world.invite(name) for name in "abc"]
-        for site in sites:
-            site.install(width=WIDTH)
-            site.start()
+        sites = [join_with_signals(world, name) for name in "abc"]
         await world.until(lambda: all(site.has_model for site in sites))
         await world.wait(PACE / 2)
         before = sites[0].round

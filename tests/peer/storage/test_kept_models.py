@@ -10,7 +10,7 @@ import pytest
 
 from panmesh import Plan
 from peer.network.wire.counters import Counters
-from peer.storage.checkpoint import PeerState, newest_checkpoint, usable_checkpoint
+from peer.storage.checkpoint import Checkpoint, PeerState, newest_checkpoint, usable_checkpoint
 from peer.storage.generations import directory_in_use
 from peer.storage.kept_models import kept_models, pin_model
 from peer.storage.recorder import Recorder
@@ -100,3 +100,13 @@ def test_either_checkpoint_is_enough_to_go_on(tmp_path, damaged, t):
     (tmp_path / f"checkpoint-{damaged}.safetensors").write_text("damaged")
     found = resumed(tmp_path)
     np.testing.assert_equal([found.model, found.own, found.previous], [model(t), model(t), None])
+
+
+def test_tensors_that_repeat_the_model_are_written_once(tmp_path):
+    weights = np.arange(10_000, dtype=np.float32)
+    local = {"same": weights[1000:].reshape(90, 100), "other": weights[:600:2]}
+    with StateDirectory(tmp_path) as state:
+        state.save(Checkpoint("", 0, 1, weights, weights, {}, {}, local=local, personal=weights))
+        found = state.newest()
+    np.testing.assert_equal([found.model, found.personal, found.local], [weights, weights, local])
+    assert (tmp_path / found.file_name).stat().st_size < 1.1 * weights.nbytes
