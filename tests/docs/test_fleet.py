@@ -1,0 +1,76 @@
+"""fleet.md does what it says: its commands are rehearsed in order, on loopback."""
+
+import re
+from pathlib import Path
+
+import httpx
+import pytest
+
+from peer.storage.checkpoint import usable_checkpoint
+from peer.storage.generations import directory_in_use
+from peer.storage.kept_models import kept_models
+from simulations.running.launcher import free_port
+from tests.support.shell import Shell
+
+PAGE = (Path(__file__).parents[2] / "docs/guides/fleet.md").read_text(encoding="utf-8")
+SCRIPT = re.findall(r"^```python\n(.*?)^```$", PAGE, flags=re.M | re.S)[0]
+
+
+@pytest.mark.system
+@pytest.mark.timeout(900)
+def test_the_guide_takes_a_fleet_from_its_first_device_to_a_rollback(tmp_path):
+    (tmp_path / "pump.py").write_text(SCRIPT, encoding="utf-8")
+    port = free_port()
+    page = PAGE.replace(":7700", f":{free_port()}").replace(":7701", f":{port}")
+    lines = re.findall(r"^\$ (.*)", page, flags=re.M)
+    north = tmp_path / "north"
+
+    def go_on_to(words, number=""):
+        """Run the next commands, up to one with these words, and return what that prints."""
+        line = said = ""
+        while words not in line:
+            line = lines.pop(0).replace("NUMBER", number)
+            if line.endswith("# keeps running"):
+                name = "serve" if "serve" in line else re.findall(r"--state (\w+)", line)[0]
+                shell.start(name, line)
+            else:
+                said = shell.run(line)
+        return said
+
+    def served_classes():
+        return len(httpx.get(f"http://127.0.0.1:{port}/", trust_env=False).json()["classes"])
+
+    with Shell(tmp_path) as shell:
+        go_on_to("--name south")
+        shell.wait_for("north", "verdict of north")
+        assert "48" in go_on_to("bootstrap status")
+        go_on_to("peer serve")
+        shell.wait_for("serve", str(port))
+        assert served_classes() == 3
+
+        go_on_to("north.npz 4")
+        shell.until(lambda: "would bring it in" in shell.run("bootstrap status"))
+        go_on_to("bootstrap change")
+        shell.wait_for("north", "keeping 4 of 6 tensors.*verdict of north")
+        assert served_classes() == 4
+
+        go_on_to("plan.toml")
+        shell.wait_for("north", "weight_decay.*resuming after round")
+
+        go_on_to("peer --state north")
+        shell.wait_for("north", "waits for the same module")
+        assert "south" in go_on_to("--module-of")
+        shell.wait_for("south", "waits for the same module")
+        go_on_to("peer --state south")
+        shell.wait_for("north", "keeping 3 of 6 tensors.*verdict of north")
+
+        go_on_to("peer rollback")
+        pinned = kept_models(north)[-1]
+        go_on_to("peer rollback", pinned.name)
+        shell.until(lambda: usable_checkpoint(north).t > usable_checkpoint(pinned).t)
+        assert "pinned" in go_on_to("peer predict")
+        assert directory_in_use(north) == pinned
+        go_on_to("--lift")
+        assert directory_in_use(north) == north
+    assert not lines
+    assert len((tmp_path / "predictions.csv").read_text().splitlines()) == 401
