@@ -51,6 +51,7 @@ nav:
       - From Python: guides/python.md
       - Your PyTorch code: guides/own-code.md
       - Setting up a consortium: guides/consortium.md
+      - A fleet of devices: guides/fleet.md
       - What leaves a site: guides/what-leaves.md
       - Using the model: guides/using-the-model.md
       - A site's report: guides/site-report.md

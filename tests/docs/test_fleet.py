@@ -1,9 +1,11 @@
 """fleet.md does what it says: its commands are rehearsed in order, on loopback."""
 
+import json
 import re
+from contextlib import closing
+from http.client import HTTPConnection
 from pathlib import Path
 
-import httpx
 import pytest
 
 from peer.storage.checkpoint import usable_checkpoint
@@ -38,7 +40,9 @@ def test_the_guide_takes_a_fleet_from_its_first_device_to_a_rollback(tmp_path):
         return said
 
     def served_classes():
-        return len(httpx.get(f"http://127.0.0.1:{port}/", trust_env=False).json()["classes"])
+        with closing(HTTPConnection("127.0.0.1", port)) as connection:
+            connection.request("GET", "/")
+            return len(json.load(connection.getresponse())["classes"])
 
     with Shell(tmp_path) as shell:
         go_on_to("--name south")
