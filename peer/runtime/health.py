@@ -17,7 +17,7 @@ import psutil
 from peer.base.condition import Ending, HeldFit
 from peer.base.files.formats import STATE
 from peer.base.names import printable
-from peer.errors import StateError, UserError
+from peer.errors import StateError, UserError, first_failure
 from peer.metrics.rows import MetricRow
 from peer.network.transport.activity import Activity
 from peer.network.wire.conditions import ToldCondition, ToldFit
@@ -138,6 +138,8 @@ class HealthFile:
         if ending is not Ending.INTERRUPTED:
             report["stopped"] = True
         if ending in (Ending.ERROR, Ending.DISK_FULL):
+            if isinstance(error, BaseExceptionGroup):
+                error = first_failure(error)
             words = repr(error)
             if isinstance(error, UserError | StateError):
                 words = "; ".join(filter(None, (error.message, error.hint)))

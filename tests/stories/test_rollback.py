@@ -77,6 +77,14 @@ def test_an_export_follows_the_pin(state, tmp_path, flags):
     assert load_model(tmp_path / "out.safetensors").checkpoint.t == 4
 
 
+def test_the_report_follows_the_pin(state, tmp_path):
+    peer(f"report --local --state {state} --out {tmp_path}/page.html")
+    page = (tmp_path / "page.html").read_text()
+    assert "Model 1 is pinned" in page
+    assert "round 4" in page
+    assert "round 6" not in page
+
+
 def test_status_tells_of_the_pin(state):
     assert "model 1 is pinned" in peer(f"status --state {state} --local")
 

@@ -31,7 +31,8 @@ from peer.observing.directories import Directories
 from peer.observing.federation_log import FederationLog
 from peer.plan import Plan
 from peer.storage.checkpoint import usable_checkpoint
-from peer.storage.generations import model_directory, stored_plan
+from peer.storage.generations import directory_in_use, stored_plan
+from peer.storage.kept_models import KEPT
 from peer.storage.state import NOTES
 from peer.views.report import quality, records
 from peer.views.report.differences import differences
@@ -63,7 +64,7 @@ def site_report(
     Raises UserError for `data` or a `threshold` that cannot be used and for a directory that is no
     state, and StateError for a damaged one.
     """
-    folder = model_directory(state)
+    folder = directory_in_use(state)
     records_of = Directories([folder])
     records_of.look()
     seen, plan = records_of.log, records_of.log.plan
@@ -92,6 +93,7 @@ def site_report(
         gain=records.gain(seen, federation),
         is_earlier=folder != state, sent=records.departures(state, stored_plan(state) or plan),
         is_alone=folder.parent == state / "alone", groups=records.likeness(seen, model),
+        pinned=folder.name if folder.parent == state / KEPT else None,
         today=time.strftime("%Y-%m-%d %H:%M"), **page,
     )  # fmt: skip
 
