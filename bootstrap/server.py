@@ -19,6 +19,7 @@ import zmq.asyncio
 
 from bootstrap.registry.conditions import Conditions
 from bootstrap.registry.entrance import Entrance
+from bootstrap.registry.last_start import LastStart, check_continues
 from bootstrap.registry.peers import Peers
 from bootstrap.registry.progress import Progress
 from bootstrap.registry.results import Results, plan_in
@@ -45,6 +46,7 @@ from peer.network.wire.messages import (
     shared,
 )
 from peer.plan import Plan
+from peer.plan.history import adjusted
 from peer.storage.health_file import HealthSchedule
 from peer.storage.run_directory import HEALTH, write_json
 
@@ -71,7 +73,8 @@ class BootstrapNode:
             await node.serve()
 
     Args:
-        plan: what the federation runs. With more rounds than the state's plan, it goes on.
+        plan: what the federation runs. With more rounds than the state's plan, or other values of
+            training or of waiting, it goes on.
         listen: HOST:PORT; port 0 takes any free one. A coordinator takes the next port, too.
         state: directory that keeps the registry and the coordinator's state across restarts; None
             keeps nothing.
@@ -108,6 +111,10 @@ class BootstrapNode:
         clock: Callable[[], float] = time.monotonic,
         admissions: Entrance | None = None,
     ) -> None:
+        # With tickets, the federation's directory keeps the plan that was served.
+        self._keeps_plan_in = state if admissions is None else None
+        if self._keeps_plan_in and (last := LastStart.of(self._keeps_plan_in)):
+            plan = adjusted(plan, last.plan)
         self.plan = plan = plan_in(state, plan)
         self._toml = plan_text(plan)
         self._state, self._exit_when_done, self._clock = state, exit_when_done, clock
@@ -149,6 +156,8 @@ class BootstrapNode:
         async with AsyncExitStack() as entered:
             if self._state is not None:
                 entered.enter_context(hold_directory(self._state))
+                if self._keeps_plan_in:
+                    check_continues(self._keeps_plan_in, self.plan)
                 self._peers.load(self._state)
                 entered.callback(self._peers.keep_results, at_once=True)
             if self.plan.traits.is_central:
@@ -158,6 +167,10 @@ class BootstrapNode:
             if self.plan.traits.is_central or self._keeps_encoding:
                 self._peers.encoding.load()
             await entered.enter_async_context(self._entrance.connected(self._toml))
+            if self._keeps_plan_in:
+                has_keys = self._transport.credentials is not None
+                started = LastStart(toml=self._toml, address=self.address, has_keys=has_keys)
+                started.keep(self._keeps_plan_in)
             self._entered = entered.pop_all()
         log.info(
             "federation %s (%s, %s) meets at %s",

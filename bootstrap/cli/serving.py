@@ -120,9 +120,13 @@ def _observer(node: BootstrapNode, page: Page) -> FederationObserver:
     from peer.observing.members import FederationObserver
 
     own = None if page.federation is None else Credentials(IdentityKey.generate(), page.federation)
-    host, port = parse_address(node.address.rpartition("@")[2], listening=True)
-    here = HostPort("127.0.0.1" if host in WILDCARDS else host, port)
-    return FederationObserver([str(here)], credentials=own)
+    return FederationObserver([local_address(node.address)], credentials=own)
+
+
+def local_address(listening: str) -> str:
+    """Return where this machine reaches a node without tickets, given where that listens."""
+    host, port = parse_address(listening.rpartition("@")[2], listening=True)
+    return str(HostPort("127.0.0.1" if host in WILDCARDS else host, port))
 
 
 async def _show_directory(path: Path, page: Page) -> None:

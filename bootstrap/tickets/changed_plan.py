@@ -52,7 +52,7 @@ def text_for(plan: Plan, text: str) -> str:
         before = _dotted(Plan.from_toml(text))
         after = _dotted(plan)
         keys = {key: after.get(key) for key in before | after if before.get(key) != after.get(key)}
-        if Plan.from_toml(changed := edited(text, keys)) == plan:
+        if Plan.from_toml(changed := plan.commented(edited(text, keys))) == plan:
             return changed
     return plan.to_toml()
 

@@ -16,20 +16,22 @@ import tomli_w
 from pydantic import BaseModel, ConfigDict, ValidationError
 
 from bootstrap.registry.device_log import keeping_absences
+from bootstrap.registry.last_start import log_changes
 from bootstrap.registry.results import front_in, plan_in
 from bootstrap.tickets.invitations import Invitations, Saved
 from peer.base.files.atomic import OWNER_ONLY, make_private, sync_directory, write_atomically
 from peer.base.files.user_files import parse_toml, text_of
 from peer.base.names import shown
 from peer.errors import StateError, UserError
+from peer.joining.task_guess import awaits_task
 from peer.network.security.identity import IdentityKey
 from peer.network.security.ticket import MAX_ADDRESSES, Ticket
 from peer.network.wire.address import BOOTSTRAP_PORT, WILDCARDS, HostPort, parse_address
 from peer.network.wire.messages import plan_text
 from peer.plan import Plan
+from peer.plan.history import adjusted, obstacles, obstacles_text
 from peer.plan.mistakes import describe
 from peer.plan.omissions import kept_out, let_in
-from peer.plan.plan import ADJUSTABLE
 from peer.runtime.plan_check import check_plan
 from peer.storage.run_directory import EARLIER, INVITATIONS, NODE_KEY, PLAN, START
 
@@ -167,12 +169,21 @@ class FederationDirectory:
         return IdentityKey.load(self.path / NODE_KEY)
 
     def plan(self, file: Path | None = None) -> Plan:
-        """Return its plan, or that of another file."""
+        """Return its plan, or that of another file; as an adjustment, where it is one."""
         plan = checked(Plan.load(file or self.path / PLAN))
         if plan.start is not None:
             from peer.storage.start import Start
 
             Start.of(self.path / START).check(plan)
+        saved = self.invitations.read()
+        if not (text := (saved.recovered or saved.served).text):
+            return plan
+        before = Plan.from_toml(text)
+        joined = sum(own.card is not None for own in saved.invitations)
+        # Devices may have finished rounds of which the node has not heard yet.
+        may_have_begun = joined >= before.quorum and not awaits_task(before)
+        if may_have_begun or front_in(self.run):
+            return checked(adjusted(plan, before))
         return plan
 
     def addresses(self) -> Addresses:
@@ -213,6 +224,7 @@ class FederationDirectory:
             if front_in(self.run):  # a backup from before the first start was unpacked over it
                 self._put_aside(self.run, _LOST)
             return
+        log_changes(served, plan_in(self.run, plan))
         if lost := let_in(kept_out(served), plan):
             log.warning(
                 "this plan no longer keeps out %s; table.omit lists the columns to ignore",
@@ -268,21 +280,10 @@ def check_change(directory: FederationDirectory, plan: Plan) -> None:
         return
     wanted = plan_in(run, plan)
     if wanted.digest != served.digest:
-        keys = _differences(served.model_dump(), wanted.model_dump())
-        fixed = [key for key in keys if key not in ADJUSTABLE]
-        fixed = [key for key in fixed if key != "rounds"] or fixed
+        fixed = obstacles(wanted, served)
         raise UserError(
-            f"the plan's file changes {', '.join(fixed[:4])}, but learning has begun",
-            "run bootstrap change: the members then learn a new model by this file. Without that, "
-            "only the rounds and their pace may change",
+            f"the plan's file changes {', '.join([*fixed][:4])}, but learning has begun: "
+            + obstacles_text(fixed),
+            "undo that edit, or run bootstrap change: the members then learn a new model by this "
+            "file",
         )
-
-
-def _differences(one: dict[str, object], other: dict[str, object]) -> list[str]:
-    found = []
-    for key, value in one.items():
-        if isinstance(value, dict) and isinstance(theirs := other.get(key), dict):
-            found += [f"{key}.{name}" for name in _differences(value, theirs)]
-        elif value != other.get(key):
-            found.append(key)
-    return found

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -12,13 +13,14 @@ import zmq.asyncio
 from peer.base.tasks import Start, background
 from peer.errors import UserError
 from peer.joining.enrolment import enrol
-from peer.joining.errands import served_plan
+from peer.joining.errands import RETRY, served_plan
 from peer.joining.joining import Joining
 from peer.network.transport.endpoint import Shaper
 from peer.network.transport.transport import Transport
 from peer.network.wire.address import WILDCARDS, HostPort, facing, key_of, parse_address, with_key
 from peer.plan import Plan
-from peer.plan.history import continued
+from peer.plan.adjustment import TUNABLE, values_of, with_values
+from peer.plan.history import continued, resumed
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import Checkpoint
 from peer.storage.state import StateDirectory
@@ -28,6 +30,9 @@ if TYPE_CHECKING:
     from peer.network.security.membership_file import Credentials
 
 log = logging.getLogger(__name__)
+
+_PATIENCE = 10.0
+"""Seconds for a node to tell its plan, while the rounds go on."""
 
 
 class ByAddress(Joining):
@@ -79,6 +84,8 @@ class ByAddress(Joining):
         if plan is None and settings.plan is not None:
             plan = Plan.load(settings.plan)
         remembered = self._remembered()
+        if plan is not None and checkpoint is not None and remembered is not None:
+            plan = resumed(plan, remembered, checkpoint.t)
         if plan is not None and index is not None:
             if index >= plan.places:
                 raise UserError(flag("index", index) + f" is not in 0..{plan.places - 1}")
@@ -94,7 +101,29 @@ class ByAddress(Joining):
             plan, index = await self._ask_for_place(plan, remembered)
         if checkpoint is not None and remembered is not None:
             plan = continued(plan, remembered, checkpoint.t)
+            if remembered.adjusted_keys:  # its start may have failed by those values
+                served = await served_plan(self.transport, settings.bootstrap, checkpoint.index)
+                plan = self._following(plan, served or plan)
         return plan, index
+
+    def _following(self, plan: Plan, served: Plan) -> Plan:
+        """Return a plan with the training and the waiting that its federation's node serves."""
+        if served.digest != plan.digest:
+            return plan
+        may_have_own_pace = self.settings.plan is not None or self.settings.index is not None
+        keys = TUNABLE if may_have_own_pace else (*TUNABLE, "pace")
+        return with_values(plan, values_of(served, keys)).founded_as(plan.founding)
+
+    async def adjusted_plan(self, plan: Plan, index: int, node_is_new: asyncio.Event) -> Plan:
+        while True:
+            await node_is_new.wait()
+            node_is_new.clear()
+            served = await served_plan(self.transport, self.settings.bootstrap, index, _PATIENCE)
+            if served is None:
+                await asyncio.sleep(RETRY)
+                node_is_new.set()
+            elif (newer := self._following(plan, served)) != plan:
+                return newer
 
     async def _ask_for_place(
         self,

@@ -31,11 +31,13 @@ RETRY: Final = 5.0
 _FAILURES: Final = (UnreachableError, RefusedError, ProtocolError)
 
 
-async def served_plan(transport: Transport, bootstrap: Sequence[str], index: int) -> Plan | None:
-    """Return the plan that a bootstrap node serves now; None if none answers at once."""
+async def served_plan(
+    transport: Transport, bootstrap: Sequence[str], index: int, patience: float = PATIENCE
+) -> Plan | None:
+    """Return the plan that a bootstrap node serves now; None if none answers in time."""
     for address in map(dial_address, bootstrap):
         with suppress(*_FAILURES):
-            reply, _ = await transport.request(address, Enrol(index=index), timeout=PATIENCE)
+            reply, _ = await transport.request(address, Enrol(index=index), timeout=patience)
             return Plan.from_toml(reply.toml, source="the bootstrap node's plan")
     return None
 

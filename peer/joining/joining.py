@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from abc import ABC, abstractmethod
 from contextlib import AbstractAsyncContextManager
 
@@ -61,6 +62,16 @@ class Joining(ABC):
 
     async def longer_plan(self, plan: Plan, index: int) -> Plan | None:  # noqa: ARG002
         """Return the finished `plan` with more rounds, if it has got more meanwhile."""
+        return None
+
+    async def adjusted_plan(
+        self,
+        plan: Plan,  # noqa: ARG002
+        index: int,  # noqa: ARG002
+        node_is_new: asyncio.Event,  # noqa: ARG002
+    ) -> Plan | None:
+        """Wait until the operator has adjusted the `plan`, and return it; None at once if this way
+        hears of that otherwise. `node_is_new` is set whenever a node may have been restarted."""
         return None
 
     def _remembered(self) -> Plan | None:

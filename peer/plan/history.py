@@ -1,14 +1,57 @@
-"""How a federation's plan stays the same one when its rounds are raised, and across releases.
+"""How a federation's plan stays the same one when it is edited, and across releases.
 
 A federation is known by the plan that it was founded with. Later rounds are stated beside that
-plan (`until`), so raising them changes no digest, and every state stays valid.
+plan (`until`), so raising them changes no digest, and every state stays valid. The same holds
+for the keys of `peer.plan.adjustment`.
 """
 
 from __future__ import annotations
 
+from peer.plan.adjusted_text import ADJUSTED, with_comment
+from peer.plan.adjustment import changed_keys, obstacle, values_of
 from peer.plan.digests import digest_of, first_keys
 from peer.plan.periods import OPEN
-from peer.plan.plan import Plan
+from peer.plan.plan import ADJUSTABLE, Plan
+
+
+def adjusted(wanted: Plan, before: Plan) -> Plan:
+    """Return an edited plan as an adjustment of the federation that has run `before`.
+
+    Where `wanted` has `obstacles` other than its rounds, it is returned as it is.
+    """
+    plan = wanted.founded_as(before.founding)
+    is_same = plan.model_copy(update={"rounds": before.rounds}).digest == before.digest
+    return plan if is_same else wanted
+
+
+def served_text(plan: Plan) -> str:
+    """Return the TOML of a plan that devices of every release can follow."""
+    in_use = values_of(plan, plan.adjusted_keys)
+    return with_comment(plan.founding.to_toml(), plan.digest, ADJUSTED, in_use)
+
+
+def obstacles(wanted: Plan, before: Plan) -> dict[str, str]:
+    """Return the keys that keep `wanted` from continuing `before`, each with the reason."""
+    founding = before.founding
+    free = {*ADJUSTABLE, "final.verdict"}
+    if wanted.last >= before.rounds or before.until is not None:
+        free.add("rounds")
+    keys = [key for key in changed_keys(founding, wanted) if key not in free]
+    return {key: reason for key in keys if (reason := obstacle(key, founding, wanted))}
+
+
+def obstacles_text(reasons: dict[str, str]) -> str:
+    """Return the first few `obstacles` in words."""
+    return "; ".join([f"{key} {reason}" for key, reason in reasons.items()][:4])
+
+
+def resumed(wanted: Plan, before: Plan, t: int) -> Plan:
+    """Return the plan of a peer that has run `before` to round t, and whose file says `wanted`.
+
+    A finished run takes no other values, since its results would then seem to be theirs.
+    """
+    plan = continued(adjusted(wanted, before), before, t)
+    return plan if t < plan.last or values_of(plan) == values_of(before) else wanted
 
 
 def continued(wanted: Plan, before: Plan, t: int) -> Plan:
@@ -33,7 +76,7 @@ def continued(wanted: Plan, before: Plan, t: int) -> Plan:
 
 def former_digests(plan: Plan) -> tuple[str, ...]:
     """Return the digest that release f270cb2 gave a plan; none if that release had no such plan."""
-    explicit = plan.model_copy(update={"defence": plan.defence_in_use})
+    explicit = plan.founding.model_copy(update={"defence": plan.defence_in_use})
     table = first_keys(explicit.model_dump(mode="json"))
     try:
         same = plan.model_validate(table).digest == plan.digest

@@ -16,6 +16,8 @@ from pydantic import Field, ValidationError, field_validator, model_validator
 from peer.base.files.formats import RUN
 from peer.base.files.user_files import parse_toml, text_of
 from peer.errors import UserError
+from peer.plan.adjusted_text import FOUNDED, read_comment, with_comment
+from peer.plan.adjustment import changed_keys, obstacle, values_of, with_values
 from peer.plan.catalog import LANGUAGE_MODEL, OWN, model_of
 from peer.plan.digests import digest_of, without_new_defaults
 from peer.plan.methods import AUTO, BY_SUMS, USUAL_GATE, MethodTraits, traits_of
@@ -204,6 +206,9 @@ class Plan(PlanTable):
     final: FinalPlan = FinalPlan()
     privacy: PrivacyPlan = PrivacyPlan()
     network: NetworkPlan = NetworkPlan()
+
+    # The founding values of the adjusted keys. They are no key, so no dump or digest has them.
+    _founding_values: tuple[tuple[str, Any], ...] = ()
 
     @model_validator(mode="before")
     @classmethod
@@ -611,11 +616,32 @@ class Plan(PlanTable):
         return without_new_defaults(table, self.model_dump(mode="json", exclude_defaults=True))
 
     @property
+    def adjusted_keys(self) -> list[str]:
+        """The dotted keys that have other values than the federation was founded with."""
+        return [key for key, _ in self._founding_values]
+
+    @property
+    def founding(self) -> Self:
+        """The plan before any key of training or of waiting was adjusted."""
+        if not self._founding_values:
+            return self
+        plan = with_values(self, dict(self._founding_values))
+        plan._founding_values = ()
+        return plan
+
+    def founded_as(self, founding: Plan) -> Self:
+        """Return these values as an adjustment of `founding`, in those keys that allow it."""
+        keys = [key for key in changed_keys(founding, self) if not obstacle(key, founding, self)]
+        plan = self.model_copy()
+        plan._founding_values = tuple(values_of(founding, keys).items())
+        return plan
+
+    @property
     def digest(self) -> str:
-        """32 hex digits; equal iff the plans are, but for the `ADJUSTABLE` keys."""
+        """32 hex digits; equal iff the `founding` plans are, but for the `ADJUSTABLE` keys."""
         key = id(self), self.traits  # a method of one's own may be registered later
         if key not in _DIGESTS:
-            _DIGESTS[key] = self._digest()
+            _DIGESTS[key] = self.founding._digest()
             weakref.finalize(self, _DIGESTS.pop, key, None)
         return _DIGESTS[key]
 
@@ -644,7 +670,21 @@ class Plan(PlanTable):
 
     def to_toml(self) -> str:
         """Return the plan as TOML that `from_toml` reads back."""
-        return tomli_w.dumps(self._dump(exclude_none=True))
+        return self.commented(tomli_w.dumps(self._dump(exclude_none=True)))
+
+    def commented(self, text: str) -> str:
+        """Return a TOML text of this plan's keys, with its founding values if it was adjusted."""
+        digest = self.digest if self._founding_values else ""
+        return with_comment(text, digest, FOUNDED, dict(self._founding_values))
+
+    def _as_commented(self, text: str) -> Self:
+        if (stated := read_comment(text, self)) is None:
+            return self
+        digest, founding, in_use = stated
+        plan = in_use.founded_as(founding)
+        # The stated digest is never taken over. It only voids the comment in a file that has since
+        # become another plan, as by bootstrap change.
+        return plan if plan.digest == founding.digest == digest else self
 
     @classmethod
     def from_toml(cls, text: str, *, source: str = "the plan") -> Self:
@@ -655,7 +695,7 @@ class Plan(PlanTable):
         except ValueError as error:
             raise UserError(f"{source} is not valid TOML: {error}") from None
         try:
-            return cls.model_validate(table)
+            return cls.model_validate(table)._as_commented(text)
         except ValidationError as error:
             hint = 'the manual\'s "Keys of a plan" lists every key'
             if any(item["type"] == "extra_forbidden" for item in error.errors()):

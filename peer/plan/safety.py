@@ -14,6 +14,7 @@ from peer.errors import UserError
 from peer.plan.plan import Plan
 from peer.plan.tables.common import PlanTable
 from peer.plan.tables.data import TablePlan
+from peer.plan.tables.training import LEAST_IN_ROUND
 from peer.wording import Phrase, flag, option
 
 
@@ -81,8 +82,6 @@ EFFECTS: Final = {key: effect for effect, keys in _KEYS_BY_EFFECT.items() for ke
 GROUPS_REVEAL: Final = "the members learn who is in which group, and each group's totals"
 """What owners and operators are told of a plan that finds groups."""
 
-LEAST_IN_ROUND: Final = 10
-"""[choice] Rows that a round must train on, where the mean of the networks has no noise."""
 MOST_TESTED: Final = 0.5
 """[choice] The largest share of its rows that a plan may keep out of a site's sums."""
 
@@ -116,8 +115,7 @@ def check_rows(plan: Plan) -> None:
         return
     if table.test is not None and table.test > MOST_TESTED:
         raise _unsafe("table.test", "leaves under half of this site's rows in the sums")
-    batch = 1 if "batch" in training.tailor else training.batch  # a loader's may be any
-    if training.steps is not None and training.steps * batch < LEAST_IN_ROUND:
+    if training.may_take_few_rows:
         raise _unsafe("training.steps", f"trains on under {LEAST_IN_ROUND} rows in a round")
 
 

@@ -11,6 +11,7 @@ from peer.base.files.checksummed import Checksummed
 from peer.errors import UserError
 from peer.learning.training.budget import SharedBudget
 from peer.plan import Plan
+from peer.plan.adjustment import OF_ROWS, values_of
 from peer.plan.safety import check_classified, check_rows
 from peer.runtime.last_data import has_own_rows, spare_of
 from peer.settings import ANY_MEMBER, PeerSettings
@@ -111,6 +112,9 @@ class Floors(Checksummed):
         has made it. Under a floor of epsilon it may only if nothing is left to spend."""
         stored = stored_plan(state) if any(state.glob(CHECKPOINTS)) else None
         if stored is None or stored.digest != plan.digest:
+            return False
+        is_adjusted = values_of(stored, OF_ROWS) != values_of(plan, OF_ROWS)
+        if is_adjusted and plan.training.may_take_few_rows:  # which the digest does not show
             return False
         if self.epsilon is None:
             return True

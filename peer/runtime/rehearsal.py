@@ -19,7 +19,7 @@ from peer.learning.training.budget import Budget, SharedBudget
 from peer.network.wire.description import open_description
 from peer.network.wire.messages import Stage
 from peer.plan import Plan
-from peer.plan.history import continued
+from peer.plan.history import continued, resumed
 from peer.plan.tables.data import Encoding
 from peer.runtime.data_source import DataSource
 from peer.runtime.owner.guard import Guard
@@ -58,7 +58,8 @@ def rehearse(
     if checkpoint is not None:
         index = checkpoint.index if settings.index is None else settings.index
         if (settings.state / PLAN).exists():
-            plan = continued(plan, Plan.load(settings.state / PLAN), checkpoint.t)
+            go_on = continued if settings.plan is None else resumed
+            plan = go_on(plan, Plan.load(settings.state / PLAN), checkpoint.t)
     if settings.is_invited and awaits_task(plan):
         plan = with_task(plan, decided_task([guess_task(settings.sources, plan)]))
         unchecked = "the task, columns and classes, on which the first devices have yet to agree"

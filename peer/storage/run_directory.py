@@ -14,6 +14,7 @@ counts.
 from __future__ import annotations
 
 import json
+import logging
 import math
 import os
 import platform
@@ -35,6 +36,7 @@ from peer.metrics.headline import headline_of
 from peer.metrics.rows import MetricRow, TopologyRow, clusters_found, is_untrained
 from peer.metrics.verdict_figures import count_verdicts, verdict_in
 from peer.plan import Plan
+from peer.plan.adjustment import TUNABLE, changes_text, values_of
 from peer.plan.catalog import model_of
 from peer.plan.mistakes import describe
 from peer.plan.periods import ENDLESS, OPEN
@@ -42,6 +44,8 @@ from peer.plan.plan import ADJUSTABLE
 
 if TYPE_CHECKING:  # not otherwise: a bootstrap node needs no numpy
     from peer.learning.learner import LocalState
+
+log = logging.getLogger(__name__)
 
 METRICS = "metrics.jsonl"
 TOPOLOGY = "topology.jsonl"
@@ -142,8 +146,12 @@ class RunWriter:
         file = self.path / PLAN
         stored = Plan.load(file) if file.exists() else None
         is_same = stored is not None and stored.digest == self.plan.digest
-        if is_same and all(getattr(stored, key) == getattr(self.plan, key) for key in ADJUSTABLE):
-            return
+        if stored is not None and is_same:
+            keys = (*ADJUSTABLE, *TUNABLE)
+            if values_of(stored, keys) == values_of(self.plan, keys):
+                return
+            if changes := changes_text(stored, self.plan):
+                log.info("the models are kept, and the plan changes %s", changes)
         # A plan that was refused before its first round does not stand in another's way.
         rows = [path for name in (METRICS, TOPOLOGY) if (path := self.path / name).exists()]
         if stored is not None and not is_same and any(path.stat().st_size for path in rows):

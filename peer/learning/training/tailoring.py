@@ -6,8 +6,10 @@ from typing import Any, Final, NamedTuple
 
 import numpy as np
 
+from peer.base.logs import warn_once
 from peer.data.dataset.dataset import Array
 from peer.plan import Plan
+from peer.plan.adjustment import OF_OPTIMISER
 from peer.plan.module_settings import STEPS
 
 FULL_RATE_UP_TO: Final = 10_000
@@ -41,6 +43,27 @@ def tailored(plan: Plan, sizes: Sizes) -> Plan:
         if sizes.has_step:  # it gets what its loader would give it
             update |= {"steps": None, "epochs": 1}
     return plan.model_copy(update={"training": training.model_copy(update=update)})
+
+
+def warn_of_idle_adjustments(plan: Plan, sizes: Sizes) -> None:
+    """Warn of each adjusted key whose value does not decide this peer's training."""
+    wanted = plan.training
+    in_use = tailored(plan, sizes).training
+    remedy = 'training.tailor replaces it; take "{}" out of that list'
+    idle = {}
+    if in_use.steps != wanted.steps:
+        idle["training.steps"] = remedy.format("steps")
+    if in_use.batch != wanted.batch:
+        idle["training.batch"] = remedy.format("batch")
+    if wanted.steps is not None:
+        idle["training.epochs"] = "the plan has training.steps; leave that key out"
+    if sizes.has_step:
+        idle |= dict.fromkeys(OF_OPTIMISER, "the module's own step has its own optimiser")
+        if sizes.batch not in (1, wanted.batch):
+            idle["training.batch"] = "the module's own step gets the batches of its DataLoader"
+    for key in plan.adjusted_keys:
+        if key in idle:
+            warn_once(f"the edit of {key} does not apply on this device, because {idle[key]}")
 
 
 def with_loaders_batch(plan: Plan, batch: int) -> Plan:

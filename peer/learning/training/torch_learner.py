@@ -62,7 +62,13 @@ from peer.learning.training.schedule import (
 from peer.learning.training.scoring import Scorer, class_weights
 from peer.learning.training.small_mlp import SmallMlp
 from peer.learning.training.streamed import Inputs, on_device
-from peer.learning.training.tailoring import Sizes, needs_prior, tailored, with_loaders_batch
+from peer.learning.training.tailoring import (
+    Sizes,
+    needs_prior,
+    tailored,
+    warn_of_idle_adjustments,
+    with_loaders_batch,
+)
 from peer.learning.training.tallied_tasks import task_of_labels
 from peer.learning.training.tasks import Task, loss_units, output_count, task_for
 from peer.plan import Plan
@@ -144,6 +150,7 @@ class TorchLearner:
         self._bind(FrozenTensors(self._module, self._blank, self.caller))
         self._sizes = Sizes(self.manifest.trainable, self.samples, data.batch_size, has_step)
         self._plan = self.plan_in_use(plan)
+        warn_of_idle_adjustments(plan, self._sizes)
         self._feed = Feed(self._train, data, index, fewest=self._fewest, at_once=self._at_once)
         self._step = own_step_for(plan, self._module, step, calling) if has_step else None
         # The round of the last `fit`, and the local state that it began with.

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Literal
+from typing import Annotated, Final, Literal
 
 from pydantic import Field, field_validator
 
 from peer.plan.tables.common import PlanTable
+
+LEAST_IN_ROUND: Final = 10
+"""[choice] Rows that a round must train on, where the mean of the networks has no noise."""
 
 
 class TrainingPlan(PlanTable):
@@ -72,6 +75,12 @@ class TrainingPlan(PlanTable):
         """The layers of an nn.Sequential have numbers as their names."""
         listed = given if isinstance(given, list | tuple) else [given]
         return [str(item) if type(item) is int else item for item in listed]
+
+    @property
+    def may_take_few_rows(self) -> bool:
+        """Whether a round may train on fewer than `LEAST_IN_ROUND` rows of a large site."""
+        batch = 1 if "batch" in self.tailor else self.batch  # a loader's may be any
+        return self.steps is not None and self.steps * batch < LEAST_IN_ROUND
 
 
 class FinalPlan(PlanTable):
