@@ -16,7 +16,10 @@ from peer.network.wire.devices import DEVICES
 from peer.network.wire.messages import DISPLACED, Digest, Index, PeerId, PeerRecord, Reason
 
 FILE = "registry.json"
-_RAISE = "of a plan only the rounds can be raised; for other changes give another --state"
+_RAISE = (
+    "until this release has once served the former plan, only the rounds can be raised; for other "
+    "changes give another --state"
+)
 
 
 class _Saved(Checksummed):

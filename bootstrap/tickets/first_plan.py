@@ -29,8 +29,8 @@ STEPS: Final = 20
 
 HEADER: Final = """\
 # The plan of this federation. Devices get it from the bootstrap node, which follows this file.
-# rounds, pace and renew may change at any time. Once learning has begun, any other edit takes
-# effect when you run bootstrap change, which makes the devices learn a new model.
+# rounds, pace, renew, the time-outs and most of training may change at any time. Once learning has
+# begun, any other edit takes effect when you run bootstrap change, which begins a new model.
 # The manual's page "Keys of a plan" lists every key.
 """
 _TEXT: Final = """\

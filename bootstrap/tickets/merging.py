@@ -195,6 +195,9 @@ def merged_plan(
     if plan.generation < other.generation or (
         models_differ and plan.generation == other.generation
     ):
-        text = plan.model_copy(update={"generation": other.generation + 1}).to_toml()
+        # A new model is founded with the values that are in use.
+        text = (
+            plan.founded_as(plan).model_copy(update={"generation": other.generation + 1}).to_toml()
+        )
         return merged.followed_by(text, changed)
     return merged

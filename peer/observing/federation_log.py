@@ -80,6 +80,7 @@ class FederationLog:
         self._seen: dict[int, Sighting] = {}
         self._count = 0
         self._findings: list[Finding] = []
+        self._added_findings: list[Finding] = []
         self._reviewed = -1  # the version that the findings are of
 
     @property
@@ -130,6 +131,11 @@ class FederationLog:
         """Replace `trouble`."""
         self.version += trouble != self.trouble
         self.trouble = trouble
+
+    def add_finding(self, finding: Finding) -> None:
+        """Take in a finding that does not follow from what the devices say."""
+        self._added_findings.append(finding)
+        self.version += 1
 
     def add(self, metric: MetricRow, topology: TopologyRow | None = None) -> None:
         """Take in the rows of a peer's round; what is not of this plan is left out."""
@@ -227,6 +233,7 @@ class FederationLog:
         """Bring the `findings` up to date. An observer does so at each look: waits grow old."""
         sightings = {index: self.sighting(index) for index in self.peers}
         found = findings(self.plan, sightings, time.time(), partial=self.partial)
+        found += self._added_findings
         self.version += found != self._findings
         self._findings = found
         self._reviewed = self.version

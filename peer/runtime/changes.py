@@ -25,6 +25,7 @@ from peer.network.transport.router import Router, refuse_for_now
 from peer.network.wire.devices import AWAITS_CONSENT
 from peer.network.wire.messages import Reason, Reply
 from peer.plan import Plan
+from peer.plan.adjustment import values_of
 from peer.plan.catalog import CUSTOM
 from peer.plan.safety import GROUPS_REVEAL
 from peer.runtime.data_source import DataWatch
@@ -66,6 +67,7 @@ class Refusals:
         self._is_member = False  # whether it has learned before, or has run through a change
         self._first_generation = 0  # of the plans that this process has tried
         self._is_starting = False
+        self._is_adjusted = False  # whether this start tries new values from a node
         self._tried: Plan | None = None  # the plan of this start
         self._refused: Plan | None = None
         self._cause = Cause.PLAN_REFUSED
@@ -76,7 +78,8 @@ class Refusals:
     async def wait_for_remedy(self, plan: Plan, data: str | None, router: Router) -> None:
         """Return at once, unless this plan was just refused: then wait until the data change, or
         until the owner agrees. Another plan ends the wait from outside, by `PlanChanged`."""
-        if self._refused is not None and plan.digest == self._refused.digest:
+        refused = self._refused
+        if refused and plan.digest == refused.digest and not _adjusts(plan, refused):
             router.otherwise = self._stay_away
             self._condition.note(self._cause, self._explanation)
             await self._await_change()
@@ -85,7 +88,9 @@ class Refusals:
             log.info("trying the federation's plan again")
         has_begun = any(self._state.glob(CHECKPOINTS))
         self._is_member = has_begun or bool(earlier_models(self._state))
-        if (self._is_member and not has_begun) or is_behind(self._state, plan):
+        has_node = self._settings.is_invited or bool(self._settings.bootstrap)
+        self._is_adjusted = has_node and has_begun and _adjusts(plan, stored_plan(self._state))
+        if self._is_adjusted or (self._is_member and not has_begun) or is_behind(self._state, plan):
             # A power cut must not end a device that would have waited through this change.
             self._may_wait |= self._are_known(data)
         self._first_generation = self._first_generation or plan.generation
@@ -121,6 +126,8 @@ class Refusals:
         """Tell whether the peer goes on after an error."""
         if self._tried is None:
             return False
+        if self._is_adjusted and self._is_starting and self._may_wait:
+            return True
         if not self._settings.is_invited:  # no change can come, and the state may be a stranger's
             return self._is_member and isinstance(error, OtherModuleError)
         if isinstance(error, _MISFITS):
@@ -165,6 +172,13 @@ class Refusals:
     def _stay_away(self, _: object) -> Reply:
         # The others wait for a peer that says "not yet", and take "bad request" for an old release.
         raise RefusedError(Reason.GONE, self._reason)
+
+
+def _adjusts(plan: Plan, before: Plan | None) -> bool:
+    """Tell whether a plan is the one of `before`, with other values of training or of waiting."""
+    if before is None or before.digest != plan.digest:
+        return False
+    return values_of(plan) != values_of(before)
 
 
 def begin_generation(state: StateDirectory, plan: Plan) -> None:

@@ -208,6 +208,7 @@ class Peer:
             transport.plan = plan.digest  # for its own requests; others are told to come again
             teller = Teller(transport, joining.settings.bootstrap, plan, state.condition)
             start_inside = await entered.enter_async_context(self._telling(teller, health))
+            start_inside(self._follow_plan(joining, plan, index, teller), "follow-plan")
             if self._make_learner is None:
                 joining.settings = await self._in_worker(remember_data, joining.settings, plan)
             await self._refusals.wait_for_remedy(plan, joining.settings.data, transport.router)
@@ -226,6 +227,12 @@ class Peer:
                 _resume(rounds, checkpoint)
             del checkpoint  # its model is large, and will soon be an old one
             return await self._take_part(joining, context, rounds)
+
+    async def _follow_plan(self, joining: Joining, plan: Plan, index: int, teller: Teller) -> None:
+        """Raise PlanChanged once a restarted node serves other values of the plan."""
+        if (newer := await joining.adjusted_plan(plan, index, teller.node_is_new)) is not None:
+            self._plan = newer
+            raise PlanChanged
 
     async def _place(
         self, joining: Joining, state: StateDirectory, checkpoint: Checkpoint | None

@@ -73,8 +73,8 @@ def _check_checkpoint(checkpoint: Checkpoint, plan: Plan, index: int, path: Path
     if not is_digest_of(checkpoint.plan, plan):
         raise StateError(
             f"{path} belongs to a run of another plan ({checkpoint.plan})",
-            "of a plan only the rounds can be raised; for other changes give another "
-            + flag("state"),
+            "of a plan only the rounds can be raised, and training and waiting adjusted for the "
+            "rounds to come; for other changes give another " + flag("state"),
         )
     if checkpoint.index != index:
         raise StateError(f"{path} belongs to peer {checkpoint.index}, this is {index}")

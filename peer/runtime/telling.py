@@ -44,6 +44,9 @@ class Teller:
         self._nodes = [dial_address(address) for address in bootstrap]
         self._plan = plan
         self._condition = condition
+        self._has_greeted = False
+        self.node_is_new = asyncio.Event()
+        """Set when a node first knows this device, and when one seems to have been restarted."""
 
     async def run(self) -> None:
         """Keep the nodes up to date until cancelled. A full disk ends this, and so the device."""
@@ -94,8 +97,12 @@ class Teller:
     async def _tell(self, address: str, ending: Ending | None = None) -> None:
         """Tell a node the condition if it takes one and lacks it. Raises as a request does."""
         pong, _ = await self._transport.request(address, GREETING, timeout=PATIENCE)
+        receipt = receipt_in(pong)
+        if receipt is not None and (not self._has_greeted or receipt == receipt_for("", "")):
+            self._has_greeted = True
+            self.node_is_new.set()
         told = ToldCondition.of(self._condition, ending).for_others(self._plan)
         text = told.model_dump_json(exclude_defaults=True)
-        if receipt_in(pong) not in (None, receipt_for(self._transport.plan, text)):
+        if receipt not in (None, receipt_for(self._transport.plan, text)):
             message = TellCondition(condition=text, time=time.time())
             await self._transport.request(address, message, timeout=PATIENCE)

@@ -27,6 +27,7 @@ from peer.errors import ProtocolError, UserError, VersionError
 from peer.metrics.difference import Overall
 from peer.metrics.verdict import OMITTED_IF_NONE, PartName, Score, Verdict
 from peer.plan import Plan
+from peer.plan.history import served_text
 from peer.plan.tables.common import MAX_PEERS
 
 PROTOCOL: Final = 2
@@ -689,7 +690,7 @@ earlier release counts an unknown kind of message as an offence, but only refuse
 
 def plan_text(plan: Plan) -> str:
     """Return a plan as messages carry it. Raises UserError for one that is too long for them."""
-    toml = plan.to_toml()
+    toml = served_text(plan)
     if (size := len(toml.encode())) > MAX_PLAN:
         raise UserError(
             f"the plan has {size} bytes, and can be sent with {MAX_PLAN} at most",

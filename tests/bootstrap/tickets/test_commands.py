@@ -192,7 +192,7 @@ def test_a_federation_lives_through_a_newcomer_new_rows_a_sleep_and_a_restart(te
     plan.write_text(plan.read_text().replace('method = "auto"', 'method = "kith"'))
     terminal.wait(lambda: "changes method, but learning has begun" in terminal.log("node"))
     assert "still serves the previous plan" in " ".join(
-        terminal.run("bootstrap", "status", code=1).stdout.split()
+        terminal.run("bootstrap", "status").stdout.split()
     )
     # While the newcomer hurries all, 40 rounds may be over before they hear of the new end.
     served, first = read_plan(folder / "late"), read_metrics(folder / "late")[0].t
