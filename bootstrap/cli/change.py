@@ -17,6 +17,7 @@ from peer.base.names import name_key, shown
 from peer.cli import table_options as table
 from peer.errors import UserError
 from peer.plan import Plan
+from peer.plan.adjustment import changes_text
 from peer.plan.omissions import kept_out, let_in
 from peer.plan.safety import GROUPS_REVEAL
 from peer.plan.tables.data import Encoding
@@ -93,6 +94,8 @@ def change(
     except OSError as error:
         raise UserError(f"cannot write {file}: {error.strerror}") from None
     print(f"wrote generation {plan.generation} of {file}")
+    if served is not None and (changes := changes_text(served, plan)):
+        print(textwrap.fill(f"It changes {changes}.", 100))
     members = sum(not own.revoked for own in directory.invitations.read().invitations)
     if members < plan.quorum:
         print(f"warning: {plan.quorum} devices must be present to begin, and {members} are invited")
