@@ -29,6 +29,8 @@ if TYPE_CHECKING:
 
 AWAITS_CHANGE: Final = "awaits-change"
 """The cause of the finding that the node does not serve what the plan's file says."""
+TICKET: Final = "ticket"
+"""The cause of the finding that says how many devices a ticket still admits."""
 _NOT_RUNNING: Final = "the bootstrap node is not running; this is what it has stored"
 
 
@@ -51,10 +53,21 @@ async def look_at(directory: FederationDirectory) -> FederationLog:
     from peer.observing.members import FederationObserver
 
     if is_deserted(directory.path) or not (directory.path / ADMISSION).exists():
-        return _stored(directory)
+        return _with_tickets(_stored(directory), directory)
     log = await look_once(FederationObserver.of_state(directory.path, brief=True))
     if (finding := _unserved_edit(directory)) is not None:
         log.add_finding(finding)
+    return _with_tickets(log, directory)
+
+
+def _with_tickets(log: FederationLog, directory: FederationDirectory) -> FederationLog:
+    """Add the uses of each ticket for several devices, unless it is withdrawn."""
+    from bootstrap.tickets.fleets import ticket_line
+    from peer.observing.findings import Finding
+
+    for fleet in directory.invitations.read().fleets:
+        if fleet.withdrawn is None:
+            log.add_finding(Finding(TICKET, ticket_line(fleet), is_stuck=False))
     return log
 
 

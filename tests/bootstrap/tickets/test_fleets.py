@@ -107,7 +107,9 @@ async def test_devices_of_one_image_live_through_a_revocation_and_a_restored_nod
         c.start()
         assert await is_expelled(world, c)
         await learn_together(world, a, b)
-        assert world.node.directory.invitations.read().fleets[0].uses_left == 2
+        said = await world.status()
+        assert "the ticket pumps has 2 of 5 uses left" in said.text
+        assert said.code == 0
         withdraw(world.node.directory.invitations, "pumps")
         await a.stop()
         a.start()
