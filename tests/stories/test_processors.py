@@ -39,3 +39,18 @@ async def test_any_processor_joins_and_another_module_does_not(tmp_path, method,
             await world.wait(20)
             assert digests(site) == before
             await site.stop()
+
+
+@pytest.mark.parametrize("named", [{"a": "b", "b": "a"}, {"a": "b"}, {"b": "a"}])
+@simulated
+async def test_peers_without_a_node_end_with_the_same_weights(tmp_path, named):
+    async with World(tmp_path, model="custom", tickets=False, keys={"n": 2}) as world:
+        (tmp_path / "plan.toml").write_text(world.plan.to_toml())
+        sites = [world.invite("a"), world.invite("b", has_other_bits=True)]
+        for index, site in enumerate(sites):
+            others = [world.sites[name].settings["listen"] for name in named.get(site.name, "")]
+            site.settings |= {"bootstrap": [], "peer": others}
+            site.settings |= {"plan": tmp_path / "plan.toml", "index": index}
+            site.start()
+        await world.until(lambda: all(site.has_model for site in sites))
+        assert len(digests(*sites)) == 1
