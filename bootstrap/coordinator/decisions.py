@@ -128,6 +128,21 @@ class Decisions:
         """Tell whether a peer is not waited for, as it has let a deadline pass."""
         return self.clients[index].peer in self._overdue
 
+    def wait_again_for(self, index: int) -> None:
+        """Note that a peer is no longer overdue."""
+        self._overdue.discard(self.clients[index].peer)
+        self._reckon(index)
+
+    def is_placed(self, index: int) -> bool:
+        """Tell whether it is known which model a peer trains."""
+        return self.method is not None and self.method.settled(index)
+
+    def is_left_unplaced(self, index: int) -> bool:
+        """Tell whether paced rounds have gone on without a peer before its model was known."""
+        if not self.plan.pace or index not in self.clients or self._is_barred(index):
+            return False
+        return self.is_overdue(index) and not self.is_placed(index)
+
     # What peers are to do.
 
     def task_of(self, index: int) -> Task | None:
@@ -167,6 +182,9 @@ class Decisions:
         present, t = sorted(self.present), self.finished + 1
         self._own(present)
         taking_part = fedavg.participants(present, self.plan.central.fraction, self.plan.seed, t)
+        if self.plan.pace and t > self.plan.rounds:  # a newcomer's first round finds its cluster
+            newcomers = [index for index in present if not self.clients[index].finished]
+            taking_part = sorted({*taking_part, *newcomers})
         return self.method.round(t, present, taking_part, self._weights())
 
     def publish(self) -> bool:
@@ -212,7 +230,9 @@ class Decisions:
         members = frozenset(
             i
             for i in assignment.places
-            if method.version < last or method.settled(i) or self.owners.get(i) in self._tried
+            if (method.version < last and not self.is_left_unplaced(i))
+            or method.settled(i)
+            or self.owners.get(i) in self._tried
         )
         return RoundResult(
             t=method.version,

@@ -27,6 +27,7 @@ from bootstrap.coordinator.ahead import PeersAhead
 from bootstrap.coordinator.decisions import Client, Decisions, OpenExchange, RoundResult
 from bootstrap.coordinator.rows import RoundRows
 from bootstrap.coordinator.store import CoordinatorStore, Layout, Saved
+from bootstrap.coordinator.stragglers import Stragglers
 from bootstrap.coordinator.summaries import Summaries
 from bootstrap.methods.exchanges import (
     Answers,
@@ -125,6 +126,7 @@ class Coordinator:
         self._reputation = Reputation(transport, plan.network.ban_score, clock)
         self._contacts: dict[int, _Contact] = {}
         self._decisions = Decisions(plan, is_barred=self._is_barred)
+        self._stragglers = Stragglers(self._decisions)
         self._summaries = Summaries(plan)
         self._layout: Layout | None = None
         self._expected: tuple[int, ...] = ()
@@ -134,11 +136,12 @@ class Coordinator:
         self._late_pulls = asyncio.Semaphore(1)
         self._ahead = PeersAhead()
         self._pace = Pace(plan)
-        self._hurried_for: set[tuple[int, int]] = set()
+        self._hurried_for: dict[int, int] = {}  # by peer, the round that it had finished then
         self._peers_with_models: set[int] = set()
         self._changed = asyncio.Event()
         self._waiting = 0
         self._turn = 0
+        self._begun = 0  # the last round that has begun
         self.summed_up = False
         """Whether the last round was closed by those who were there, and their summary written."""
         self._store = None if state is None else CoordinatorStore(state, plan)
@@ -195,11 +198,13 @@ class Coordinator:
         except ProtocolError as error:
             self._transport.blame(Fault.CONTENT, "summary", f"peer {record.index}: {error}")
         self._take_answer(record, request)
+        self._stragglers.hear(record.index, request.done, self._clock())
         if self._rows is not None:
             self._rows.add(status.finished, record.index, status.accuracy, status.score)
         self._notify()
         await self._wait_for_task(record, request.wait)
         task = self._task_of(record)
+        self._stragglers.give(record.index, task, self._clock())
         chunks: Sequence[Buffer] = ()
         pooled = None
         if task is not None and task.work is Work.CLOSE:
@@ -208,18 +213,26 @@ class Coordinator:
         return Assignment(data_port=port, task=task, **to_wire(pooled, request)), chunks
 
     def _hurry_for(self, index: int, finished: int) -> None:
-        """Hurry to a renewal for a peer that has missed rounds, and may have no usable model.
-        The round that is running may be without it."""
+        """Run a round at once for a peer that has missed some, and may have no usable model.
+        It then makes up the last renewal. A peer of an earlier release needs the next one."""
         # A late round proves no model: a newcomer begins there. Only a finished renewal does.
         if self.plan.periods.ends(finished):
             self._peers_with_models.add(index)
         elif finished < self.plan.rounds:
             self._peers_with_models.discard(index)
         has_missed_rounds = not finished or finished < self.finished - 1
-        is_late = has_missed_rounds and index not in self._peers_with_models
-        if is_late and (index, finished) not in self._hurried_for:
-            self._hurried_for.add((index, finished))
-            self._pace.hurry_to_renewal(self.finished + 2)
+        if index in self._peers_with_models:
+            self._hurried_for.pop(index, None)
+        elif index not in self._hurried_for:
+            if has_missed_rounds:
+                self._hurried_for[index] = finished
+                self._hurry_one_round()
+        elif self._hurried_for[index] < self.plan.rounds < finished:
+            self._pace.hurry_to_renewal(finished)
+
+    def _hurry_one_round(self) -> None:
+        """Do not rest before the first round that has not begun."""
+        self._pace.hurry_to(max(self._begun, self.finished) + 1)
 
     async def fetch(self, request: Fetch) -> Response:
         """Return a model. Raises RefusedError."""
@@ -285,12 +298,14 @@ class Coordinator:
         contact = self._contacts.get(record.index)
         if contact is None or contact.record.peer != record.peer:
             return None
-        return self._decisions.task_of(record.index)
+        return self._stragglers.task_of(record.index)
 
     def _take_answer(self, record: PeerRecord, request: Report) -> None:
         """Take in what a peer says that it has done, if that is what it was to do."""
         opened, index, task = self._decisions.opened, record.index, request.done
-        if opened is None or task is None or not self._decisions.expects(index, task):
+        if task is not None and self._stragglers.expects(index, task):
+            opened = self._stragglers.late
+        elif opened is None or task is None or not self._decisions.expects(index, task):
             return
         if request.failed:
             self._answer(opened, index, None)
@@ -308,7 +323,12 @@ class Coordinator:
             self._answer(opened, index, None)
 
     def _answer(self, opened: OpenExchange, index: int, answer: Vector | int | None) -> None:
-        self._decisions.answer(opened, index, answer)
+        if opened is self._stragglers.late:
+            opened.answers[index] = answer
+            if answer is not None:
+                self._hurry_one_round()
+        else:
+            self._decisions.answer(opened, index, answer)
         self._notify()
 
     async def _collect(self, opened: OpenExchange, record: PeerRecord, task: Task) -> None:
@@ -417,6 +437,7 @@ class Coordinator:
             if quorum_of_round(self.plan, self.finished + 1).is_met(len(self._decisions.present)):
                 break
             await self._change(RETURN)
+        self._begun = self.finished + 1
         with self._transport.activity.working():
             outcome = await self._drive(self._decisions.begin_round())
         if outcome is None:
@@ -437,17 +458,26 @@ class Coordinator:
 
     async def _carry(self, exchange: Exchange) -> Answers:
         """Give peers their tasks, and return what they answered, by index."""
-        deadline = self._decisions.open(exchange, self._clock()).deadline
+        began = self._clock()
+        opened = self._decisions.open(exchange, began)
+        t = self.finished + 1
+        # A single round for a newcomer is in addition to the pace, so nobody loses by waiting.
+        is_hurried = self._pace.is_hurried(t if t <= self.plan.rounds else t + 1)
+        self._stragglers.open(opened, began, is_hurried=is_hurried)
         self._notify()
         self._count_present()
-        while not self._decisions.exchange_is_over(self._clock()):
-            await self._change(max(0.05, min(1.0, deadline - self._clock())))
+        while not (
+            self._stragglers.have_had_their_time(opened, self._clock())
+            or self._decisions.exchange_is_over(self._clock())
+        ):
+            await self._change(max(0.05, min(1.0, opened.deadline - self._clock())))
             self._count_present()
         answers, late = self._decisions.close()
+        waited = min(self.plan.network.round_timeout, round(self._clock() - began, 1))
         for index in late:
             self._transport.blame(
                 Fault.OVERDUE, ("overdue", self._contacts[index].record.peer),
-                f"peer {index} did not deliver in {self.plan.network.round_timeout:g} s",
+                f"peer {index} did not deliver in {waited:g} s",
             )  # fmt: skip
         return answers
 

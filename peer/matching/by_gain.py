@@ -78,6 +78,10 @@ class ByGain(BaseMatcher):
         self._t = 0
         self._searches = False
 
+    def search_next(self) -> None:
+        """Search in the next round. A peer that has missed rounds may not know of the groups."""
+        self._is_unsettled = True
+
     def choose(self, now: Round) -> list[int]:
         """Return the peers whose networks are pulled; `weigh` decides which of them count."""
         s = self._settings

@@ -38,6 +38,11 @@ WORDS: Final[Mapping[str, str]] = {
     Cause.AWAITS_LISTED: "no sum is joined until two of the owner's --members are running",
     Cause.AWAITS_CONTRIBUTORS: "the next fit waits for {members}, whose rows it would lose; the "
     "present models stay in use. Start an absent member, or revoke it if it will not return",
+    Cause.LAGS: "training takes longer than at other devices, so a round has had to wait for it",
+    Cause.TOO_SLOW: "training is too slow for the pace, so the others' rounds go on without it; "
+    "a longer pace would bring it back",
+    Cause.HANGS: "training takes far longer than expected, and may hang; if that lasts, restart "
+    "the device",
     Cause.FITTING: "a fit of the common models is running",
     Cause.FIT_FAILED: "the fit of the common models has failed, and is tried again",
     Cause.BUDGET_SPENT: "there is no common model, and too little epsilon is left to fit one; "

@@ -112,14 +112,21 @@ class LocalWork:
                     made = step(self.learner, self.state.exported)
                     if made is not self.state.exported:
                         self.state.personal = made
-                case Adopt(t, others, or_own):
-                    found = {self.index: self.state.model, **others} if or_own else others
-                    answer = chosen = rules.choose_catch_up_model(
-                        self.plan, self.index, t, found, partial(self._train_losses, t)
-                    )
-                    self.state.model, self.state.previous = found[chosen], None
+                case Adopt():
+                    answer = self.adopt(request)
                 case _:
                     return request
+
+    def adopt(self, request: Adopt) -> int:
+        """Go on from the most suitable model, and return whose it is."""
+        t, others, or_own = request
+        found = {self.index: self.state.model, **others} if or_own else others
+        losses = partial(self._train_losses, t)
+        chosen = rules.choose_catch_up_model(self.plan, self.index, t, found, losses)
+        self.state.model, self.state.previous = found[chosen], None
+        if isinstance(self.matcher, ByGain):
+            self.matcher.search_next()
+        return chosen
 
     def train(
         self, t: int, first: Vector | None = None

@@ -98,14 +98,12 @@ def keep_up(plan: Plan, i: int, matcher: Matcher, t: int, rumour: int) -> Progra
     if is_unbound(plan, matcher) or not rules.has_fallen_behind(plan, t, rumour):
         return Begin(t, {})
     known, reached = yield AskProgress()
-    # [choice] Without n, one peer may be all that newcomers find of a federation that has begun.
-    confirmed = rules.confirmed if plan.n else rules.typical
-    if not rules.has_fallen_behind(plan, t, front := confirmed(reached)):
+    if not rules.has_fallen_behind(plan, t, front := rules.front_of(plan, reached)):
         return Begin(t, {})
     front = rules.round_to_join(plan, front) - 1
     sources = rules.catch_up_sources(plan, i, front, known, matcher.bag)
     models, reached = yield PullNewest(front, sources)
-    joins = rules.round_to_join(plan, front, confirmed(reached))
+    joins = rules.round_to_join(plan, front, rules.front_of(plan, reached))
     yield Join(joins)
     if t == 1 and not models:
         return Begin(joins, {})

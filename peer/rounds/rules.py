@@ -321,6 +321,14 @@ def confirmed(rounds: Iterable[int]) -> int:
     return 0 if sum(t > 0 for t in reached) == 1 < len(reached) else typical(reached)
 
 
+def front_of(plan: Plan, rounds: Iterable[int]) -> int:
+    """Return the round that a federation is in, by the `rounds` that its peers report.
+
+    [choice] Without n, one peer may be all that newcomers find of a federation that has begun.
+    """
+    return confirmed(rounds) if plan.n else typical(rounds)
+
+
 def has_fallen_behind(plan: Plan, t: int, front: int) -> bool:
     """Tell whether peers in round `front` no longer store a snapshot for round `t`."""
     return t <= plan.last and front - t >= slack(plan.network)

@@ -15,8 +15,10 @@ from peer.rounds.live.context import PeerContext
 from peer.rounds.live.coordinated import Coordinated
 from peer.rounds.live.gossip import GossipRounds
 from peer.rounds.live.means import LiveMeans
+from peer.rounds.live.paced import PacedRounds
 from peer.rounds.live.sums import LiveSums
 from peer.rounds.permutation import Permutation
+from peer.rounds.waiting import has_exchanges
 from peer.settings import PeerSettings
 
 Rounds = GossipRounds | Coordinated
@@ -33,7 +35,8 @@ def rounds_for(context: PeerContext, settings: PeerSettings, hooks: Hooks | None
         if has_sums:
             led.service = LiveSums(context, lambda: led.learner)
         return led
-    rounds = GossipRounds(context, finisher, hooks)
+    driver = PacedRounds if plan.pace and has_exchanges(plan) else GossipRounds
+    rounds = driver(context, finisher, hooks)
     if has_sums:
         means = LiveMeans(context, rounds.pace.asked_for)
         rounds.service = LiveSums(

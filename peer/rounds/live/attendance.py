@@ -21,7 +21,8 @@ ACQUAINTANCE = 3.0
 
 def has_company(context: PeerContext, t: int) -> bool:
     """Tell whether enough devices are present for a peer's round t."""
-    present = len(context.swarm.known(context.plan.horizon)) + 1
+    # A device that has stepped aside announces the horizon as its first round.
+    present = len(context.swarm.known(context.plan.horizon - 1)) + 1
     return quorum_of_round(context.plan, t).is_met(present)
 
 

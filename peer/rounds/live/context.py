@@ -14,6 +14,7 @@ from peer.network.swarm.swarm import Swarm
 from peer.network.transport.transport import Transport
 from peer.plan import Plan
 from peer.rounds.finisher import Finisher
+from peer.rounds.live.lateness import Lateness
 from peer.rounds.live.service import Service
 from peer.rounds.result import Result
 from peer.storage.checkpoint import PeerState
@@ -67,10 +68,18 @@ class LiveRounds:
         self.service = Service()
         self.plan, self.index, self.learner = context.plan, context.index, context.learner
         self.state, self.swarm = context.state, context.swarm
-        self._recorder, self._in_worker = context.recorder, context.in_worker
+        self._recorder = context.recorder
+        self._lateness = Lateness(self.plan, self.swarm, self.state.condition, self._waiters)
         self._context = context
         self._newer_learner = context.newer_learner
         self._scores = UNTESTED
+
+    def _waiters(self) -> frozenset[int]:
+        return self.service.waiters()
+
+    async def _in_worker(self, work: Callable[..., Any], *arguments: Any) -> Any:
+        with self._lateness.busy():
+            return await self._context.in_worker(work, *arguments)
 
     def _outcome(self, rounds: int, model: Vector, bag: frozenset[int]) -> Result:
         return Result(

@@ -46,10 +46,12 @@ from peer.rounds.coordinated_task import TaskResult, Translation, best_model, mo
 from peer.rounds.finisher import Experience, Finisher
 from peer.rounds.live.attendance import watch_attendance
 from peer.rounds.live.context import LiveRounds, PeerContext
+from peer.rounds.live.lateness import Stage
 from peer.rounds.live.snapshots import PATIENCE, RESTING_PATIENCE
 from peer.rounds.permutation import Permutation
 from peer.rounds.result import Result
 from peer.rounds.rules import faded
+from peer.rounds.waiting import missed_renewal
 from peer.storage.checkpoint import Checkpoint, PeerState
 from peer.storage.recorder import Stopwatch
 from peer.wording import flag
@@ -135,6 +137,7 @@ class Coordinated(LiveRounds):
             patience = min(patience, self.plan.network.request_timeout)
         async with background() as start:
             start(watch_attendance(self._context, self.service, lambda: None), "attendance")
+            start(self._lateness.watch(), "lateness")
             while self.status.finished < self.plan.last:
                 if (task := await self._next_task()) is not None:
                     await self._try(task)
@@ -152,6 +155,8 @@ class Coordinated(LiveRounds):
             await self._rest()
         except UnreachableError as error:
             await self._miss(error)
+        finally:
+            self._lateness.end()
 
     def restore(self, checkpoint: Checkpoint) -> None:
         """Take up a checkpoint before the run. Raises StateError for one that is of no use."""
@@ -178,7 +183,8 @@ class Coordinated(LiveRounds):
             log.info("resuming after round %d", checkpoint.t)
 
     def _advance(self, t: int, scores: Scores | None) -> None:
-        self.status = self._recorder.status(t, scores)
+        published = max(t, self.swarm.own.status.published)
+        self.status = self._recorder.status(t, scores, published=published)
         self.swarm.set_status(self.status)
 
     # Asking.
@@ -326,11 +332,15 @@ class Coordinated(LiveRounds):
         """Do a task. Raises UnreachableError, RefusedError or ProtocolError when it cannot be."""
         match task.work:
             case Work.DRAW | Work.CHOOSE:
+                self._lateness.begin(task.round, Stage.CHOOSING)
                 models = [await self._model_of(task, j) for j in models_of(task, self.plan)]
                 losses = await self._in_worker(self.learner.train_losses, models, task.round)
                 self._result = TaskResult(task, choice=best_model(losses))
             case Work.TRAIN:
+                self._lateness.begin(task.round, Stage.TRAINING)
                 self._result = TaskResult(task, vector=await self._train(task))
+                # By this a slower peer sees that the round waits for it.
+                self.swarm.set_status(self.status.model_copy(update={"published": task.round}))
             case Work.CLOSE:
                 await self._close(task)
 
@@ -359,8 +369,14 @@ class Coordinated(LiveRounds):
         return None if sent is None else encode_vector(sent, self.plan.network.precision)
 
     async def _close(self, task: Task) -> None:
-        """Take over the model of this peer's cluster after a round, and write the round down."""
+        """Take over the model of this peer's cluster after a round, and write the round down.
+
+        Under a pace, it first makes up a renewal that it has missed. It then gets the task again.
+        """
         t = task.round
+        if self.plan.pace:
+            t = missed_renewal(self.plan, self.status.finished, t) or t
+        self._lateness.begin(t, Stage.CLOSING, is_awaited=t == task.round)
         model = await self._model_of(task, task.model)
         await self.service.before(self.status.finished, t)
         plan = self.finisher.plan_of(self.learner, self.plan)
@@ -420,7 +436,8 @@ class Coordinated(LiveRounds):
         if self._models_of != (task.version, task.draw):
             self._models_of, self._models = (task.version, task.draw), {}
         if number not in self._models:
-            received = await self._fetch(task.version, number)
+            with self._lateness.busy():  # to the coordinator, a slow link is a slow peer
+                received = await self._fetch(task.version, number)
             self._models[number] = await self._in_worker(
                 self._translation.model, number, task.draw, received, self._p
             )

@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
@@ -58,6 +58,7 @@ from peer.plan import Plan
 from peer.rounds import rules
 from peer.rounds.directory import Entry, collect, read_entries, reply_with
 from peer.rounds.finisher import PLAIN, Experience, Finisher
+from peer.rounds.live.lateness import in_the_rounds
 from peer.rounds.live.snapshots import PATIENCE, Snapshot, SnapshotStore
 
 if TYPE_CHECKING:
@@ -111,6 +112,20 @@ class Tally:
     missing: int = 0
 
 
+@dataclass
+class _Followed:
+    """The answers, by peer, that made-up rounds use again. `keep` may move a vector to disk."""
+
+    keep: Callable[[Vector], Vector]
+    probes: dict[int, Probed] = field(default_factory=dict)
+    models: dict[int, Received] = field(default_factory=dict)
+
+    def add(self, index: int, received: Received) -> None:
+        """Keep a peer's model."""
+        gradient = None if received.gradient is None else self.keep(received.gradient)
+        self.models[index] = replace(received, model=self.keep(received.model), gradient=gradient)
+
+
 class SnapshotExchange:
     """Probe and pull for one peer, both sides."""
 
@@ -143,8 +158,7 @@ class SnapshotExchange:
         self._sketch = CountSketch(trainable, self._buckets, plan.seed)
         self._start = initial[:trainable]
         self._initial_norm = norm(initial)
-        staleness = plan.network.staleness
-        self._staleness = None if staleness == "async" else staleness
+        self._followed: _Followed | None = None
         self._pulls = asyncio.Semaphore(PULLS_AT_ONCE)
         self._deadline = 0.0
         self._overdue: set[tuple[int, str]] = set()
@@ -155,6 +169,19 @@ class SnapshotExchange:
         size = values * WIDTH[plan.network.precision]
         transport.allow(Allowance.of_snapshots(size, plan.network.history))
         self.tally = Tally()
+
+    def follow(self, keep: Callable[[Vector], Vector]) -> None:
+        """From now on take the newest snapshot of each peer, and fetch it only once."""
+        self._followed = _Followed(keep)
+
+    def stop_following(self) -> None:
+        """Ask for the snapshots of each round again."""
+        self._followed = None
+
+    @property
+    def _staleness(self) -> int | None:
+        staleness = self._plan.network.staleness
+        return None if staleness == "async" or self._followed else staleness
 
     def begin_round(self) -> None:
         """Reset the counts, and start the `round_timeout` of all exchanges of a round."""
@@ -280,7 +307,10 @@ class SnapshotExchange:
             sketches = GradientEvidence(both[: self._buckets], both[self._buckets :])
             return Probed(sketches, reply.round)
 
-        return await self._persist(index, "probe", ask)
+        known = self._followed.probes if self._followed else {}
+        if index not in known and (probed := await self._persist(index, "probe", ask)):
+            known[index] = probed
+        return known.get(index)
 
     async def consult(self, index: int, t: int) -> list[Experience] | None:
         """Return the summary of peer `index` in round `t` if it gives one; None without a reply."""
@@ -351,7 +381,7 @@ class SnapshotExchange:
         """
         staleness = None if newest else self._staleness
 
-        async def ask() -> Received:
+        async def fetch() -> Received:
             network = self._plan.network
             width = WIDTH[network.precision]
             expected = [self._size * width, self._trainable * width if gradient else 0]
@@ -368,9 +398,20 @@ class SnapshotExchange:
                 raise ProtocolError(f"a model of {reply.model_bytes} bytes, not {expected[0]}")
             self._check_round(reply.round, t, newest=newest)
             model, g = await self._decoded(reply, chunks)
-            if probed is not None:
-                await self._check_evidence(index, model, reply.round, probed)
             return Received(model, g, reply.samples, reply.round)
+
+        async def ask() -> Received:
+            kept = self._followed.models.get(index) if self._followed else None
+            if kept and gradient and kept.gradient is None:
+                kept = None
+            if kept and probed and kept.round < probed.round:
+                kept = None
+            received = kept or await fetch()
+            if probed is not None:
+                await self._check_evidence(index, received.model, received.round, probed)
+            if self._followed and not kept:
+                await asyncio.to_thread(self._followed.add, index, received)
+            return received
 
         return await self._persist(index, "pull", ask, newest=newest)
 
@@ -423,7 +464,7 @@ class SnapshotExchange:
         [choice] When more than half have answered in the time of four pings, the rest is given up:
         one of them may be dead and not noticed yet.
         """
-        asked = self._swarm.trusted(self._plan.horizon)
+        asked = in_the_rounds(self._plan, self._swarm)
         heard: list[Status] = []
 
         async def ask(index: int) -> None:
@@ -520,7 +561,7 @@ class SnapshotExchange:
         snapshot, or if it is overdue, one `request_timeout`. An invalid answer ends the repetition.
         """
         end = asyncio.get_running_loop().time() + self._plan.network.request_timeout
-        patient = self._plan.lockstep and not newest and (index, kind) not in self._overdue
+        patient = self._staleness == 0 and not newest and (index, kind) not in self._overdue
         if patient:
             end = max(end, self._deadline)
         try:
@@ -539,7 +580,7 @@ class SnapshotExchange:
     ) -> Item | None:
         """Return the result of `ask`; None when repeating is useless. Raises TimeoutError at `end`
         (event loop time)."""
-        lockstep = self._plan.lockstep and not newest
+        lockstep = self._staleness == 0 and not newest
         was_late, misdirected = False, 0
         while asyncio.get_running_loop().time() < end:
             pause = 0.2

@@ -28,11 +28,13 @@ from peer.matching.registry import create_matcher
 from peer.matching.similarity import GradientEvidence
 from peer.network.wire.messages import Status
 from peer.rounds import program, rules
+from peer.rounds.addends import Mean
 from peer.rounds.finisher import Finisher
 from peer.rounds.hooks import Hooks
 from peer.rounds.live.attendance import ACQUAINTANCE, has_company, watch_attendance
 from peer.rounds.live.context import LOOK, LiveRounds, PeerContext
 from peer.rounds.live.exchange import Probed, Received, SnapshotExchange
+from peer.rounds.live.lateness import Stage
 from peer.rounds.live.pace import Pace
 from peer.rounds.live.snapshots import Snapshot, SnapshotStore
 from peer.rounds.local_work import LocalWork
@@ -115,28 +117,40 @@ class GossipRounds(LiveRounds):
         """Run from the first or next round to the plan's last, then serve the others."""
         async with background() as start:
             start(watch_attendance(self._context, self.service, self.pace.look), "attendance")
+            start(self._watch_lateness(), "lateness")
             await self._run_rounds(await self._begin())
         await self._finish()
         return self._outcome(self.status.finished, self._exported, self._matcher.bag)
 
+    async def _watch_lateness(self) -> None:
+        await self._lateness.watch()
+
+    def _hurry_to_first_model(self, t: int) -> None:
+        front = rules.typical(status.finished for status in self._living())
+        self.pace.hurry(max(t, front + 1) if front >= self.plan.rounds else t)
+
     async def _run_rounds(self, t: int) -> None:
         if not self.state.has_usable:
-            # Rounds that it makes up from the others' history are not rounds with them.
-            front = rules.typical(status.finished for status in self._living())
-            self.pace.hurry(max(t, front + 1) if front >= self.plan.rounds else t)
-        await self.pace.rest(t)
+            self._hurry_to_first_model(t)
+        await self.pace.rest(t, partial(self._is_begun, t))
         if not has_company(self._context, t):
             t = await self._next_round(t)
         while t <= self.plan.last:
-            with self._context.transport.activity.working():
-                self.learner = self._work.learner = await self._refreshed(self.learner)
-                self.exchange.samples = self.learner.samples
-                await self.service.before(self._work.state.t, t)
-                await self._round(t)
-            t += 1
+            t = await self._take_part(t)
             if t <= self.plan.last:
                 await self.pace.rest(t, partial(self._is_begun, t))
             t = await self._next_round(t)
+
+    async def _take_part(self, t: int) -> int:
+        """Run round t with the newest data, and return the round that follows."""
+        with self._context.transport.activity.working():
+            self._lateness.begin(t, Stage.TRAINING, is_awaited=not self.snapshots.is_aside)
+            self.learner = self._work.learner = await self._refreshed(self.learner)
+            self.exchange.samples = self.learner.samples
+            await self.service.before(self._work.state.t, t)
+            await self._round(t)
+            self._lateness.end()
+        return t + 1
 
     async def _next_round(self, t: int) -> int:
         """Wait for the company that round t needs, and return the round to run with it."""
@@ -256,6 +270,7 @@ class GossipRounds(LiveRounds):
                     self.snapshots.is_catching_up = False
                     await self._skip_to(first)
                     self.swarm.set_first_round(first)
+                    self._lateness.begin(first, Stage.TRAINING)
                     log.info("caught up with the federation: next is round %d", first)
                 case program.Begin(first, notes):
                     if first > t and not notes:
@@ -276,7 +291,7 @@ class GossipRounds(LiveRounds):
         """Answer `program.round_of`. It runs in the worker thread: a matcher may ask for losses."""
         clock = Stopwatch()
         plan = self.finisher.plan_of(self.learner, self.plan)
-        known = self.swarm.trusted(t)
+        known = self._known_in(t)
         steps = program.round_of(plan, self.index, self._matcher, t, known, finisher=self.finisher)
         if left_out := self.swarm.left_out():
             self._notes["left_out"] = left_out
@@ -286,11 +301,11 @@ class GossipRounds(LiveRounds):
                 case program.Train():
                     answer, encoded = await self._train(t)
                     clock.lap("train")
+                    self._lateness.begin(t, Stage.CLOSING, is_awaited=not self.snapshots.is_aside)
                 case program.Publish() if self.plan.traits.family == "sums":
                     await self._advance(self.status.model_copy(update={"published": t}))
-                case program.AddUp(_, of) as request:
-                    part = await self._in_worker(self._work.part, of)
-                    answer = await self.service.add_up(request, part)
+                case program.AddUp() as request:
+                    answer = await self._add_up(request)
                 case program.Publish():
                     snapshot, own = await self._publish(t, encoded)
                 case program.Compare(_, candidates):
@@ -306,6 +321,14 @@ class GossipRounds(LiveRounds):
                     clock.lap("aggregate")
                     return await self._close_round(end, clock)
 
+    def _known_in(self, t: int) -> list[int]:
+        """Return the peers among which round t chooses."""
+        return self.swarm.trusted(t)
+
+    async def _add_up(self, request: program.AddUp) -> Mean | None:
+        part = await self._in_worker(self._work.part, request.of)
+        return await self.service.add_up(request, part)
+
     async def _train(self, t: int) -> tuple[rules.Divergence, memoryview | None]:
         training, encoded = await self._in_worker(self._work.train, t)
         if self.plan.privacy.enabled:
@@ -320,7 +343,8 @@ class GossipRounds(LiveRounds):
         self, t: int, encoded: memoryview | None
     ) -> tuple[Snapshot, GradientEvidence | None]:
         """Return what this peer has published of its training, and its own evidence."""
-        if self.plan.lockstep and not self._alone and t > self.plan.network.history:
+        is_needed = not (self._alone or self.snapshots.is_aside)
+        if self.plan.lockstep and is_needed and t > self.plan.network.history:
             # The oldest snapshot must not be dropped while another peer still needs it.
             await self.exchange.wait_for_stragglers(t - self.plan.network.history)
         self.exchange.begin_round()
@@ -375,13 +399,16 @@ class GossipRounds(LiveRounds):
             self._work.reopen()
         if is_large(state.own.nbytes):
             state.own = await self._in_worker(self._set_aside, state.own)
-        await self._advance(self._recorder.status(end.t, self._scores))
+        finished = max(end.t, self.status.finished)  # a made-up round is one that it has skipped
+        await self._advance(self._recorder.status(finished, self._scores, published=end.t))
 
     def _bag_in(self, t: int) -> frozenset[int]:
         """Return the bag for the row of round t. A matcher keeps the places of absent peers; after
         round T they may be gone for good, and a verdict must not name them as partners."""
         bag = self._matcher.bag
-        return bag if t <= self.plan.rounds else bag.intersection(self.swarm.known(t))
+        return (
+            bag if t <= self.plan.rounds else bag.intersection(self.swarm.known(self.plan.horizon))
+        )
 
     def _set_aside(self, vector: Vector) -> Vector:
         """Return the same vector [e]; a large one is moved to disk, and mapped while it is read."""

@@ -41,11 +41,27 @@ class LiveMeans:
         self._is_apart = False  # too few of the members that its floor lists are present
         self._overdue: set[int] = set()
         self._network = b""
+        self._is_aside = False
+        self._awaited: dict[int, int] = {}  # by peer, the last mean that it has come to
 
     async def answer(self, request: Collect) -> Response:
         """Answer a request that names the number of a mean. Raises RefusedError."""
         self._on_asked((request.mean or 0) // len(Of))
+        if request.topic == READY:
+            index = self._context.swarm.index_of(request.sender)
+            if index is not None:
+                self._awaited[index] = request.mean or 0
         return await self._board.answer(request)
+
+    def waiters(self) -> frozenset[int]:
+        """Return the peers that have come to a later mean than this one."""
+        own = self._board.mean or 0
+        return frozenset(index for index, number in self._awaited.items() if number > own)
+
+    def step_aside(self, *, is_aside: bool) -> None:
+        """Refuse all who wait for this peer from now on, or end that. It is between two means."""
+        self._is_aside = is_aside
+        self._stand_at(self._board.mean or 0, is_adding=False)
 
     def skip_to(self, t: int) -> None:
         """Tell those who wait that this peer takes part in no mean before round t."""
@@ -58,7 +74,7 @@ class LiveMeans:
         self._is_apart = lacks_listed(self._context)
         if self._is_apart and not was_apart:
             log.warning("this device gives to no sum until two of its --members are present")
-        if self._is_apart:  # it says so at once, or the others would lose their mean
+        if self._is_apart or self._is_aside:  # it says so at once, or the others lose their mean
             self._stand_at(request.number, is_adding=False)
             return None
         self._stand_at(request.number, is_adding=True)
@@ -110,7 +126,7 @@ class LiveMeans:
         kind, *words = request.topic.split()
         if kind == MEAN and self._network:
             return self._network
-        if kind != MEAN and (request.mean or 0) > (self._board.mean or 0):
+        if kind != MEAN and not self._is_aside and (request.mean or 0) > (self._board.mean or 0):
             return None
         if request.mean == self._board.mean and self._is_adding:
             if kind == READY:

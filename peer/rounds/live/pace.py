@@ -13,9 +13,9 @@ from peer.plan import Plan
 class Pace:
     """Keeps `plan.pace` seconds between the beginnings of two rounds.
 
-    [choice] In a rolling plan a device does not rest before it has run T rounds and made a usable
-    model, and the others follow whoever is ahead. So a newcomer has its model in minutes, although
-    the federation runs a round per hour.
+    [choice] In a rolling plan a device does not rest before it has a usable model, and the others
+    follow whoever is ahead. So the first models come in minutes, although the federation runs a
+    round per hour.
     """
 
     def __init__(self, plan: Plan) -> None:
@@ -32,9 +32,24 @@ class Pace:
 
     def hurry_to_renewal(self, t: int) -> None:
         """Do not rest before the end of the period of round t."""
+        self.hurry_to(self._plan.periods.end_of(t))
+
+    def hurry_to(self, t: int) -> None:
+        """Do not rest before the end of round t."""
         if self._plan.rolls:
-            self._hurried_until = max(self._hurried_until, self._plan.periods.end_of(t))
+            self._hurried_until = max(self._hurried_until, t)
             self.look()
+
+    def is_hurried(self, t: int) -> bool:
+        """Tell whether round t begins without a rest."""
+        return t <= self._hurried_until
+
+    def rejoin(self, t: int, *, has_model: bool) -> None:
+        """Leave the beginning of round t to the others, if this peer has a usable model."""
+        self._began = asyncio.get_running_loop().time()
+        self._hurried_until = 0
+        if not has_model:
+            self.hurry_to_renewal(t)
 
     def skip(self, t: int, first: int) -> None:
         """Note that round `first` is next instead of t. A hurry must still end with a renewal."""

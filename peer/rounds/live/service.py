@@ -29,6 +29,13 @@ class Service:
     def skip_to(self, t: int) -> None:
         """Note that this peer takes part in no round before t."""
 
+    def step_aside(self, *, is_aside: bool) -> None:
+        """Note that the others' rounds go on without this peer from now on, or no longer do."""
+
+    def waiters(self) -> frozenset[int]:
+        """Return the peers that wait for this one to come to a mean."""
+        return frozenset()
+
     async def before(self, after: int, t: int) -> None:
         """Return when round t may begin. The last finished one is round `after`."""
 

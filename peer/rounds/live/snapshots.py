@@ -52,6 +52,7 @@ class SnapshotStore:
         self._history = history
         self.first = 1
         self.is_catching_up = False
+        self.is_aside = False
         self._snapshots: OrderedDict[int, Snapshot] = OrderedDict()
         self.status = Status()
         self.progress = asyncio.Condition()
@@ -69,6 +70,11 @@ class SnapshotStore:
         self.status = status
         async with self.progress:
             self.progress.notify_all()
+
+    async def step_aside(self) -> None:
+        """Refuse the requests for snapshots to come, also those that are waiting."""
+        self.is_aside = True
+        await self.advance(self.status)
 
     async def wait_until(self, reached: Callable[[], bool], seconds: float) -> bool:
         """Return whether `reached` came true within `seconds`, or `PATIENCE` if that is shorter."""
@@ -97,8 +103,11 @@ class SnapshotStore:
             raise RefusedError(Reason.GONE, f"round {t}")
         # Asynchronous peers never wait: what is there now is what they get.
         await self.wait_until(
-            lambda: self.status.published >= oldest, wait if staleness is not None else 0.0
+            lambda: self.status.published >= oldest or self.is_aside,
+            wait if staleness is not None else 0.0,
         )
+        if self.is_aside and self.status.published < oldest:
+            raise RefusedError(Reason.GONE, f"round {t}")
         if not self._snapshots or self.status.published < oldest:
             raise RefusedError(Reason.NOT_YET, f"at round {self.status.published}")
         snapshot = self._snapshots.get(t) if staleness == 0 else self.newest

@@ -14,6 +14,7 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from enum import Enum, auto
+from typing import NamedTuple
 
 from peer.base.condition import Cause
 from peer.base.logs import warn_once
@@ -68,12 +69,27 @@ class Phase(Enum):
     ENDED = auto()  # its last round has begun, or its data get no common models
 
 
+class _Origin(NamedTuple):
+    """Whose rows and which sums some common models are of, as in their edition."""
+
+    members: frozenset[int] = frozenset()
+    dropped: frozenset[int] = frozenset()
+    lacking: int = 0
+
+    def is_outdated_by(self, later: _Origin) -> bool:
+        """Tell whether later models are worth rounds without pauses. The first ones are, and those
+        without a former member. The rows of one more member can wait for the next renewal."""
+        only_adds = bool(self.members) and self.members < later.members
+        keeps_all = self.dropped <= later.dropped and self.lacking == later.lacking
+        return self != later and not (only_adds and keeps_all)
+
+
 class LiveSums(Service):
     """The common models of the peer of a `context`, whose current learner `learner()` returns.
 
     `means` answers for the sums of the rounds, where the plan has any. `on_outdated` is called when
-    the peer gets models of other members than those that its usable model was made with. It gets
-    the first round that has not begun.
+    the peer gets models that its usable model must take up soon. It gets the first round that has
+    not begun.
     """
 
     def __init__(
@@ -100,7 +116,7 @@ class LiveSums(Service):
         self._had_finished = False  # before a restart
         self._may_call = False  # whether the rounds have come to need common models
         self._is_renewal_due = False  # whether they wait for a look at the rows
-        self._blended: object = None  # the `_origin` at the last renewal
+        self._blended: _Origin | None = None  # at the last renewal
         self._quorum_awaited_since: float | None = None
         self._news = asyncio.Event()  # for `run`
         self._moved = asyncio.Event()  # for `before`
@@ -119,6 +135,15 @@ class LiveSums(Service):
         """Tell those who wait that this peer takes part in no mean before round t."""
         if self._means is not None:
             self._means.skip_to(t)
+
+    def step_aside(self, *, is_aside: bool) -> None:
+        """Let nobody wait for this peer's part of a mean, or end that. Fits go on with it."""
+        if self._means is not None:
+            self._means.step_aside(is_aside=is_aside)
+
+    def waiters(self) -> frozenset[int]:
+        """Return the peers that wait for this one to come to a mean."""
+        return frozenset() if self._means is None else self._means.waiters()
 
     def note_attendance(self) -> None:
         """Note whether the members of this peer's floor are present."""
@@ -210,7 +235,7 @@ class LiveSums(Service):
         """Do what is due, or wait for news. `site` has this peer's rows as they were at the last
         renewal or fit; return those that count from now on."""
         self._news.clear()
-        if self._blended not in (None, self._origin):
+        if self._blended is not None and self._blended.is_outdated_by(self._origin):
             self._blended = None
             self._on_outdated(self.round + 1)
         if self._fitting is not None:
@@ -321,10 +346,12 @@ class LiveSums(Service):
         return frozenset([self._context.index, *admitted])
 
     @property
-    def _origin(self) -> object:
+    def _origin(self) -> _Origin:
         """Whose rows and which sums the held models are of."""
         held = self.holding.edition
-        return () if held is None else (held.members, held.dropped, held.lacking)
+        if held is None:
+            return _Origin()
+        return _Origin(frozenset(held.members), frozenset(held.dropped), held.lacking)
 
     async def _compare(self, site: Site) -> None:
         self._enter(Phase.ASKING)

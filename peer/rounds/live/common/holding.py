@@ -183,7 +183,10 @@ class Holding:
         tensors = models.tensors() | {"given": np.array(self.given), "since": np.array([since])}
         await asyncio.to_thread(keep_sums, self._folder / HELD, self._plan.digest, tensors)
         (self._folder / PAID).unlink(missing_ok=True)
-        await self.hand_to_learner()
+        # Training that hangs must not keep this peer in a fit. Its next round hands them over, too.
+        with suppress(TimeoutError):
+            async with asyncio.timeout(self._plan.network.request_timeout):
+                await self.hand_to_learner()
 
     async def hand_to_learner(self) -> None:
         """Let the learner's next blend use the models. New rows bring another learner."""
