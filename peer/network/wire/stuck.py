@@ -19,6 +19,8 @@ _AT_ONCE: Final = BLOCKING | {
     Cause.AWAITS_COORDINATOR,
     Cause.AWAITS_LISTED,
     Cause.BUDGET_SPENT,
+    Cause.HANGS,
+    Cause.TOO_SLOW,
 }
 
 
