@@ -1,4 +1,4 @@
-"""A peer that is started without `--data` reads the data of its last start."""
+"""A peer that is started without `--data` or `--model` takes those of its last start."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from peer.data.dataset.classes import ClassPlan
 from peer.data.sources.spec import encoded, split_list, split_spec
 from peer.errors import StateError, UserError
 from peer.plan import Plan
-from peer.plan.catalog import DATA_SETS, OWN
+from peer.plan.catalog import CUSTOM, DATA_SETS, HUB, OWN, model_of
 from peer.runtime.omissions import warn_of_columns_let_in
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import CHECKPOINTS
-from peer.storage.generations import holds_model, model_directory
+from peer.storage.generations import holds_model, model_directory, stored_plan
 from peer.storage.owner.known_table import KnownTable, Size
 from peer.storage.owner.spare import spare_folder
 from peer.storage.remembered import Remembered
@@ -29,10 +29,11 @@ log = logging.getLogger(__name__)
 
 
 def with_last_data(settings: PeerSettings, plan: Plan | None) -> PeerSettings:
-    """Return the settings, with the data that their state remembers if they name none.
+    """Return the settings, with the data and code that their state remembers where they name none.
 
     A state without a model goes back to a built-in data set of the plan. Raises StateError.
     """
+    settings = _with_last_code(settings, plan)
     has_model = any(settings.state.glob(CHECKPOINTS))
     if settings.data is not None or not (has_model or plan is None or plan.data == OWN):
         return settings
@@ -40,16 +41,64 @@ def with_last_data(settings: PeerSettings, plan: Plan | None) -> PeerSettings:
     return settings.model_copy(update={"data": last.data, "dealt": last.dealt})
 
 
+def _with_last_code(settings: PeerSettings, plan: Plan | None) -> PeerSettings:
+    """Return the settings with the last model and task, if the plan needs what they lack.
+
+    No plan needs a step, so that is recalled only by a start that leaves its model to the state.
+    """
+    if plan is None:
+        with suppress(UserError):
+            plan = stored_plan(settings.state)
+    if plan is None:
+        return settings
+    last = _last_code(settings.state)
+    recalled = {}
+    if settings.model is None and plan.model == CUSTOM:
+        recalled["model"] = last.model
+    if settings.task is None and plan.task.kind == CUSTOM:
+        recalled["task"] = last.task
+    names_nothing = settings.model is None and settings.data is None
+    takes_step = model_of(plan.model).library != "sklearn"
+    if settings.train is None and takes_step and (names_nothing or "model" in recalled):
+        recalled["train"] = last.train
+    return settings.model_copy(update=recalled)
+
+
+def _last_code(state: Path) -> Remembered:
+    """Return what a state remembers of code. Only its owner's own starts have written that: no
+    plan, member or model to start from chooses what is imported."""
+    try:
+        return Remembered.of(state)
+    except StateError:  # a start that names everything replaces a damaged file
+        return Remembered()
+
+
+def _import_path(text: str | None) -> str | None:
+    """Return the text of some code, if another program can import it by that."""
+    return None if text is None or text.startswith((HELD, "__main__:", HUB)) else text
+
+
 def remember_data(settings: PeerSettings, plan: Plan) -> PeerSettings:
-    """Return what `with_last_data` does, and store its data. Raises UserError or StateError."""
+    """Return what `with_last_data` does, and store that. Raises UserError or StateError."""
     warn_of_lost_omissions(settings)
     _recall_table(settings.state)
     used = with_last_data(settings, plan)
     warn_of_columns_let_in(used, plan)
     if used.data != settings.data:
         log.info("reading the data of the last start, %s", used.data)
-    else:
-        Remembered(data=used.data and absolute_spec(used.data), dealt=used.dealt).keep(used.state)
+    for part in ("model", "task", "train"):
+        if getattr(used, part) != getattr(settings, part):
+            log.info("%s is that of the last start, %s", flag(part), getattr(used, part))
+    last = _last_code(used.state)
+    now = Remembered(
+        data=used.data and absolute_spec(used.data),
+        dealt=used.dealt,
+        # A plan that needs neither may be changed back.
+        model=_import_path(used.model or last.model),
+        task=_import_path(used.task or last.task),
+        train=_import_path(used.train),
+    )
+    now.keep(used.state)
     return used
 
 

@@ -1,22 +1,32 @@
-"""The data that a peer was last started with, so that a restart needs no `--data`."""
+"""The data and the code that a peer was last started with, so that a restart need not name them."""
 
 from __future__ import annotations
 
+import operator
 from pathlib import Path
-from typing import Self
+from typing import Annotated, Self
+
+from pydantic import Field
 
 from peer.base.files.checksummed import Checksummed
 from peer.errors import StateError
 from peer.wording import flag
 
 REMEMBERED = "data.json"
+_IfGiven = Annotated[str | None, Field(exclude_if=operator.not_)]
 
 
 class Remembered(Checksummed):
-    """The last `--data`, with absolute paths and all its options, and the last `--dealt`."""
+    """The last `--data`, with absolute paths and all its options, and the last `--dealt`.
+
+    `model`, `task` and `train` are the import paths that the owner last gave on this machine.
+    """
 
     data: str | None = None
     dealt: bool = False
+    model: _IfGiven = None
+    task: _IfGiven = None
+    train: _IfGiven = None
 
     @classmethod
     def of(cls, state: Path) -> Self:
@@ -30,9 +40,9 @@ class Remembered(Checksummed):
             raise
 
     def keep(self, state: Path) -> None:
-        """Store it; without data, remove the file. Raises StateError."""
+        """Store it; without data or code, remove the file. Raises StateError."""
         try:
-            if self.data is None:
+            if not (self.data or self.model or self.task or self.train):
                 (state / REMEMBERED).unlink(missing_ok=True)
             else:
                 self.write(state / REMEMBERED)
