@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from peer.data.dataset.card import ModelCard
+from peer.data.dataset.classes import MAX_CLASSES
 from peer.data.dataset.dataset import Dataset
 from peer.data.dataset.schema import Schema, difference
 from peer.data.dataset.splits import Sides, keep_sides
@@ -35,6 +36,8 @@ from peer.storage.state import CARD_COPY, MODEL_CARD, StateDirectory
 from peer.wording import flag
 
 if TYPE_CHECKING:
+    from peer.data.loading.array_classes import ArrayClasses
+    from peer.data.loading.labels import Classes
     from peer.data.loading.local_data import LocalData
     from peer.runtime.owner.guard import Guard
 
@@ -102,6 +105,8 @@ class DataSource:
         self.is_own = settings.data is not None and not settings.dealt
         self.dataset: Dataset | None = None
         self._plan, self._settings, self._state = plan, settings, state
+        self.classes: ArrayClasses | None = None
+        """Set if the peers have nothing but these to agree on; see `take_classes` and `follow`."""
         self._local: LocalData | None = None
         self._encoded_by: Encoding | None = None
         self._sides: Sides | None = None
@@ -135,7 +140,14 @@ class DataSource:
             spec += "&version=3" if "#" in spec else "#version=3"
         local = self._read(spec, index, card, is_new=checkpoint is None)
         self._splits_by_row = local.reading.is_private and local.reading.splits_by_row
-        if (summary := local.summary()) is None:
+        summary = local.summary()
+        if summary is None and checkpoint is None and (classes := self._open_classes(local)):
+            self._local = local
+            self.classes = classes
+            if len(classes.counts) > 1:  # or else there is no model until others bring more
+                with blaming_data():
+                    self.dataset = local.dataset()
+        elif summary is None:
             with blaming_data():
                 self.dataset = local.dataset()
             if card is not None and checkpoint is not None and checkpoint.is_version_1:
@@ -156,6 +168,51 @@ class DataSource:
         self._check(local, self.dataset)
         self._publish(local, self.dataset)
         return summary
+
+    def _open_classes(self, local: LocalData) -> ArrayClasses | None:
+        from peer.data.loading.array_data import ArrayData
+
+        if not (isinstance(local, ArrayData) and has_own_rows(self._settings)):
+            return None
+        return local.classes if local.classes and local.classes.summary() else None
+
+    def take_classes(self, classes: Classes | None) -> None:
+        """Give the data the federation's classes in place of their own `classes`, if any."""
+        assert self._local is not None and self.classes is not None
+        self.classes.wanted = classes
+        dataset = self._local.dataset(quiet=True)
+        if self.dataset is None or dataset.schema != self.dataset.schema:
+            self.dataset = dataset
+            self._publish(self._local, dataset)
+
+    def follow(self, theirs: Schema) -> None:
+        """Bring the data to the schema of a federation that is under way, as far as they allow."""
+        from peer.data.loading.labels import Classes
+
+        is_complete = theirs.class_names is None or len(theirs.class_names) == theirs.classes
+        is_of_samples = not (theirs.text or theirs.features)
+        if self.classes and is_of_samples and is_complete and 2 <= theirs.classes <= MAX_CLASSES:
+            self._follow_former_rules(theirs)
+            self.take_classes(Classes(theirs.classes, theirs.class_names))
+
+    def _follow_former_rules(self, theirs: Schema) -> None:
+        """Read as release 0.5.0 does, if only that gives a module the federation's inputs. It adds
+        an axis to arrays of three, and scales all bytes."""
+        assert self._local is not None
+        reading = self._local.reading
+        if self.dataset is None or not reading.request.as_written or theirs.is_ragged:
+            return
+        if (self.dataset.shape, self.dataset.scale) == (theirs.shape, theirs.scale):
+            return
+        spec = reading.spec + ("&version=4" if "#" in reading.spec else "#version=4")
+        with suppress(UnusableDataError):
+            local = self._read(spec, reading.index or 0, None, is_new=True)
+            dataset = local.dataset(quiet=True)
+            classes = self._open_classes(local)
+            if classes and (dataset.shape, dataset.scale) == (theirs.shape, theirs.scale):
+                log.info("the module gets inputs of shape %s, as at the other peers", theirs.shape)
+                self._local = local
+                self.classes = classes
 
     def _read(self, spec: str, index: int, card: ModelCard | None, *, is_new: bool) -> LocalData:
         from peer.data.loading.loading import read_data
@@ -259,6 +316,7 @@ class DataSource:
     def take(self) -> tuple[Dataset | None, Sides | None]:
         """Return the data set, None where `prepare` loads it, and the sides to store."""
         dataset, self.dataset, self._local = self.dataset, None, None
+        self.classes = None
         if dataset is None or not self.is_own:
             return dataset, None
         return keep_sides(dataset, self._sides)

@@ -12,18 +12,20 @@ from peer.base.logs import collected_warnings, warn_once
 from peer.base.tasks import Start
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Dataset
+from peer.data.encoding.summary import Summary
 from peer.data.loading.local_data import takes_changes
 from peer.errors import UserError
 from peer.export.columns import with_order_of
 from peer.export.own_code import remember_code
+from peer.joining.agreement.classes import ClassAgreement
 from peer.joining.agreement.contacts import Contacts
-from peer.joining.agreement.protocol import Agreement
+from peer.joining.agreement.protocol import Agreement, Check
 from peer.joining.errands import fetch_start
 from peer.joining.joining import Joining
 from peer.joining.task_guess import awaits_task, decided_task, guess_task, tell_guess, with_task
 from peer.learning.blend.access import Proxy
 from peer.learning.learner import Learner, LocalState
-from peer.learning.personal import with_personal
+from peer.learning.personal import PartlyPersonal, with_personal
 from peer.learning.training.budget import Budget, SharedBudget
 from peer.learning.trial import try_learner
 from peer.network.wire.messages import Guess, PeerRecord, Stage
@@ -32,6 +34,7 @@ from peer.plan.tables.data import Encoding
 from peer.rounds.live.scales import MaskedAgreement
 from peer.runtime.data_source import DataSource, UnusableDataError, blaming_data
 from peer.runtime.floors import Floors
+from peer.runtime.former_classes import for_rollout, former_classes
 from peer.runtime.model_alone import ModelAlone
 from peer.runtime.module.keeper import ModuleKeeper
 from peer.runtime.plan_check import check_own_learner
@@ -125,10 +128,8 @@ class Preparation:
         if self._make_learner is None:
             summary = await self._first_reading(partial(source.read, index, checkpoint))
             self._look_after(source, start)
-        agreement = MaskedAgreement(contacts, self.members) if plan.by_sums else Agreement(contacts)
-        if summary is not None:
-            agreement.offer(summary)
-        elif source.dataset is not None and checkpoint is not None:
+        agreement = self._agreement_for(source, summary)
+        if source.dataset is not None and checkpoint is not None:
             agreement.fix(source.dataset.encoding)
         planned = plan.has_noise or plan.encoding != Encoding() or plan.start is not None
         meets = source.is_own and self._make_learner is None and not planned
@@ -141,12 +142,12 @@ class Preparation:
             start(contacts.run(), "contacts")
         if summary is not None:
             encode = partial(self._in_worker, source.encode)
-            state.condition.note(Cause.AWAITS_START, "waiting for others, to agree on the columns")
-            encoding = await agreement.reach(encode)
-            state.condition.clear(Cause.AWAITS_START)
-            await encode(encoding)
+            await encode(await self._reach(agreement, encode))
+        made = None
+        if isinstance(agreement, ClassAgreement):
+            made = await self._agree_on_classes(agreement, source)
         dataset, sides = await self._in_worker(source.take)
-        learner, card = await self._in_worker(self._learner, dataset)
+        learner, card = made or await self._in_worker(self._learner, dataset)
         await self._in_worker(fit_to_checkpoint, learner, card, checkpoint, plan, self._settings)
         await self._in_worker(self.module.accept, learner, card)
         if card is not None:
@@ -175,6 +176,58 @@ class Preparation:
         else:
             await self._in_worker(source.read_by, self._index, card)
         await self._alone.stand_in(tensors)
+
+    def _agreement_for(self, source: DataSource, summary: Summary | None) -> Agreement:
+        """Return the agreement that the data need, with their summary on offer."""
+        former: tuple[str, ...] = ()
+        if summary is not None or source.classes is not None:
+            former = former_classes(self._state.path, self._plan)
+        agreement: Agreement
+        if source.classes is not None:
+            summary = source.classes.summary()
+            agreement = ClassAgreement(self.contacts, partial(source.classes.merged, former=former))
+        elif self._plan.by_sums:
+            agreement = MaskedAgreement(self.contacts, self.members)
+        else:
+            agreement = Agreement(self.contacts)
+        if summary is not None:
+            agreement.offer(for_rollout(summary, former, self._plan))
+        return agreement
+
+    async def _reach(self, agreement: Agreement, check: Check) -> Encoding | None:
+        text = f"waiting for others, to agree on the {agreement.subject}"
+        self._state.condition.note(Cause.AWAITS_START, text)
+        encoding = await agreement.reach(check)
+        self._state.condition.clear(Cause.AWAITS_START)
+        return encoding
+
+    async def _agree_on_classes(
+        self, agreement: ClassAgreement, source: DataSource
+    ) -> tuple[Learner, ModelCard | None] | None:
+        """Give the data the federation's classes. Return their learner and card, if made already.
+
+        A learner of the device's own classes comes first, so that a mistake shows before the wait.
+        """
+        classes = source.classes
+        own = source.dataset
+        assert classes is not None
+        made = None
+        if own is not None:
+            learner, card = await self._in_worker(self._learner, own)
+            made = (learner, card)
+            if isinstance(learner, PartlyPersonal) and learner.has_own_head:
+                self.contacts.leave_classes()
+                return made
+
+        async def take(encoding: Encoding | None) -> None:
+            await self._in_worker(source.take_classes, encoding and classes.agreed(encoding))
+
+        encoding = await self._reach(agreement, take)
+        if agreement.schema is None:
+            await take(encoding)
+        else:
+            await self._in_worker(source.follow, agreement.schema)
+        return made if source.dataset is own else None
 
     def _in_known_order(self, card: ModelCard, checkpoint: Checkpoint | None) -> ModelCard:
         """Return the card with the order of columns in which the site's programs pass arrays.

@@ -2,6 +2,7 @@
 
 import numpy as np
 import pytest
+from torch import nn
 
 from peer.base.condition import Cause
 from peer.storage.state import stored_card, stored_sides
@@ -80,3 +81,75 @@ async def test_a_lone_device_has_a_model_of_its_own(tmp_path, form):
         model = a.load_model()
         assert model.is_made_alone
         assert len(model.predict(a.samples.x)) == 120
+
+
+@pytest.mark.parametrize(("form", "first"), [("npz", 0), ("function", 2), ("dataset", 1)])
+@simulated
+async def test_a_change_brings_the_new_class_of_one_device_to_all(tmp_path, form, first):
+    async with fleet(tmp_path) as world:
+        devices = await learned(world, *world.join("a", "b", "c", form=form))
+        devices[first].write(200, has_new_class=True)
+        world.change()
+        await world.until(lambda: all(own.generation == 2 and own.has_model for own in devices))
+        assert [*map(classes, devices)] == [3, 3, 3]
+        assert Cause.CLASSES_LEFT_OUT not in notices(devices[first])
+
+
+def with_labels(world, name, labels, options="", **settings):
+    """Start a device with an npz file of these labels."""
+    device = world.invite(name, form="npz")
+    np.savez(device.table, x=device.samples.x, y=np.resize(labels, 120))
+    device.settings["data"] += options
+    device.settings |= settings
+    device.start()
+    return device
+
+
+def names(device):
+    return stored_card(device.state).schema.class_names
+
+
+@pytest.mark.parametrize(
+    ("options", "wishes"),
+    [("", {}), ("", {"tickets": False}), ("", {"share": "sums"}), ("#standardise=yes", {})],
+)
+@simulated
+async def test_founders_merge_their_classes_and_a_newcomer_takes_them(tmp_path, options, wishes):
+    async with fleet(tmp_path, **wishes) as world:
+        a = with_labels(world, "a", ["cat", "dog"] * 59 + ["cat", "Mrs Smith"], options)
+        await world.wait(100)
+        b = with_labels(world, "b", ["bee"], options)
+        c = with_labels(world, "c", ["bee", "dog"], options)
+        for founder in await learned(world, a, b, c):
+            assert names(founder) == ("bee", "cat", "dog")
+            assert notices(a)[Cause.CLASSES_LEFT_OUT].names == ()
+            await founder.kill()
+            founder.start()
+            await world.wait(10)
+        (late,) = await learned(world, with_labels(world, "d", ["ant", "dog"], options))
+        assert names(late) == ("bee", "cat", "dog")
+        assert notices(late)[Cause.CLASSES_LEFT_OUT].names == ("ant",)
+
+
+def two_outputs():
+    return nn.Linear(3, 2)
+
+
+@simulated
+async def test_a_head_of_fixed_width_keeps_the_classes_of_most_devices(tmp_path):
+    async with fleet(tmp_path) as world:
+        a = with_labels(world, "a", ["ant", "bee", "cat"], model=two_outputs)
+        b = with_labels(world, "b", ["bee", "cat"], model=two_outputs)
+        await learned(world, a, b)
+        assert names(a) == names(b) == ("bee", "cat")
+        assert "the module needs 3 outputs" in notices(a)[Cause.CLASSES_LEFT_OUT].text
+
+
+@simulated
+async def test_a_restart_needs_neither_data_nor_model(tmp_path):
+    async with fleet(tmp_path) as world:
+        a, _ = await learned(world, *world.join("a", "b", form="function"))
+        await a.kill()
+        a.settings = {}
+        a.start()
+        await goes_on(a)

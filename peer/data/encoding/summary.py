@@ -109,7 +109,7 @@ def merge(summaries: Mapping[int, Summary], plan: Plan) -> Encoding:
             _encoded(c, scaled=scaled, optional=c.name in lacking) for c in columns[:MAX_COLUMNS]
         ),
         clip=CLIP if scaled else None,
-        classes=_classes(sites),
+        classes=merged_classes(sites),
         target=None
         if target is None or 2 * sum(bool(site.classes) for site in sites) >= len(sites)
         else Scale(centre=target.mean, scale=_divisor(target)),
@@ -282,7 +282,7 @@ def _encoded(column: ColumnSummary, *, scaled: bool, optional: bool) -> ColumnEn
     return ColumnEncoding.model_validate(keys)
 
 
-def _classes(sites: Sequence[Summary]) -> tuple[str, ...]:
+def merged_classes(sites: Sequence[Summary]) -> tuple[str, ...]:
     """Return all sites' classes, but not a flood of them that one site alone names."""
     named = Counter(name for site in sites for name in set(site.classes))
     kept = set(named)

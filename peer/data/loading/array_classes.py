@@ -6,7 +6,8 @@ class that the model lacks are left out.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Collection, Sequence
 from dataclasses import replace
 from functools import cache
 from typing import Any
@@ -17,10 +18,12 @@ from peer.base.logs import warn_once
 from peer.base.names import shown
 from peer.data.dataset.classes import class_numbers, one_class, with_spare_outputs, without_spares
 from peer.data.dataset.dataset import Array, Dataset, Samples
+from peer.data.encoding.summary import Summary, merged_classes
 from peer.data.loading.labels import Classes
 from peer.data.loading.local_data import Reading
 from peer.data.tables.cells import canonical
 from peer.errors import UserError
+from peer.plan.tables.data import MAX_NAME, Encoding
 
 
 class ArrayClasses:
@@ -54,21 +57,51 @@ class ArrayClasses:
             return None
         return Classes(request.classes.count, request.classes.names or self._found.names)
 
-    @property
-    def told(self) -> tuple[str, ...]:
-        """The labels for a summary. A name that one sample alone has is that sample's value."""
+    def summary(self) -> Summary | None:
+        """Return what this peer tells the others; None if the classes are not theirs to decide."""
+        reading = self._reading
+        is_planned = reading.plan.has_noise or reading.request.encoding or reading.card
+        if is_planned or self._given() or max(map(len, self.counts)) > MAX_NAME:
+            return None
         labels = without_spares([*self.counts])
-        return tuple(name for name in labels if self._are_listed or self.counts[name] > 1)
+        # A name that one sample alone has is that sample's value. A run that ends has no later
+        # chance to bring such a class in.
+        if reading.request.classes.may_grow and not self._are_listed:
+            labels = [name for name in labels if self.counts[name] > 1]
+        return Summary(classes=tuple(labels))
+
+    def merged(self, sites: Sequence[Summary], former: Collection[str] = ()) -> tuple[str, ...]:
+        """Return the labels of all sites, in the order of the first that has them all, or sorted.
+
+        A module with too few outputs keeps its `former` classes, and then those of most sites.
+        Raises UserError.
+        """
+        labels = merged_classes(sites)
+        complete = (site.classes for site in sites if sorted(site.classes) == [*labels])
+        labels = next(complete, labels)
+        if len(labels) < 2 or labels == class_numbers(len(labels)):
+            return labels
+        votes = Counter(name for site in sites for name in site.classes)
+
+        def rank(name: str) -> tuple[bool, int, int]:
+            return name not in former, -votes[name], -self.counts.get(name, 0)
+
+        kept = set(sorted(labels, key=rank)[: self.room_for(len(labels))])
+        return tuple(name for name in labels if name in kept)
 
     def room_for(self, count: int) -> int:
         """Return how many classes the model has, if it is built for so many. Raises UserError."""
         return count if self._outputs_for is None else self._outputs_for(count)
 
-    def agree_on(self, labels: Sequence[str]) -> None:
-        """Take the labels that the peers have merged, in their order."""
-        are_numbers = tuple(labels) == class_numbers(len(labels))
-        has_names = not are_numbers or tuple(labels) == self._found.names
-        self.wanted = Classes(len(labels), tuple(labels) if has_names else None)
+    def agreed(self, encoding: Encoding) -> Classes:
+        """Return the classes that the peers have merged into an encoding."""
+        labels = encoding.classes
+        numbers = class_numbers(len(labels))
+        if encoding.columns:  # an agreement on scales sorts them
+            orders = (tuple(without_spares([*self.counts])), numbers, labels)
+            labels = next(order for order in orders if set(order) == set(labels))
+        has_names = labels != numbers or labels == self._found.names
+        return Classes(len(labels), labels if has_names else None)
 
     def unknown(self, dataset: Dataset) -> dict[str, int]:
         """Return the number of samples of each class that a data set's model lacks."""
@@ -92,13 +125,13 @@ class ArrayClasses:
         steps.append("a new model must be learned, as after bootstrap change")
         return "to bring it in, " + ", and ".join(steps)
 
-    def applied(self, data: Dataset) -> Dataset:
+    def applied(self, data: Dataset, agreed: Classes | None = None) -> Dataset:
         """Return a data set with the source's class numbers as one with the model's.
 
         Raises UserError if there is one class only, or no training sample is left.
         """
         name = self._reading.request.text
-        classes = self._of_model()
+        classes = self._of_model(agreed or self.wanted)
         if classes.size < 2:
             raise one_class(name)
         if classes == self._found:
@@ -114,16 +147,16 @@ class ArrayClasses:
             warn_once(f"{lack}; left out {share} samples; {self.remedy(data)}")
         return data
 
-    def _of_model(self) -> Classes:
+    def _of_model(self, wanted: Classes | None) -> Classes:
         """Return the wanted classes, or else the found ones, cut or filled to a fixed head."""
-        classes = self.wanted or self._found
+        classes = wanted or self._found
         if classes.size < 2 or self._reading.request.classes.count is not None:
             return classes
         room = self.room_for(classes.size)
         if classes.names is None:
             return Classes(room, None)
         names = classes.names
-        if self.wanted is None:
+        if wanted is None:
             frequent = set(sorted(names, key=lambda name: -self.counts[name])[:room])
             names = tuple(name for name in names if name in frequent)
         return Classes(room, with_spare_outputs(names[:room], room))

@@ -114,7 +114,17 @@ class ArrayData(LocalData):
             (target,) = moments_of(self._data.train_y.T)
         elif not columns:
             return []
-        return [Summary(columns=tuple(columns), target=target, standardise=self.standardise)]
+        summary = Summary(columns=tuple(columns), target=target, standardise=self.standardise)
+        if (told := self._of_classes) is not None:
+            summary = summary.model_copy(update={"classes": told.classes})
+        return [summary]
+
+    @property
+    def _of_classes(self) -> Summary | None:
+        """The classes that are agreed on with the scales. A personal tensor may be the head."""
+        if self.classes is None or self.plan.training.personal:
+            return None
+        return self.classes.summary()
 
     def _encoded(self, encoding: Encoding) -> Dataset:
         data = replace(self._labelled(encoding), encoding=encoding)
@@ -135,8 +145,12 @@ class ArrayData(LocalData):
 
     def _labelled(self, encoding: Encoding | None) -> Dataset:
         data = self._data
+        if self.classes is not None:
+            if encoding is not None and encoding.classes and self._of_classes is not None:
+                return self.classes.applied(data, self.classes.agreed(encoding))
+            return self.classes.applied(data)
         if self.targets == "classes":
-            return data if self.classes is None else self.classes.applied(data)
+            return data
         train_y, test_y = (
             scaled_target(y, self.targets, encoding, self.name) for y in (data.train_y, data.test_y)
         )

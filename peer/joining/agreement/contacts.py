@@ -14,7 +14,13 @@ from dataclasses import dataclass, field
 
 from peer.base.tasks import wait_and_clear
 from peer.errors import ProtocolError, RefusedError, SilentError, UnreachableError, UserError
-from peer.joining.agreement.requests import PRESENT_FOR, Roster, introduction, knows_agreement
+from peer.joining.agreement.requests import (
+    PRESENT_FOR,
+    Roster,
+    introduction,
+    knows_agreement,
+    on_classes,
+)
 from peer.network.swarm import mismatches
 from peer.network.swarm.swarm import Swarm
 from peer.network.transport.transport import RENDEZVOUS_TIMEOUT, Transport
@@ -100,6 +106,8 @@ class Contacts:
         record = own if credentials is None else credentials.sign(own)
         self.own = Update(record=record, state=State.ALIVE, status=Status())
         self.standing = Standing()
+        self.is_about_classes = False
+        """Whether the stages here are those of an agreement on classes; see `on_classes`."""
         self.changed = asyncio.Event()
         self.roster = Roster(plan.places)
         self.transport = transport
@@ -141,6 +149,23 @@ class Contacts:
             for contact in filter(self._is_wanted, self.all()):
                 contact.wake.set()
 
+    def leave_classes(self) -> None:
+        """Go on as a peer that has nothing to agree on."""
+        if self.is_about_classes:
+            for contact in self.all():
+                if contact.standing and contact.stage is not Stage.AS_BEFORE:
+                    contact.standing = self._as_sent(contact.standing)
+        self.is_about_classes = False
+        self.publish(stage=Stage.NO_TABLE, summary="", leader="", encoding="")
+
+    def _as_sent(self, standing: Standing) -> Standing:
+        if self.is_about_classes:
+            return standing.model_copy(update={"stage": Stage.NO_TABLE})
+        return standing
+
+    def _as_meant(self, standing: Standing) -> Standing:
+        return on_classes(standing) if self.is_about_classes else standing
+
     def join(self, joined: Swarm) -> None:
         """Leave the search for peers to the swarm, and name its members to those who ask."""
         self._swarm = joined
@@ -173,13 +198,14 @@ class Contacts:
                 raise RefusedError(Reason.BAD_REQUEST, "the update must be the sender's own")
             self._note(request.update)
             self.hear(record)
+            theirs = self._as_meant(request.standing)
             for contact in self.all():
                 same = contact.address == record.control or contact.record == record
-                if same and request.standing not in (contact.standing, contact.rejected):
+                if same and theirs not in (contact.standing, contact.rejected):
                     contact.wake.set()
         own = (self._swarm or self).own
         binding = bool(own.record.schema_digest or own.status.reached)
-        standing = self.standing.model_copy(update={"binding": binding})
+        standing = self._as_sent(self.standing).model_copy(update={"binding": binding})
         return introduction(request, standing, [self.own, *others])
 
     async def run(self) -> None:
@@ -259,7 +285,7 @@ class Contacts:
                 self.transport, address, patience
             ):
                 return Standing(stage=Stage.AS_BEFORE, joined=True), False
-            request = Meet(update=self.own, standing=self.standing)
+            request = Meet(update=self.own, standing=self._as_sent(self.standing))
             met, _ = await self.transport.request(address, request, timeout=patience)
             return self._take(contact, met), False
         except RefusedError as refusal:
@@ -295,7 +321,10 @@ class Contacts:
         contact.present = met.present
         for update in met.updates:
             self.hear(update.record)
-        return None if met.standing == contact.rejected else met.standing
+        if self.is_about_classes and met.standing.stage in (Stage.WAITING, Stage.FIXED):
+            self.leave_classes()  # tables come first
+        standing = self._as_meant(met.standing)
+        return None if standing == contact.rejected else standing
 
     def _misfit(self, contact: Contact, refusal: RefusedError) -> None:
         """Report a refusal of plan or index. Raises UserError where the swarm would."""

@@ -71,6 +71,9 @@ Check = Callable[[Encoding], Awaitable[object]]
 class Agreement:
     """One peer's part in the agreement. `contacts.run` must run beside `reach` and `give_way`."""
 
+    subject = "columns"
+    outcome = "columns and scales"
+
     def __init__(self, contacts: Contacts) -> None:
         self.contacts = contacts
         self._plan = contacts.plan
@@ -165,7 +168,7 @@ class Agreement:
             if (encoding := await self._encoding_of(member)) is not None:
                 self.fix(encoding)
                 log.info(
-                    "got the federation's columns and scales from %s", _name(member, self.contacts)
+                    "got the federation's %s from %s", self.outcome, _name(member, self.contacts)
                 )
         elif earlier := [c for c in contacts if c.stage is Stage.AS_BEFORE]:
             self.fix(None)
@@ -214,7 +217,8 @@ class Agreement:
         ):
             self.fix(self._encoding)
             log.info(
-                "agreed on the federation's columns and scales, from the tables of %d sites",
+                "agreed on the federation's %s, from the data of %d sites",
+                self.outcome,
                 len(digests),
             )
 
@@ -290,9 +294,10 @@ class Agreement:
         contacts = self.contacts
         silent = [place(c.address) for c in contacts.all() if not (c.standing or c.pending)]
         log.info(
-            "waiting for the start: %d of %d present to agree on the columns%s",
+            "waiting for the start: %d of %d present to agree on the %s%s",
             contacts.present(),
             max(contacts.present(), self._plan.quorum),
+            self.subject,
             f"; no peer of this federation answers at {shown(silent, 3)}" if silent else "",
         )
 

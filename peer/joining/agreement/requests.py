@@ -40,9 +40,20 @@ async def knows_agreement(transport: Transport, address: str, patience: float) -
     return True
 
 
+def on_classes(standing: Standing) -> Standing:
+    """Return a received standing with its stage in an agreement on classes alone.
+
+    Such a peer says that it has no table, so that tables and earlier releases do not wait for it.
+    Its digests tell how far it is.
+    """
+    if standing.stage is not Stage.NO_TABLE or not (standing.summary or standing.encoding):
+        return standing
+    return standing.model_copy(update={"stage": Stage.WAITING if standing.summary else Stage.FIXED})
+
+
 def introduction(request: Meet, standing: Standing, known: Sequence[Update]) -> Met:
     """Return the answer to a `Meet`. Only a peer that may lead needs all of the `known` peers."""
-    leads = request.standing.stage is Stage.WAITING and not request.standing.leader
+    leads = on_classes(request.standing).stage is Stage.WAITING and not request.standing.leader
     return Met(
         standing=standing,
         updates=fitting(known if leads else known[:FEW]),

@@ -1,0 +1,33 @@
+"""What the classes of a device's last model mean for the agreement after a change."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from peer.data.dataset.classes import class_numbers, without_spares
+from peer.data.encoding.summary import Summary
+from peer.plan import Plan
+from peer.storage.generations import earlier_models, stored_plan
+from peer.storage.state import stored_card
+
+
+def former_classes(state: Path, plan: Plan) -> tuple[str, ...]:
+    """Return the labels of the model from before the change, if it had the same label and task."""
+    earlier = earlier_models(state)
+    card = stored_card(earlier[-1]) if earlier else None
+    before = stored_plan(earlier[-1]) if card else None
+    if card is None or before is None or (before.table, before.task) != (plan.table, plan.task):
+        return ()
+    if card.encoding is not None:
+        return card.encoding.classes
+    return tuple(without_spares(card.schema.class_names or class_numbers(card.schema.classes)))
+
+
+def for_rollout(summary: Summary, former: tuple[str, ...], plan: Plan) -> Summary:
+    """Return a summary that begins with the `former` classes, while a new module is rolled out.
+
+    Only the first devices with that module agree then, and the others' classes must not be lost.
+    """
+    if plan.module is None or set(summary.classes).isdisjoint(former):
+        return summary
+    return summary.model_copy(update={"classes": tuple(dict.fromkeys((*former, *summary.classes)))})
