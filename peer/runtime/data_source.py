@@ -19,6 +19,7 @@ from peer.data.dataset.dataset import Dataset
 from peer.data.dataset.schema import Schema, difference
 from peer.data.dataset.splits import Sides, keep_sides
 from peer.data.encoding.summary import Summary
+from peer.data.sources.growth import UnreadableSampleError
 from peer.data.sources.spec import split_spec
 from peer.errors import StateError, UserError
 from peer.learning.learner import Learner, LocalState, local_state
@@ -58,11 +59,11 @@ class OtherInputsError(StateError):
 
 @contextmanager
 def blaming_data() -> Iterator[None]:
-    """Raise the block's plain UserError as an `UnusableDataError`; its subclasses say more."""
+    """Raise the block's plain UserError as an `UnusableDataError`; most subclasses say more."""
     try:
         yield
     except UserError as error:
-        if type(error) is not UserError:
+        if type(error) not in (UserError, UnreadableSampleError):
             raise
         raise UnusableDataError(
             error.message, error.hint, option=error.option, value=error.value
@@ -198,18 +199,19 @@ class DataSource:
     def _follow_former_rules(self, theirs: Schema) -> None:
         """Read as release 0.5.0 does, if only that gives a module the federation's inputs. It adds
         an axis to arrays of three, and scales all bytes."""
+        from peer.data.loading.array_data import ArrayData
+
+        def fits(local: LocalData) -> bool:
+            return isinstance(local, ArrayData) and local.has_inputs_of(theirs)
+
         assert self._local is not None
         reading = self._local.reading
-        if self.dataset is None or not reading.request.as_written or theirs.is_ragged:
-            return
-        if (self.dataset.shape, self.dataset.scale) == (theirs.shape, theirs.scale):
+        if not reading.request.as_written or theirs.is_ragged or fits(self._local):
             return
         spec = reading.spec + ("&version=4" if "#" in reading.spec else "#version=4")
         with suppress(UnusableDataError):
             local = self._read(spec, reading.index or 0, None, is_new=True)
-            dataset = local.dataset(quiet=True)
-            classes = self._open_classes(local)
-            if classes and (dataset.shape, dataset.scale) == (theirs.shape, theirs.scale):
+            if fits(local) and (classes := self._open_classes(local)):
                 log.info("the module gets inputs of shape %s, as at the other peers", theirs.shape)
                 self._local = local
                 self.classes = classes

@@ -7,7 +7,7 @@ from typing import Final
 
 from peer.base.sources import Sources, is_object
 from peer.base.user_code import HELD
-from peer.data.sources.growth import has_other_lengths, was_read
+from peer.data.sources.growth import forget_reading, has_other_samples, watch
 from peer.data.sources.objects import Form, form_of
 from peer.data.sources.registry import SOURCES, reader_of
 
@@ -38,7 +38,7 @@ class FunctionWatch:
         self._renewal = renewal
         self._rounds = 0  # since the last call
         self._due = time.monotonic() + LEAST_REST
-        if was_read(sources):  # under an earlier plan, and the new one may be for a new class
+        if watch(sources):  # under an earlier plan, and the new one may be for a new class
             self._look()
 
     def count_round(self) -> None:
@@ -46,17 +46,17 @@ class FunctionWatch:
         self._rounds += 1
 
     def has_changed(self) -> bool:
-        """Tell whether the data have other lengths than at the last reading, if a look is due."""
+        """Tell whether the data have other samples than at the last reading, if a look is due."""
         is_resting = time.monotonic() < self._due and self._rounds < self._renewal
         return not (self._is_function and is_resting) and self._look()
 
     def forget(self) -> None:
         """Let the next reading call the function and read every sample."""
-        self._sources.scans.clear()
+        forget_reading(self._sources)
 
     def _look(self) -> bool:
         began = time.monotonic()
-        has_changed = has_other_lengths(self._sources, self._path)
+        has_changed = has_other_samples(self._sources, self._path)
         now = time.monotonic()
         self._due = now + max(LEAST_REST, REST_PER_SECOND * (now - began))
         self._rounds = 0

@@ -51,7 +51,7 @@ LOOK_FOR_REMEDY: Final = 5.0
 RETRY: Final = 600.0
 """Seconds after which such a table is read again unchanged: the fault may be a file server's."""
 RETRY_FUNCTION: Final = 60.0
-"""The same for a function or a Dataset, whose samples may be mended without a change of length."""
+"""The same for a function or a Dataset, of which a look sees only a few samples."""
 _CAUSES: Final = (Cause.TABLE_ABSENT, Cause.TABLE_REFUSED, Cause.TABLE_SHRUNK)
 
 Item = TypeVar("Item")

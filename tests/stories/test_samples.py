@@ -7,6 +7,7 @@ from torch import nn
 from peer.base.condition import Cause
 from peer.storage.state import stored_card, stored_sides
 from tests.stories.test_tables import notices, says
+from tests.support.simulator import tables
 from tests.support.simulator.samples import FORMS
 from tests.support.simulator.seams import simulated
 from tests.support.simulator.world import World
@@ -153,3 +154,23 @@ async def test_a_restart_needs_neither_data_nor_model(tmp_path):
         a.settings = {}
         a.start()
         await goes_on(a)
+
+
+@pytest.mark.parametrize("form", FORMS[1:])
+@simulated
+async def test_other_samples_of_the_same_number_are_noticed(tmp_path, form):
+    async with fleet(tmp_path) as world:
+        a, _ = await learned(world, *world.join("a", "b", form=form))
+        a.write(tables.rows_of("later", 120, has_new_class=True))
+        await world.until(lambda: a.logged("training samples now"), 60)
+        assert Cause.CLASSES_LEFT_OUT in notices(a)
+
+
+@simulated
+async def test_a_function_that_draws_at_every_call_changes_nothing(tmp_path):
+    rng = np.random.default_rng(0)
+    async with fleet(tmp_path) as world:
+        a = with_labels(world, "a", [0], data=lambda: (rng.random((90, 3)), np.arange(90) % 2))
+        await learned(world, a, with_labels(world, "b", [0, 1]))
+        await goes_on(a)
+        assert not a.logged("training samples now")

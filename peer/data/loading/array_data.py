@@ -12,7 +12,7 @@ from peer.base.memory import free_memory
 from peer.data.dataset.classes import MAX_CLASSES, one_class
 from peer.data.dataset.dataset import Array, Dataset, Labels, Samples, SampleSites, is_text
 from peer.data.dataset.lazy_rows import as_rows, unread
-from peer.data.dataset.schema import Statistics
+from peer.data.dataset.schema import Schema, Statistics
 from peer.data.dataset.splits import DEFAULT_TEST, hashes, mixed, shard_indices, split_items, take
 from peer.data.dataset.units import Content, Evidence, by_keys, content_of, count_of
 from peer.data.encoding.summarising import moments_of
@@ -92,6 +92,10 @@ class ArrayData(LocalData):
         """None unless these are a device's own samples, each of one class."""
         if self.targets == "classes" and not (samples.text or reading.dealt):
             self.classes = ArrayClasses(samples, data.classes, reading)
+
+    def has_inputs_of(self, schema: Schema) -> bool:
+        """Tell whether the inputs have the shape and the scale of a schema."""
+        return (self._data.shape, self._data.scale) == (schema.shape, schema.scale)
 
     @cached_property
     def summaries(self) -> list[Summary]:

@@ -12,7 +12,7 @@ from peer.base.user_code import import_callable, user_code_errors
 from peer.data.dataset.classes import renumbered
 from peer.data.dataset.dataset import Array, Dataset, Samples, is_text
 from peer.data.sources.arrays import as_array, from_arrays, from_one_hot
-from peer.data.sources.growth import note_lengths
+from peer.data.sources.growth import note_glance
 from peer.data.sources.roles import ROLES
 from peer.data.sources.spec import Request
 from peer.data.sources.tables import DIALECT, Tables, read_frames
@@ -38,7 +38,7 @@ def called(function: Callable[[], Any], request: Request, failure: str) -> Any:
         return scans[key]
     with user_code_errors(failure):
         result = function()
-    note_lengths(request.sources, result)
+    note_glance(request.sources, result)
     if all(map(is_torch_data, result if isinstance(result, tuple | list) else [result])):
         scans[key] = result
     return result

@@ -1,58 +1,131 @@
-"""Tells whether a data function or a Dataset has other samples than at its last reading.
+"""Tells cheaply whether a data function or a Dataset has other samples than at its last reading.
 
-Only lengths are compared. That reads no sample, and a function that shuffles or draws its samples
-anew at every call does not pass for one whose data have changed.
+A *glance* has the length of each part of the data, and a digest of a few of its samples. So it also
+notices a buffer of the latest samples, whose length stays.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from contextlib import suppress
+import zlib
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
 from operator import length_hint
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
+
+import numpy as np
 
 from peer.base.rng import GLOBAL_RNG
 from peer.base.sources import Sources, is_object
 from peer.base.user_code import import_callable, user_code_errors
 from peer.data.dataset.dataset import Dataset
+from peer.data.sources.arrays import as_array
 from peer.errors import UserError
 
-_LENGTHS: Final = "lengths"
-"""The key in `Sources.scans` of the lengths that its other entries were made of."""
+_GLANCE: Final = "glance"
+"""The key in `Sources.scans` of the glance at the data that its other entries were made of. Only
+watched sources have it, with None until they are read."""
+_ITEMS: Final = 8
+"""[choice] Items of a Dataset in a glance."""
+_VALUES: Final = 1 << 18
+"""[choice] Values of an array in a glance, unless `_ITEMS` samples have more."""
 
 
-def note_lengths(sources: Sources, data: Any) -> None:
-    """Note the lengths of the data that are about to be read."""
-    with suppress(Exception):  # the reading says what is wrong with them
-        sources.scans.setdefault(_LENGTHS, _lengths(data))
+class UnreadableSampleError(UserError):
+    """A Dataset fails to give a sample, or gives another one than at its reading."""
 
 
-def was_read(sources: Sources) -> bool:
-    """Tell whether the sources hold what a reading has found."""
-    return _LENGTHS in sources.scans
+@contextmanager
+def sample_errors(name: str) -> Iterator[None]:
+    """Raise whatever the user's Dataset of this name raises as an `UnreadableSampleError`."""
+    failure = f"{name}: cannot read a sample"
+    try:
+        with user_code_errors(failure):
+            yield
+    except UserError as error:
+        if not error.message.startswith(failure):
+            raise
+        raise UnreadableSampleError(error.message, error.hint) from error.__cause__
 
 
-def has_other_lengths(sources: Sources, path: str) -> bool:
+class _Glance(NamedTuple):
+    lengths: tuple[int, ...]
+    digests: tuple[int | None, ...]
+
+
+def watch(sources: Sources) -> bool:
+    """Let readings of the sources note a glance, and tell whether one has done so already."""
+    return sources.scans.setdefault(_GLANCE, None) is not None
+
+
+def forget_reading(sources: Sources) -> None:
+    """Let the next reading of watched sources call their function and read every sample."""
+    sources.scans.clear()
+    watch(sources)
+
+
+def note_glance(sources: Sources, data: Any) -> None:
+    """Note a glance at the data that are about to be read, if the sources are watched."""
+    if _GLANCE in sources.scans and sources.scans[_GLANCE] is None:
+        with suppress(Exception):  # the reading says what is wrong with them
+            sources.scans[_GLANCE] = _glance_at(data)
+
+
+def has_other_samples(sources: Sources, path: str) -> bool:
     """Look at the sources' object, or call their function, whose import `path` may be given.
 
-    Data that fail have no lengths, so both a new failure and its end count as a change.
+    Both a new failure and its end count as a change.
     """
-    lengths = None
+    before: _Glance | None = sources.scans.get(_GLANCE)
+    now = _glance_now(sources, path)
+    if before is None or now is None or now.lengths != before.lengths:
+        return now != before
+    # Data that are shuffled or drawn anew at every call have not changed by that.
+    return now != before and now == _glance_now(sources, path)
+
+
+def _glance_now(sources: Sources, path: str) -> _Glance | None:
     # The function may seed a global generator, by which another peer of this process trains.
     with GLOBAL_RNG, suppress(UserError), user_code_errors("data"):
         data = sources.data if is_object(sources.data) else import_callable(path, "data")
-        lengths = _lengths(data() if callable(data) else data)
-    return lengths != sources.scans.get(_LENGTHS)
+        return _glance_at(data() if callable(data) else data)
+    return None
 
 
-def _lengths(data: Any) -> tuple[int, ...]:
-    """Return the number of samples in each part of some data; 0 of a stream without a length."""
+def _glance_at(data: Any) -> _Glance:
+    parts = [*_parts(data)]
+    lengths = [part.shape[0] if hasattr(part, "toarray") else length_hint(part) for part in parts]
+    return _Glance(tuple(lengths), tuple(map(_digest, parts, lengths)))
+
+
+def _parts(data: Any) -> Iterator[Any]:
+    """Yield the arrays, frames, Datasets and samplers that some data consist of."""
     if isinstance(data, Dataset):
-        return len(data.train_y), len(data.test_y)
-    if isinstance(data, Mapping):
-        return tuple(length for part in data.values() for length in _lengths(part))
-    if isinstance(data, tuple | list) and len(data) <= 4:
-        return tuple(length for part in data for length in _lengths(part))
-    if hasattr(data, "batch_sampler"):  # the length of a DataLoader counts its batches
-        return length_hint(data.dataset), length_hint(data.sampler)
-    return (data.shape[0] if hasattr(data, "toarray") else length_hint(data),)
+        yield from (data.train_x, data.train_y, data.test_x, data.test_y)
+    elif isinstance(data, Mapping) or (isinstance(data, tuple | list) and len(data) <= 4):
+        for part in data.values() if isinstance(data, Mapping) else data:
+            yield from _parts(part)
+    elif hasattr(data, "batch_sampler"):  # the length of a DataLoader counts its batches
+        yield from (data.dataset, data.sampler)
+    else:
+        yield data
+
+
+def _digest(part: Any, length: int) -> int | None:
+    """Return a digest of evenly spread samples; None of a stream, or if one cannot be read."""
+
+    def spread(count: int) -> list[int]:
+        return [*map(int, np.linspace(0, length - 1, min(length, count)).round())]
+
+    with suppress(Exception):
+        if hasattr(part, "__array__"):
+            places = spread(max(_ITEMS, _VALUES // int(np.prod(part.shape[1:]))))
+            rows = as_array(getattr(part, "iloc", part)[places])
+            return zlib.crc32(
+                str(rows.tolist()).encode() if rows.dtype == object else rows.tobytes()
+            )
+        from peer.compute.seeding import seeded
+        from peer.data.sources.own_module.scan import digest_of
+
+        with seeded(0):
+            return zlib.crc32(digest_of([part[place] for place in spread(_ITEMS)]))
+    return None

@@ -24,7 +24,7 @@ from peer.data.sources.functions import (
     is_named,
     is_torch_data,
 )
-from peer.data.sources.growth import note_lengths
+from peer.data.sources.growth import note_glance
 from peer.data.sources.spec import Request
 from peer.data.sources.tables import Tables, read_site_frames
 from peer.data.tables.reading import is_frame
@@ -103,7 +103,7 @@ def read_object(request: Request, *, quiet: bool = False) -> Samples | Tables:
         check_importable(HELD, "data")
     if callable(data):
         data = called(data, request, "data: the function failed")
-    note_lengths(request.sources, data)
+    note_glance(request.sources, data)
     sites = sites_in(data)
     if sites is None and isinstance(data, Dataset):
         return from_result(data, request)

@@ -21,6 +21,7 @@ from peer.base.progress import counted
 from peer.base.user_code import user_code_errors
 from peer.compute.seeding import seeded
 from peer.data.dataset.lazy_rows import Array
+from peer.data.sources.growth import sample_errors
 from peer.data.sources.own_module.batches import mapped, parts_of, with_parts
 from peer.data.sources.own_module.streams import KeptSamples, streamed
 from peer.errors import UserError
@@ -82,7 +83,7 @@ class UserLoader:
 
     def errors(self) -> AbstractContextManager[None]:
         """Return a context in which whatever the user's code raises becomes one line."""
-        return user_code_errors(f"{self.name}: cannot read a sample")
+        return sample_errors(self.name)
 
     def read_stream(self, *, shows: bool = False) -> KeptSamples:
         """Return a new pass over a stream; if it `shows`, with its progress."""

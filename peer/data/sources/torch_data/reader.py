@@ -20,7 +20,6 @@ from peer.base.logs import warn_once
 from peer.base.names import printable, shown
 from peer.base.progress import counted
 from peer.base.rng import GLOBAL_RNG, Purpose, generators_kept, integer_seed
-from peer.base.user_code import user_code_errors
 from peer.data.dataset.dataset import Samples, SampleSites
 from peer.data.dataset.fields import Field, packed, packed_shape
 from peer.data.dataset.lazy_rows import (
@@ -34,6 +33,7 @@ from peer.data.dataset.lazy_rows import (
     unread,
 )
 from peer.data.sources.arrays import as_array, channels_first, labelled
+from peer.data.sources.growth import UnreadableSampleError, sample_errors
 from peer.data.sources.spec import Request, split_list
 from peer.data.sources.torch_data.class_names import Origin, named
 from peer.data.sources.torch_data.loaders import LABELS, MOST_SAMPLES, Loader
@@ -142,7 +142,7 @@ class _Reader(RowSource):
         return f"{kind} {', '.join(shapes)} and labels of shape {self.labels.shape[1:]}"
 
     def _errors(self) -> Any:
-        return user_code_errors(f"{self._name}: cannot read a sample")
+        return sample_errors(self._name)
 
     def _scan(self, items: Iterator[Any], count: int | None) -> None:
         labels: list[Array] = []
@@ -183,7 +183,7 @@ class _Reader(RowSource):
             with self._errors():
                 inputs, label = self._parted(self._item(row, draw), what)
             if not np.array_equal(label, self.labels[row]):
-                raise UserError(
+                raise UnreadableSampleError(
                     f"{what} has another label than before",
                     "a Dataset may change the input of a sample at random, but not its label",
                 )
