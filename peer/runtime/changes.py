@@ -12,6 +12,8 @@ from peer.base.condition import Cause
 from peer.base.names import name_key, shown
 from peer.base.user_code import HELD
 from peer.data.dataset.card import ModelCard
+from peer.data.loading.local_data import takes_changes
+from peer.data.sources.growth import UnreadableSampleError, forget_reading
 from peer.errors import (
     ConsentError,
     ModelMismatchError,
@@ -32,9 +34,16 @@ from peer.runtime.data_source import DataWatch
 from peer.runtime.floors import Floors
 from peer.runtime.last_data import absolute_spec
 from peer.runtime.module.new_code import carry_over
+from peer.runtime.table_keeper import RETRY_FUNCTION
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import CHECKPOINTS
-from peer.storage.generations import earlier_models, is_behind, retire_model, stored_plan
+from peer.storage.generations import (
+    earlier_models,
+    holds_model,
+    is_behind,
+    retire_model,
+    stored_plan,
+)
 from peer.storage.owner.consent import Consent
 from peer.storage.owner.known_table import KnownTable
 from peer.storage.state import StateDirectory, stored_card
@@ -105,7 +114,9 @@ class Refusals:
     async def _await_change(self) -> None:
         watch = self._watch
         retry_at = math.inf
-        if watch is not None and not watch.has_files and self._cause is not Cause.AWAITS_CONSENT:
+        if self._cause is Cause.TABLE_REFUSED:
+            retry_at = time.monotonic() + RETRY_FUNCTION
+        elif watch is not None and not watch.has_files and self._cause is not Cause.AWAITS_CONSENT:
             retry_at = time.monotonic() + RETRY
         while time.monotonic() < retry_at and not (watch and watch.has_changed()):  # noqa: ASYNC110
             await asyncio.sleep(LOOK)
@@ -126,6 +137,8 @@ class Refusals:
         """Tell whether the peer goes on after an error."""
         if self._tried is None:
             return False
+        if isinstance(error, UnreadableSampleError) and takes_changes(self._tried):
+            return holds_model(self._state)  # a Dataset that is read batch by batch has no copy
         if self._is_adjusted and self._is_starting and self._may_wait:
             return True
         if not self._settings.is_invited:  # no change can come, and the state may be a stranger's
@@ -152,7 +165,12 @@ class Refusals:
                 log.warning("to keep a column out, start the peer with it in #omit")
             log.warning("%s", error.hint)
             return True
-        if self._refused.model == CUSTOM and isinstance(
+        if isinstance(error, UnreadableSampleError):
+            forget_reading(self._settings.sources)
+            self._cause = Cause.TABLE_REFUSED
+            trouble = "waits for its data"
+            self._reason = f"this device {trouble}"
+        elif self._refused.model == CUSTOM and isinstance(
             error, ModelMismatchError | OtherModuleError
         ):
             self._cause = Cause.OTHER_MODULE

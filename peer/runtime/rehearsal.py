@@ -9,7 +9,7 @@ from pydantic import ValidationError
 from peer.base.condition import Condition
 from peer.data.dataset.card import read_card
 from peer.data.dataset.dataset import Dataset
-from peer.data.dataset.schema import difference
+from peer.data.dataset.schema import Schema, difference
 from peer.data.encoding.summary import merge
 from peer.errors import ProtocolError, UserError
 from peer.joining.leaving import joins_again
@@ -34,6 +34,7 @@ from peer.storage.start import stored_start
 from peer.storage.state import StateDirectory
 
 _NOT_SHOWN = "the federation's columns and classes, which no device or node has shown yet"
+_ONE_CLASS = f"{_NOT_SHOWN}; they must add a class, as these data have only one"
 
 
 class _Unheld(StateDirectory):
@@ -42,6 +43,13 @@ class _Unheld(StateDirectory):
     def __init__(self, path: Path) -> None:
         self.path, self._identity = path, None
         self.condition = Condition()
+
+
+def _takes_classes(source: DataSource, theirs: Schema | None) -> bool:
+    """Give data the federation's classes, if it has any, and tell whether they make a model."""
+    if theirs is not None:
+        source.follow(theirs)
+    return source.classes is None or source.dataset is not None
 
 
 def rehearse(
@@ -79,8 +87,10 @@ def rehearse(
         if agreed is None and preview.stage is not Stage.AS_BEFORE:
             agreed, unchecked = merge({index: summary}, plan), unchecked or _NOT_SHOWN
             if len(agreed.classes) == 1:  # no model can be built, until others bring more
-                return None, f"{_NOT_SHOWN}; they must add a class, as these data have only one"
+                return None, _ONE_CLASS
         source.encode(agreed)
+    elif not _takes_classes(source, theirs):
+        return None, _ONE_CLASS
     dataset, _ = source.take()
     budget = Budget(plan.privacy, []) if plan.privacy.enabled else None
     if plan.epsilon:

@@ -91,6 +91,7 @@ async def test_the_old_code_brings_the_old_model_back(tmp_path):
         assert not a.load_model().is_made_alone
 
         # With the same layout, a change still means a model from the start.
+        await world.wait(5)  # until the node has heard of the old code
         world.change()
         await world.until(lambda: a.generation == 2)
         assert stored_tensors(a.state / CARRIED)

@@ -6,6 +6,7 @@ import asyncio
 import logging
 import time
 from contextlib import suppress
+from dataclasses import replace
 from typing import TYPE_CHECKING, Protocol
 
 from peer.errors import (
@@ -94,7 +95,7 @@ class Mismatches:
         True if that cannot be told until a member is present."""
         if refusal.reason == Reason.MODEL_MISMATCH and self.initial is not None:
             return await self.initial.take(address, is_node=True)
-        own = self._schema and self._schema.encoding
+        own = self._schema
         if not (self._view.may_agree_again and own and refusal.reason == Reason.SCHEMA_MISMATCH):
             return False
         try:
@@ -103,10 +104,15 @@ class Mismatches:
             )
             theirs = await asyncio.to_thread(open_description, chunks)
         except (UnreachableError, RefusedError):
-            return True
+            return own.encoding is not None
         except ProtocolError:
             return False
-        if theirs.encoding not in (None, own):
+        has_other_encoding = own.encoding and theirs.encoding not in (None, own.encoding)
+        with_own_classes = replace(theirs, classes=own.classes, class_names=own.class_names)
+        # A peer that has met nobody has just tried to take these classes, and its module failed.
+        has_met = self._view.has_joined or self._view.own.status.finished
+        has_other_classes = theirs != own == with_own_classes and has_met
+        if has_other_encoding or (has_other_classes and not (own.text or own.features)):
             raise BeganApart
         return False
 
