@@ -42,7 +42,7 @@ OUTLINE = Outline(
         "watch": "--state --local --web",
     },
     examples={
-        "": (_DOCTOR, "peer --bootstrap north.ticket --data north.csv   # keeps running", _PREDICT),
+        "": ("peer --bootstrap north.ticket --data north.csv   # keeps running", _PREDICT),
         "inspect": ("peer inspect north.csv --label diagnosis",),
         "doctor": (_DOCTOR,),
         "predict": (_PREDICT,),

@@ -15,7 +15,7 @@ from peer.export.model import LearnedModel
 from peer.storage.checkpoint import CHECKPOINTS, USABLE, header_of
 from peer.storage.generations import directory_in_use, has_federated_model
 from peer.storage.kept_models import PIN
-from peer.storage.made_alone import ALONE
+from peer.storage.made_alone import ALONE, STAND_IN
 from peer.storage.run_directory import EARLIER
 
 RETRY: Final = 10.0
@@ -76,7 +76,7 @@ def _versions(path: Path) -> list[tuple[Path, int, int]]:
         files = [path / PIN]
     else:
         weights = [path / USABLE] if (path / USABLE).exists() else sorted(path.glob(CHECKPOINTS))
-        files = [*weights, path / ALONE, path / EARLIER]
+        files = [*weights, path / ALONE, path / STAND_IN, path / EARLIER]
     versions = []
     for file in files:
         with suppress(OSError):

@@ -188,7 +188,10 @@ class Recorder:
             frozen=self._manifest.frozen_digest,
         )
         has_finished = state.t >= self.plan.last
-        self._state.save(self._sparing(checkpoint), is_usable=ends and not has_finished)
+        checkpoint = self._sparing(checkpoint)
+        if ends and not has_finished:
+            self._state.keep_usable(checkpoint)
+        self._state.save(checkpoint)
         if has_finished:
             self._state.keep_usable(None)
         if ends:

@@ -14,6 +14,7 @@ import json
 import logging
 import secrets
 import time
+import weakref
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
@@ -117,6 +118,7 @@ class StateDirectory:
     def __init__(self, path: Path) -> None:
         self.path = path
         self._identity: Identity | None = None
+        self._usable: weakref.ref[Checkpoint] | None = None
         self._notes: list[str] = []
         self.condition = Condition()
         self._lock = hold_directory(path)
@@ -189,11 +191,9 @@ class StateDirectory:
             raise StateError(f"cannot write {self.path / IDENTITY}: {error.strerror}") from None
         self._identity = identity
 
-    def save(self, checkpoint: Checkpoint, *, is_usable: bool = False) -> None:
-        """Write a checkpoint beside the one before it. If it `is_usable`, the same file also
-        becomes `USABLE`, and that first: a round with a checkpoint is never run again."""
-        if is_usable:
-            self.keep_usable(checkpoint)
+    def save(self, checkpoint: Checkpoint) -> None:
+        """Write a checkpoint beside the one before it. That of `keep_usable` is only linked."""
+        if self._usable is not None and self._usable() is checkpoint:
             file = self.path / checkpoint.file_name
             try:
                 link_atomically(self.path / USABLE, file)
@@ -216,8 +216,10 @@ class StateDirectory:
 
     def keep_usable(self, checkpoint: Checkpoint | None) -> None:
         """Replace the `USABLE` checkpoint; None removes it, so that the newest one is used."""
+        self._usable = None
         if checkpoint is not None:
             self._write(USABLE, checkpoint.encoded())
+            self._usable = weakref.ref(checkpoint)
         elif self.has_usable:
             (self.path / USABLE).unlink()
 

@@ -36,6 +36,7 @@ async def test_a_pin_outlives_renewals_a_crash_and_a_change(tmp_path):
         assert (follower.current().checkpoint.t, staying.current().checkpoint.t) == (6, 4)
         assert listed(a.state)["models"][0] == {"number": 1, "metric": "accuracy", **facts}
         assert (a.state / USABLE).samefile(a.state / "kept/2" / USABLE)
+        assert (a.state / USABLE).samefile(a.state / "checkpoint-0.safetensors")
 
         assert "Model 1 is pinned" in peer(f"rollback 1 --state {a.state}")
         await a.kill()
