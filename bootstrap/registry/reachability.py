@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 
 from peer.errors import MisdirectedError, ProtocolError, RefusedError, UnreachableError
 from peer.network.transport.transport import Transport
-from peer.network.wire.address import Answer, place, remedy_for
+from peer.network.wire.address import Answer, is_key_address, place, remedy_for
 from peer.network.wire.counters import Fault
 from peer.network.wire.messages import PeerRecord, Ping
 
@@ -105,6 +105,8 @@ class Reachability:
         trial.due = now + AGAIN
         where = " and ".join(dict.fromkeys(map(place, sorted(trial.absent))))
         told = f"peer {record.index} is alive, but nobody answers at {where} from here"
+        if is_key_address(address):  # such an address is only the device's name
+            told = f"{where} seems to run, but cannot be reached from here at the moment"
         if answered_by is not None:
             told = f"who answers at peer {record.index}'s address {place(address)} is another"
         self._transport.blame(

@@ -364,7 +364,7 @@ class FederationLog:
     def round(self) -> int:
         """The round that all learning peers have finished; without any, the latest of anybody."""
         seen = self._seen.values()
-        living = [own.round for own in seen if own.takes_part and own.round]
+        living = [own.round for own in seen if own.takes_part and own.round and _keeps_up(own)]
         return min(living) if living else max((own.round for own in seen), default=0)
 
     def last(self, index: int) -> MetricRow | None:
@@ -562,6 +562,11 @@ class FederationLog:
             parts = [f"{k} {peer_names(self.plan, sorted(v))}" for k, v in changes.items() if v]
             if parts:
                 self._tell(when, index, f"changes whom it learns with: {' '.join(parts)}")
+
+
+def _keeps_up(seen: Sighting) -> bool:
+    told = seen.condition
+    return told is None or not (told.notice(Cause.TOO_SLOW) or told.notice(Cause.HANGS))
 
 
 def _keep(

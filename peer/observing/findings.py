@@ -54,6 +54,18 @@ WORDS: Final[Mapping[str, str]] = {
     Cause.OTHER_MODULE: "the module is not the federation's, so nothing is learned there; install "
     "the federation's code, or roll this one out by bootstrap change --module-of NAME",
     Cause.AWAITS_CONSENT: AWAITS_CONSENT,
+    Cause.TABLE_ABSENT: "the data are missing; any last model stays in use",
+    Cause.TABLE_REFUSED: "the changed data are refused, so no new samples are learned; peer status "
+    "--state on the device has the reason",
+    Cause.TABLE_SHRUNK: "the data have lost most of their samples; the model stays until the owner "
+    "restores them, or confirms the loss by peer agree",
+    Cause.CLASSES_LEFT_OUT: "the samples of the class {names} are left out, because the models "
+    "lack it; {change} would bring it in",
+    Cause.COLUMNS_LEFT_OUT: "the column {names} is left out; {change} would bring it in",
+    Cause.COLUMNS_LACKING: "the table lacks the column {names}, which counts as missing",
+}
+"""What others are told of each cause. An owner reads the notice's own text instead."""
+_OF_TABLES: Final[Mapping[str, str]] = {
     Cause.TABLE_ABSENT: "the table is missing; any last model stays in use",
     Cause.TABLE_REFUSED: "the changed table is refused, so no new rows are learned; peer status "
     "--state on the device has the reason",
@@ -61,10 +73,8 @@ WORDS: Final[Mapping[str, str]] = {
     "restores the table, or confirms it by peer agree",
     Cause.CLASSES_LEFT_OUT: "the rows of the class {names} are left out, because the models lack "
     "it; {change} would bring it in",
-    Cause.COLUMNS_LEFT_OUT: "the column {names} is left out; {change} would bring it in",
-    Cause.COLUMNS_LACKING: "the table lacks the column {names}, which counts as missing",
 }
-"""What others are told of each cause. An owner reads the notice's own text instead."""
+"""The words where a plan names a label column. Any other plan may be for images or arrays."""
 _BACK_WITHIN: Final = 25 * 3600.0
 """Seconds after which a device that has used its bytes is overdue."""
 _RUNNING: Final = (Presence.ALIVE, Presence.JOINING)
@@ -175,7 +185,8 @@ def _is_arriving(seen: Sighting, now: float) -> bool:
 def _words(plan: Plan, notice: ToldNotice) -> str:
     # Only a federation with tickets, whose devices have names, can be changed.
     change = "bootstrap change" if plan.devices else "a new start with fresh states"
-    return WORDS.get(notice.cause, notice.cause).format(
+    words = {**WORDS, **_OF_TABLES} if plan.table.label else WORDS
+    return words.get(notice.cause, notice.cause).format(
         members=peer_names(plan, notice.members), names=shown(notice.names), change=change
     )
 

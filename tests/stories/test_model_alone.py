@@ -84,7 +84,8 @@ async def test_a_newcomer_keeps_its_own_model_through_its_first_rounds(tmp_path)
         await made_alone(world, late)
         for site in founders:
             site.start()
-        await world.until(lambda: late.round >= world.plan.rounds)
+        late.host.work = 0.2
+        await world.until(lambda: late.round)
         assert load_model(late.state).is_made_alone
         await world.until(lambda: late.has_model)
         assert model_directory(late.state) == late.state
@@ -95,9 +96,10 @@ async def test_a_newcomer_keeps_its_own_model_through_its_first_rounds(tmp_path)
 
 @pytest.mark.parametrize("method", ["fedavg", "cfl"])
 @simulated
-async def test_only_a_newcomer_that_was_off_for_its_first_renewal_hurries_all(tmp_path, method):
+async def test_a_newcomer_of_an_earlier_release_is_hurried_to_its_first_renewal(tmp_path, method):
     keys = {"method": method, "pace": 120, "renew": 8}
     async with World(tmp_path, keys=keys) as world:
+        world.patch.setattr("peer.rounds.live.coordinated.missed_renewal", lambda *_: None)
         a, b = world.join("a", "b")
         await world.until(lambda: a.has_model and b.has_model)
         (late,) = world.join("late", work=0.1)

@@ -82,14 +82,14 @@ async def test_a_slow_newcomer_finds_its_group_and_holds_nobody_up(tmp_path, met
         assert_is_in_group(late, opposed)
 
 
-@pytest.mark.parametrize("share", ["models", "sums"])
+@pytest.mark.parametrize("keys", [{}, {"share": "sums"}, {"method": "cfl"}], ids=str)
 @simulated
-async def test_the_rows_of_a_newcomer_are_fitted_without_further_rounds(tmp_path, share):
-    async with World(tmp_path, share=share, min_peers=3) as world:
+async def test_the_rows_of_a_newcomer_are_fitted_without_a_hurry(tmp_path, keys):
+    async with World(tmp_path, keys=keys, min_peers=3) as world:
         founders = world.join(*"abc")
         await world.until(lambda: all(site.has_model for site in founders))
         (late,) = world.join("late")
         await world.until(lambda: late.has_model, 120)
         await world.wait(120)
         assert [len(site.common.members) for site in (*founders, late)] == [4] * 4
-        assert founders[0].round == world.plan.rounds
+        assert founders[0].round == world.plan.rounds + world.plan.traits.is_central

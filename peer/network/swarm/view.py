@@ -15,7 +15,7 @@ from peer.network.swarm.duplicates import Duplicates
 from peer.network.swarm.membership import Change, Membership
 from peer.network.swarm.reputation import Reputation
 from peer.network.transport.transport import Transport
-from peer.network.wire.address import place, remedy_for
+from peer.network.wire.address import is_key_address, place, remedy_for
 from peer.network.wire.counters import Fault
 from peer.network.wire.messages import PeerRecord, Ping, Pong, Status, Update
 from peer.plan import Plan
@@ -272,10 +272,12 @@ class View:
         for change, record in self.membership.drain_events():
             if change is Change.UNREACHABLE:
                 where = " and ".join(map(place, self.membership.unanswered(record.peer)))
+                fault = f"is alive, but nobody answers at {where}"
+                if is_key_address(record.control):  # such an address is only the device's name
+                    fault = "seems to run, but cannot be reached from here at the moment"
                 self.transport.blame(
                     Fault.UNREACHABLE, ("unreachable", record.peer),
-                    f"{self._title(record)} is alive, but nobody answers at {where}: "
-                    f"{remedy_for(record.control)}",
+                    f"{self._title(record)} {fault}: {remedy_for(record.control)}",
                 )  # fmt: skip
             else:
                 level = _LEVELS.get(change, logging.INFO)

@@ -107,6 +107,7 @@ class Coordinated(LiveRounds):
         self._models_of: tuple[int, int] | None = None
         self._clock = Stopwatch()
         self._diverged_in = 0
+        self._has_just_renewed = False
         self._accepted = self._lost = False
         self._pause = QUICK
         self._rng = generator(plan.seed, Purpose.TOPOLOGY, index=self.index)
@@ -343,6 +344,8 @@ class Coordinated(LiveRounds):
                 self.swarm.set_status(self.status.model_copy(update={"published": task.round}))
             case Work.CLOSE:
                 await self._close(task)
+        has_closed = task.work is Work.CLOSE
+        self._has_just_renewed = has_closed and self.plan.periods.ends(self.status.finished)
 
     async def _train(self, task: Task) -> memoryview | None:
         """Return the vector for the coordinator, None if training diverged or epsilon is spent."""
@@ -374,7 +377,7 @@ class Coordinated(LiveRounds):
         Under a pace, it first makes up a renewal that it has missed. It then gets the task again.
         """
         t = task.round
-        if self.plan.pace:
+        if self.plan.pace and not self._has_just_renewed:  # or it might never train again
             t = missed_renewal(self.plan, self.status.finished, t) or t
         self._lateness.begin(t, Stage.CLOSING, is_awaited=t == task.round)
         model = await self._model_of(task, task.model)

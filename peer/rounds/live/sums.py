@@ -113,6 +113,7 @@ class LiveSums(Service):
         self._joins = TokenBucket(1 / _JOIN_EVERY, _JOINS, time.monotonic())
         self._fitting: Fitting | None = None  # while the phase is FITTING
         self.round = 0  # the last that has begun
+        self._renewed_in = 0  # the last of them that ends a period
         self._had_finished = False  # before a restart
         self._may_call = False  # whether the rounds have come to need common models
         self._is_renewal_due = False  # whether they wait for a look at the rows
@@ -127,7 +128,7 @@ class LiveSums(Service):
 
     def resume(self, t: int) -> None:
         """Note, before `run`, that round t was finished before a restart."""
-        self.round = t
+        self.round = self._renewed_in = t
         self._had_finished = t >= self._plan.last
         self._may_call = t >= self._plan.rounds or t > self._plan.validated_until
 
@@ -161,9 +162,13 @@ class LiveSums(Service):
 
     async def before(self, after: int, t: int) -> None:
         """Bring the common models up to date if they are due in round t; see `Plan.renews_sums`."""
-        if t <= self.round:
+        # Under a coordinator, a peer makes up a missed renewal after it has trained a later round.
+        is_new_renewal = self._plan.periods.ends(t) and t > self._renewed_in
+        if t <= self.round and not is_new_renewal:
             return
-        self.round = t
+        self.round = max(self.round, t)
+        if is_new_renewal:
+            self._renewed_in = t
         self._joins.take(-1, time.monotonic())
         if self._plan.renews_sums(after, t) and self.phase is not Phase.ENDED:
             await self._hear_of_quorum()

@@ -29,6 +29,7 @@ HARMLESS = {
     Cause.AWAITS_THREE,
     Cause.AWAITS_CONTRIBUTORS,
     Cause.FITTING,
+    Cause.LAGS,
     Cause.CLASSES_LEFT_OUT,
     Cause.COLUMNS_LEFT_OUT,
     Cause.COLUMNS_LACKING,
@@ -149,7 +150,7 @@ def test_a_silent_device_is_not_said_to_run_and_its_class_stays_left_out():
     log.see(1, Presence.LEFT)
     text = said_of(log).text
     assert "needs 2 running devices, and has at most 1" in text
-    assert "a: the rows of the class rare are left out" in text
+    assert "a: the samples of the class rare are left out" in text
 
 
 @pytest.mark.parametrize(("absent", "is_awaited"), [(0, True), (3, False)])

@@ -110,7 +110,7 @@ def test_the_rows_of_a_long_run_stay_few(tmp_path, sites, monkeypatch):
     )
 
 
-async def test_a_newcomer_hurries_a_paced_federation_and_then_all_rest(tmp_path, sites):
+async def test_a_newcomer_gets_a_model_while_a_paced_federation_rests(tmp_path, sites):
     plan = table_plan(method="random", until="open", pace="1h", renew=2)
     async with federation(tmp_path, plan) as made:
         for i, name in enumerate("ab"):
@@ -119,11 +119,11 @@ async def test_a_newcomer_hurries_a_paced_federation_and_then_all_rest(tmp_path,
         await asyncio.sleep(30)
         assert made.round_of("a") == 4
         made.peer("late", data=sites.format(2))
-        await made.until(lambda: min(map(made.round_of, made.rows)) >= 8)
+        await made.until(lambda: made.round_of("late") == 4)
         await asyncio.sleep(30)
-        assert [*map(made.round_of, made.rows)] == [8, 8, 8]
-        assert any(2 in row.neighbours for row in read_topology(tmp_path / "a"))
-        assert read_plan(tmp_path / "a").devices == ("a", "b", "late")
+        assert [*map(made.round_of, made.rows)] == [4, 4, 4]
+        assert read_topology(tmp_path / "late")[-1].neighbours
+        assert read_plan(tmp_path / "late").devices == ("a", "b", "late")
 
 
 @pytest.mark.system
