@@ -90,7 +90,7 @@ class ArrayData(LocalData):
         self.class_names = data.class_names
         self.classes: ArrayClasses | None = None
         """None unless these are a device's own samples, each of one class."""
-        if self.targets == "classes" and not (samples.text or reading.dealt):
+        if self.targets == "classes" and request.takes_classes and not samples.text:
             self.classes = ArrayClasses(samples, data.classes, reading)
 
     def has_inputs_of(self, schema: Schema) -> bool:

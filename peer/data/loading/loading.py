@@ -94,13 +94,10 @@ def read_data(
         by_cell=plan.has_noise and (not dealt or encoding is not None),
         codes=card.site.codes if card and card.site else None, sources=sources,
     )  # fmt: skip
-    if request.resumed and card is not None and not dealt:
-        request = replace(request, schema=card.schema)
-    # A first start of a run that ends is watched by a person, who should hear of a mistake at once.
-    if request.schema or (is_new and not dealt and takes_changes(plan) and not plan.has_noise):
-        request = replace(request, classes=replace(request.classes, may_grow=True))
     if card is not None and card.data_version is not None:
         request = replace(request, options={**options, "version": str(card.data_version)})
+    if request.takes_classes:
+        request = _for_growing_data(request, plan, card, is_new=is_new)
     if options.get("version") == "4":  # nothing but a module's own rules has come since
         request = replace(request, options={k: v for k, v in options.items() if k != "version"})
     elif "version" in request.options:
@@ -123,6 +120,18 @@ def read_data(
     if (x := unread(found.train[0])) and x.ndim == 4:
         check_image_size(request.text, x.shape[1:], len(x), plan)
     return ArrayData(found, reading)
+
+
+def _for_growing_data(
+    request: Request, plan: Plan, card: ModelCard | None, *, is_new: bool
+) -> Request:
+    """Return a device's request, which lets new classes pass where the data may have grown.
+
+    The first start of a run that ends is watched by a person, who should hear of a mistake at once.
+    """
+    schema = card.schema if card is not None and request.resumed else None
+    may_grow = schema is not None or (is_new and takes_changes(plan) and not plan.has_noise)
+    return replace(request, schema=schema, classes=replace(request.classes, may_grow=may_grow))
 
 
 def has_own_module(plan: Plan, sources: Sources) -> bool:

@@ -87,6 +87,12 @@ class Request:
     codes: Mapping[str, Mapping[str, str]] | None = None
     sources: Sources = field(default_factory=Sources)
 
+    @property
+    def takes_classes(self) -> bool:
+        """Whether labels are brought to a model's classes. Dealt data have all there are, and
+        release f270cb2 had other rules for their names."""
+        return not self.dealt and self.options.get("version") != "1"
+
 
 COMMON_OPTIONS = ("shard", "test", "version")
 LISTS = ("text", "omit", "keep", "categorical", "positive", "split_by_time", "test_from")

@@ -70,14 +70,15 @@ class ClassAgreement(Agreement):
             contacts.leave_classes()
         elif not any(map(_takes_no_part, contacts.all())):
             await super()._step(check)
-            if not contacts.is_about_classes:  # a table has appeared during that step
-                contacts.leave_classes()
 
     async def reach(self, check: Check) -> Encoding | None:
         """See `Agreement.reach`."""
         self._unhindered_at = time.monotonic()
         encoding = await super().reach(check)
-        return encoding if self.contacts.is_about_classes else None
+        if self.contacts.is_about_classes:
+            return encoding
+        self.contacts.leave_classes()  # a step that was under way may have published more
+        return None
 
     async def _ask_for_schema(self, contact: Contact) -> None:
         """Leave the agreement if a contact shows its schema, or is a member without any."""
