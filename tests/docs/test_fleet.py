@@ -77,4 +77,4 @@ def test_the_guide_takes_a_fleet_from_its_first_device_to_a_rollback(tmp_path):
         go_on_to("--lift")
         assert directory_in_use(north) == north
     assert not lines
-    assert len((tmp_path / "predictions.csv").read_text().splitlines()) == 401
+    assert len((tmp_path / "predictions.csv").read_text().splitlines()) == 400
