@@ -13,7 +13,8 @@ from peer.base.names import name_key, shown
 from peer.base.user_code import HELD
 from peer.data.dataset.card import ModelCard
 from peer.data.loading.local_data import takes_changes
-from peer.data.sources.growth import UnreadableSampleError, forget_reading
+from peer.data.sources.growth import forget_reading
+from peer.data.sources.unreadable import UnreadableSampleError
 from peer.errors import (
     ConsentError,
     ModelMismatchError,

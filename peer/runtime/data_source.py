@@ -19,8 +19,8 @@ from peer.data.dataset.dataset import Dataset
 from peer.data.dataset.schema import Schema, difference
 from peer.data.dataset.splits import Sides, keep_sides
 from peer.data.encoding.summary import Summary
-from peer.data.sources.growth import UnreadableSampleError
 from peer.data.sources.spec import split_spec
+from peer.data.sources.unreadable import UnreadableSampleError
 from peer.errors import StateError, UserError
 from peer.learning.learner import Learner, LocalState, local_state
 from peer.learning.training.prior import PRIOR

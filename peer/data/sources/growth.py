@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from operator import length_hint
 from typing import Any, Final, NamedTuple
 
@@ -28,23 +28,6 @@ _ITEMS: Final = 8
 """[choice] Items of a Dataset in a glance."""
 _VALUES: Final = 1 << 18
 """[choice] Values of an array in a glance, unless `_ITEMS` samples have more."""
-
-
-class UnreadableSampleError(UserError):
-    """A Dataset fails to give a sample, or gives another one than at its reading."""
-
-
-@contextmanager
-def sample_errors(name: str) -> Iterator[None]:
-    """Raise whatever the user's Dataset of this name raises as an `UnreadableSampleError`."""
-    failure = f"{name}: cannot read a sample"
-    try:
-        with user_code_errors(failure):
-            yield
-    except UserError as error:
-        if not error.message.startswith(failure):
-            raise
-        raise UnreadableSampleError(error.message, error.hint) from error.__cause__
 
 
 class _Glance(NamedTuple):

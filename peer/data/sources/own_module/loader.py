@@ -21,9 +21,9 @@ from peer.base.progress import counted
 from peer.base.user_code import user_code_errors
 from peer.compute.seeding import seeded
 from peer.data.dataset.lazy_rows import Array
-from peer.data.sources.growth import sample_errors
 from peer.data.sources.own_module.batches import mapped, parts_of, with_parts
 from peer.data.sources.own_module.streams import KeptSamples, streamed
+from peer.data.sources.unreadable import sample_errors
 from peer.errors import UserError
 
 _IDLE_EPOCHS: Final = 20

@@ -33,10 +33,10 @@ from peer.data.dataset.lazy_rows import (
     unread,
 )
 from peer.data.sources.arrays import as_array, channels_first, labelled
-from peer.data.sources.growth import UnreadableSampleError, sample_errors
 from peer.data.sources.spec import Request, split_list
 from peer.data.sources.torch_data.class_names import Origin, named
 from peer.data.sources.torch_data.loaders import LABELS, MOST_SAMPLES, Loader
+from peer.data.sources.unreadable import UnreadableSampleError, sample_errors
 from peer.errors import UserError
 from peer.plan.catalog import CUSTOM
 from peer.wording import option
