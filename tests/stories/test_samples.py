@@ -5,6 +5,7 @@ import pytest
 from torch import nn
 
 from peer.base.condition import Cause
+from peer.joining.agreement.contacts import Contacts
 from peer.storage.state import stored_card, stored_sides
 from tests.stories.test_tables import notices, says
 from tests.support.simulator import tables
@@ -174,3 +175,30 @@ async def test_a_function_that_draws_at_every_call_changes_nothing(tmp_path):
         await learned(world, a, with_labels(world, "b", [0, 1]))
         await goes_on(a)
         assert not a.logged("training samples now")
+
+
+@simulated
+async def test_a_rollout_keeps_the_classes_of_devices_with_the_old_code(tmp_path):
+    async with fleet(tmp_path) as world:
+        updated = [with_labels(world, name, ["bee", "cat"]) for name in "ab"]
+        await learned(world, *updated, with_labels(world, "c", ["ant", "bee"]))
+        for device in updated:
+            await device.stop()
+            device.install(width=9)
+            device.start()
+        await world.wait(10)
+        world.change(module_of="a")
+        await world.until(lambda: updated[0].generation == 2)
+        assert names(updated[0]) == ("ant", "bee", "cat")
+
+
+@pytest.mark.parametrize("are_apart", [False, True])
+@simulated
+async def test_devices_of_a_coordinator_need_not_reach_each_other(tmp_path, are_apart):
+    async with World(tmp_path, tickets=False, model="custom", method="cfl") as world:
+        if are_apart:
+            world.patch.setattr(Contacts, "hear", lambda *_: None)
+        a = with_labels(world, "a", ["ant", "bee"])
+        b = with_labels(world, "b", ["ant", "bee"] if are_apart else ["bee", "cat"])
+        await learned(world, a, b)
+        assert names(a) == names(b) == ("ant", "bee", "cat")[: 2 if are_apart else 3]
