@@ -28,6 +28,7 @@ from peer.plan import Plan
 from peer.plan.catalog import DATA_SETS
 from peer.plan.tables.data import Encoding
 from peer.runtime.last_data import absolute_spec, has_own_rows
+from peer.runtime.module.new_code import carried_sides
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import Checkpoint
 from peer.storage.generations import holds_model
@@ -321,7 +322,7 @@ class DataSource:
         self.classes = None
         if dataset is None or not self.is_own:
             return dataset, None
-        return keep_sides(dataset, self._sides)
+        return keep_sides(dataset, self._sides or carried_sides(self._state.path))
 
     def store_size(self) -> None:
         """Note in the state that the last reading is learned from. Raises StateError."""

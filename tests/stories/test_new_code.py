@@ -8,6 +8,7 @@ from peer.errors import UserError
 from peer.learning.training.torch_learner import TorchLearner
 from peer.runtime.module.new_code import last_network
 from peer.storage.module_files import CARRIED, stored_tensors
+from peer.storage.state import stored_sides
 from tests.support.simulator.seams import simulated
 from tests.support.simulator.world import World
 
@@ -98,3 +99,18 @@ async def test_the_old_code_brings_the_old_model_back(tmp_path):
         assert a.rounds._context.carried is None
         with pytest.raises(UserError, match="no member is named"):
             world.change(module_of="z")
+
+
+@simulated
+async def test_carried_tensors_are_never_tested_on_their_training_samples(tmp_path):
+    async with World(tmp_path, model="custom", keys={"pace": 60, "renew": 2}) as world:
+        a, b = world.join("a", "b")
+        await world.until(lambda: a.has_model and b.has_model)
+        trained = stored_sides(a.state).train
+        a.write(200, has_new_class=True)
+        world.change()
+        await world.until(lambda: a.generation == 2)
+        assert a.rounds._context.carried is not None
+        sides = stored_sides(a.state)
+        assert len(sides.train) + len(sides.test) == 200
+        assert not np.isin(sides.test, trained).any()

@@ -13,12 +13,16 @@ from pathlib import Path
 from peer.base.names import shown
 from peer.base.sources import Sources
 from peer.data.dataset.card import ModelCard
+from peer.data.dataset.splits import Sides
 from peer.errors import OtherModuleError, StateError, UserError
 from peer.learning.learner import Learner, LocalState, Vector, local_state, restore
 from peer.plan import Plan
+from peer.plan.catalog import CUSTOM
 from peer.plan.digests import digest_of
 from peer.storage.checkpoint import newest_checkpoint
+from peer.storage.generations import earlier_models
 from peer.storage.module_files import CARRIED, Layout, keep_tensors, stored_tensors
+from peer.storage.state import stored_sides
 from peer.wording import flag
 
 log = logging.getLogger(__name__)
@@ -102,10 +106,18 @@ def carry_over(state: Path, before: Plan | None, plan: Plan) -> None:
     column. So nothing is carried in these cases.
     """
     is_same_task = before is not None and (before.task, before.table) == (plan.task, plan.table)
-    if is_same_task and not plan.has_noise and (tensors := last_network(state)):
+    may_carry = is_same_task and plan.model == CUSTOM and not plan.has_noise
+    if may_carry and (tensors := last_network(state)):
         keep_tensors(state / CARRIED, tensors)
     else:
         (state / CARRIED).unlink(missing_ok=True)
+
+
+def carried_sides(state: Path) -> Sides | None:
+    """Return the split of the network that is carried over, if there is one. The new model must
+    not be tested on samples that its tensors were trained on."""
+    earlier = earlier_models(state) if (state / CARRIED).exists() else []
+    return stored_sides(earlier[-1]) if earlier else None
 
 
 def with_fitting(learner: Learner, initial: Vector, tensors: LocalState) -> Vector | None:
