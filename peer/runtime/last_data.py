@@ -20,7 +20,7 @@ from peer.storage.checkpoint import CHECKPOINTS
 from peer.storage.generations import holds_model, model_directory, stored_plan
 from peer.storage.owner.known_table import KnownTable, Size
 from peer.storage.owner.spare import spare_folder
-from peer.storage.remembered import Remembered
+from peer.storage.remembered import REMEMBERED, Remembered
 from peer.storage.run_directory import read_metrics
 from peer.storage.state import stored_sides
 from peer.wording import flag, option
@@ -89,6 +89,13 @@ def remember_data(settings: PeerSettings, plan: Plan) -> PeerSettings:
     for part in ("model", "task", "train"):
         if getattr(used, part) != getattr(settings, part):
             log.info("%s is that of the last start, %s", flag(part), getattr(used, part))
+    if used.data is not None or (used.state / REMEMBERED).exists():
+        remember_sources(used)  # code alone is worth a file only once it has passed its trial
+    return used
+
+
+def remember_sources(used: PeerSettings) -> None:
+    """Store the data and the code of a start. Raises UserError or StateError."""
     last = _last_code(used.state)
     now = Remembered(
         data=used.data and absolute_spec(used.data),
@@ -99,7 +106,6 @@ def remember_data(settings: PeerSettings, plan: Plan) -> PeerSettings:
         train=_import_path(used.train),
     )
     now.keep(used.state)
-    return used
 
 
 def _recall_table(state: Path) -> None:

@@ -35,6 +35,7 @@ from peer.rounds.live.scales import MaskedAgreement
 from peer.runtime.data_source import DataSource, UnusableDataError, blaming_data
 from peer.runtime.floors import Floors
 from peer.runtime.former_classes import for_rollout, former_classes
+from peer.runtime.last_data import remember_sources
 from peer.runtime.model_alone import ModelAlone
 from peer.runtime.module.keeper import ModuleKeeper
 from peer.runtime.plan_check import check_own_learner
@@ -113,6 +114,8 @@ class Preparation:
             if self._keeper is not None:
                 await self.module.check_code(checkpoint, self._stand_in)
             prepared = await self._prepare(checkpoint, start)
+        if self._settings.data is None and self._make_learner is None:
+            remember_sources(self._settings)
         self._state.keep_notes(notes)
         return prepared
 

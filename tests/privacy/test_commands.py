@@ -162,7 +162,18 @@ async def test_no_canary_leaves_after_a_new_label_by_the_hint(seed, tmp_path, mo
         assert canaries_in(handed_on(name, ["safetensors"])) == set()
 
 
-SILENT = {"inspect", "predict", "export", "serve", "audit", "agree", "health", "config", "cache"}
+SILENT = {
+    "inspect",
+    "predict",
+    "export",
+    "serve",
+    "audit",
+    "agree",
+    "health",
+    "config",
+    "cache",
+    "rollback",
+}
 """The commands of `peer` that ask no member anything."""
 
 
