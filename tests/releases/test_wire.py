@@ -7,6 +7,7 @@ import json
 import os
 import subprocess
 import sys
+import time
 from contextlib import ExitStack, contextmanager
 from functools import cache
 from pathlib import Path
@@ -376,3 +377,48 @@ def test_earlier_peers_and_new_ones_fit_the_same_common_models(commits, keys, st
     states = [newest_checkpoint(tmp_path / f"s{i}").local for i in range(3)]
     (name,) = (name for name in states[0] if name.endswith("common/linear"))
     assert len({state[name].tobytes() for state in states}) == 1
+
+
+MODULE = """
+from torch import nn
+
+def net(shape, classes):
+    return nn.Sequential(nn.Flatten(), nn.Linear(16, 50), nn.ReLU(), nn.Linear(50, classes))
+"""
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("node", ["a03253c9", None])
+def test_a_paced_fleet_of_a03253c9_takes_in_new_devices(node, start, tmp_path, monkeypatch):
+    def join(commit, index):
+        y = np.arange(100) % 2
+        x = np.random.default_rng(index).normal(size=(100, 2, 8)) + y[:, None, None]
+        np.savez(tmp_path / f"{index}.npz", x=np.float32(x), y=y)
+        output_of(start(node, f"bootstrap invite d{index} --out {index}.ticket"))
+        flags = f"--bootstrap {index}.ticket --state s{index} --data {index}.npz --model own:net"
+        devices.append(start(commit, f"peer {flags}"))
+
+    def averages(index, other):
+        has_model = (tmp_path / f"s{index}" / "usable.safetensors").exists()
+        return has_model and any(
+            other in r.neighbours for r in read_topology(tmp_path / f"s{index}")
+        )
+
+    def await_partners(one, other):
+        deadline = time.monotonic() + 200
+        while not (averages(one, other) and averages(other, one)):
+            assert [device.communicate() for device in devices if device.poll() is not None] == []
+            assert time.monotonic() < deadline
+            time.sleep(0.5)
+
+    devices = []
+    (tmp_path / "own.py").write_text(MODULE)
+    options = f"--model custom --pace 1s --listen 127.0.0.1:{free_port()}"
+    output_of(start("a03253c9", f"bootstrap init fleet {options}"))
+    start(node, "bootstrap --state fleet")
+    join("a03253c9", 0)
+    join(None, 1)
+    await_partners(0, 1)
+    monkeypatch.setenv("ATEN_CPU_CAPABILITY", "default")
+    join(None, 2)
+    await_partners(0, 2)
