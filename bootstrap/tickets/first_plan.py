@@ -47,7 +47,7 @@ adaptive = true  # suit the models to a table's long tails, large offsets and id
 
 {rounds}
 {pace}  # the time between two rounds
-# With open rounds, all devices run {first} rounds without pauses whenever a new one has joined.
+# With open rounds, the first {first} have no pauses. A later device catches up by itself.
 # renew = 10  # after those, the model in use and its verdict are replaced every 10 rounds
 
 # The first devices agree on columns and classes. List the classes if those devices may lack some:

@@ -102,8 +102,8 @@ class Plan(PlanTable):
         default=0.0,
         ge=0,
         le=1e7,
-        description='least time between two rounds, in seconds or as "10m"; with `rolling`, a new '
-        "device runs its first `rounds` rounds without pauses",
+        description='least time between two rounds, in seconds or as "10m"; a slower device is '
+        "left out; with `rolling`, the first `rounds` rounds have no pauses",
     )
     renew: int | None = Field(
         default=None,
