@@ -1,5 +1,6 @@
 """Stories that are drawn from seeds. `make soak` draws new ones."""
 
+import inspect
 import os
 import subprocess
 import sys
@@ -9,10 +10,11 @@ import pytest
 
 from tests.support.simulator.events import Events
 from tests.support.simulator.promises import Promises, check
-from tests.support.simulator.story import draw
+from tests.support.simulator.story import WITHOUT_FLEET, draw
 
-SEEDS = [*range(22), 41, 108, 1017, 2130, 2315, 4015, 855481, 6010731, 954740013, 954740486]
-"""The last ones have each shown a fault."""
+OF_FLEETS = (10001, 10034, 10047, 10086, 10088, 10119)
+"""Most of these have shown a fault."""
+SEEDS = [*WITHOUT_FLEET, *OF_FLEETS]
 
 
 @pytest.mark.parametrize(
@@ -28,13 +30,21 @@ def test_the_promises_hold(seed, tmp_path):
 
 def test_the_seeds_have_every_kind_of_story():
     stories = [draw(seed) for seed in SEEDS]
-    kinds = {name for name in vars(Events) if not name.startswith("_")} - {"run"}
+    methods = inspect.getmembers(Events, inspect.iscoroutinefunction)
+    kinds = {name for name, _ in methods if not name.startswith("_")} - {"run"}
     assert {event.kind for story in stories for event in story.events} == kinds
     assert {2, 12} < {len(story.arrivals) for story in stories}
     assert any(arrival.is_opposed for story in stories for arrival in story.arrivals)
     assert {story.tickets for story in stories} == {False, True}
     assert {story.keys["method"] for story in stories} == {"auto", "cfl", "panm-grad", "panm-loss"}
-    assert {wish for story in stories for wish in story.wishes} == {"share", "epsilon", "task"}
+    wishes = {wish for story in stories for wish in story.wishes}
+    assert wishes == {"share", "epsilon", "task", "model"}
+    arrivals = [arrival for story in stories for arrival in story.arrivals]
+    assert any(arrival.listed for arrival in arrivals)
+    devices = [arrival.device for arrival in arrivals if arrival.device]
+    assert {device["form"] for device in devices} == {"npz", "function", "dataset"}
+    assert {device["has_signals"] for device in devices} == {False, True}
+    assert {device["has_other_bits"] for device in devices} == {False, True}
 
 
 @pytest.mark.system

@@ -2,7 +2,7 @@
 
 `loop`, `network` and `zeromq` stand in for the operating system and libzmq, and `seams` puts them
 in place. `world` is a federation that a test scripts. `story` draws such a script from a seed, and
-`promises` checks what must hold in every one.
+`promises` checks what must hold in every one; `meanwhile` does so during its faults.
 """
 
 from tests.support.clocks import installed

@@ -32,6 +32,7 @@ class Invariants:
         self._indices = {}
         self._have_models = set()
         GroupSums(self._world.patch, too_few=self.broken)
+        self._owners = {}  # the name of each public key of masks
         self._before(Masks, "masked", self._sum_has_three)
         self._before(Holding, "take", self._no_worse_models)
         self._before(Finishing, "fit", self._no_stump)
@@ -82,7 +83,13 @@ class Invariants:
             elif self.life_of(site) in self._have_models:
                 self._note(site, "has lost its model")
 
-    def _sum_has_three(self, _, masks, *__):
+    def _sum_has_three(self, site, masks, *_):
+        self._owners[masks._own] = site.name
+        if listed := self._events.listed[site.name]:
+            # The owner of a key that has masked nothing yet is known by the session's next sum.
+            others = [self._owners.get(key) for key in masks._secrets]
+            if sum(name is None or name in listed for name in others) < 2:
+                return f"gives to a sum with {others}, and has listed {sorted(listed)}"
         return len(masks._secrets) < 2 and "gives to a sum of fewer than three"
 
     def _no_worse_models(self, _, holding, models, *__):

@@ -38,16 +38,16 @@ def read():
 
 
 class Recordings(torch.utils.data.Dataset):
-    """The samples that a site has at each moment."""
+    """The samples that a site has at each moment. A spoiled one has a further, unreadable one."""
 
     def __init__(self, site):
         self._site = site
 
     def __len__(self):
-        return len(self._site.samples.y)
+        return len(self._site.samples.y) + self._site.is_spoiled
 
     def __getitem__(self, number):
-        if self._site.is_spoiled:
+        if self._site.is_spoiled and number == len(self) - 1:
             raise OSError("the recording cannot be read")
         x, y = self._site.samples
         return torch.tensor(x[number]), int(y[number])

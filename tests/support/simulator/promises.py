@@ -3,16 +3,18 @@
 import asyncio
 import time
 
-from panmesh import load_model
+from peer.base.condition import Cause
 from peer.base.tasks import background
 from peer.learning.blend.access import finishing_in
 from peer.learning.sums.paid import MOST_SUMS
 from peer.rounds.live.sums import Phase
 from peer.storage.admission import Admission
-from tests.support.simulator.events import NEW_CLASS, Events
+from tests.support.simulator.events import NEW_WIDTH, Events
 from tests.support.simulator.invariants import Invariants
+from tests.support.simulator.meanwhile import Meanwhile
 from tests.support.simulator.seams import EPOCH, simulate
-from tests.support.simulator.status import bootstrap_status, peer_status, status_by_address
+from tests.support.simulator.status import peer_status
+from tests.support.simulator.tables import NEW_CLASS
 from tests.support.simulator.world import World
 
 SETTLING = 300
@@ -51,6 +53,7 @@ class Promises:
     async def hold(self):
         async with background() as start:
             start(self._watch(), "watch")
+            start(Meanwhile(self._events, lambda: self._exit_codes() == {0}).run(), "meanwhile")
             await self._events.run()
             self._world.note("the last fault is over")
             await self._settle()
@@ -81,6 +84,7 @@ class Promises:
                 self._members_are_right()
                 self._common_models_are_the_same()
                 self._all_have_models()
+                self._training_is_as_edited()
                 await self._status_is_true()
             except AssertionError:
                 if self._world.now + _LOOK > deadline:
@@ -94,9 +98,25 @@ class Promises:
 
     @property
     def _learning(self):
-        """The running sites, but for those that have started with an unfit table."""
-        unfit = self._events.unfit
-        return [site for site in self._running if site.name not in unfit or site.rounds]
+        """The running sites, but for those that have started with an unfit table, have another
+        module, are far too slow, or miss their listed members."""
+        events = self._events
+        able = [
+            site
+            for site in self._running
+            if (site.name not in events.unfit or site.rounds)
+            and not (events.has_other_module(site) or site.is_too_slow)
+        ]
+        return [site for site in able if not events.lacks_listed(site, able)]
+
+    @property
+    def _onlookers(self):
+        """The sites that cannot follow the rounds, but may well give their rows to a fit."""
+        return [site for site in self._running if site.rounds and site not in self._learning]
+
+    @property
+    def _has_sums(self):
+        return not any(self._world.has_module and site.has_signals for site in self._running)
 
     @property
     def _plan(self):
@@ -130,10 +150,22 @@ class Promises:
         for site in self._learning:
             assert site.has_model or not self._can_learn, f"{site} has no model of the federation"
         for site in self._running:
+            is_new = not site.has_model or (site.code and site.code.width == NEW_WIDTH)
+            if site.is_too_slow and is_new:
+                continue  # it may never have finished any training of its module
             try:
-                load_model(site.state)
+                site.load_model()
             except Exception as error:
                 raise AssertionError(f"{site} has no model: {error}") from None
+
+    def _training_is_as_edited(self):
+        events = self._events
+        if events.rate is not None and not events.restores["node"]:
+            assert self._plan.training.lr == events.rate, "the node does not serve the new rate"
+            assert self._plan.generation <= 1 + events.changes, "a new rate has cost the model"
+        for site in self._learning:
+            if site.rounds:
+                assert site.rounds.plan.training == self._plan.training, f"{site} trains as before"
 
     def _common_models_are_the_same(self):
         sites = [site for site in self._learning if site.rounds or self._can_learn]
@@ -145,7 +177,7 @@ class Promises:
             opened = self._invariants.opened[self._invariants.life_of(site), self._plan.digest]
             used = 0 if edition is None else MOST_SUMS - edition.lacking
             assert used >= opened, f"{site} uses {used} of the {opened} sums that it has paid for"
-        if len(sites) >= 3 and not self._lacks_epsilon:
+        if len(sites) >= 3 and self._has_sums and not self._lacks_epsilon:
             self._common_models_are_whole(sites)
 
     def _common_models_are_whole(self, sites):
@@ -156,7 +188,8 @@ class Promises:
             return
         present = {site.rounds.index for site in sites}
         if present.issuperset(edition.weighty):  # or else an absent site's rows keep them in use
-            assert set(edition.members) == present, f"only {edition.members} of {present} count"
+            members = set(edition.members) - {site.rounds.index for site in self._onlookers}
+            assert members == present, f"only {edition.members} of {present} count"
         if self._world.has_tickets:
             devices = sites[0].rounds.swarm.transport.credentials.members.devices
             revoked = {device.card.peer for device in devices if device.revoked}
@@ -165,14 +198,17 @@ class Promises:
     def _new_rows_count(self):
         """Tell whether each site has given its present table to a fit, or waits for members to."""
         for site in () if self._plan.epsilon else self._learning:
-            if site.name in self._events.unfit | self._events.widened:
+            if site.name in self._events.unfit:
                 continue
             if not site.rounds:
                 return False
             data = finishing_in(site.rounds.learner)._data
             sums = site.rounds.service
-            is_read = len(data.train_y) + len(data.test_y) == self._events.rows[site.name]
-            is_given = sums.holding.given.rows == len(data.train_y)
+            rows = self._events.rows[site.name]
+            if site.name in self._events.widened and data.classes == 2:
+                rows -= len(range(0, rows, 6))
+            is_read = site.rows_in_use == rows
+            is_given = not self._has_sums or sums.holding.given.rows == len(data.train_y)
             if not (is_read and (is_given or sums.phase is Phase.WAITING)):
                 return False
         return True
@@ -186,17 +222,19 @@ class Promises:
         return sum(budget.left >= 1 / 32 for budget in budgets) < 3
 
     async def _status_is_true(self):
-        node = self._world.node
-        if self._world.has_tickets:
-            said = await node.run(bootstrap_status(node.state))
-        else:
-            said = await node.run(status_by_address(node.address))
+        said = await self._world.status()
         assert said.code in self._exit_codes(), f"status exits with {said.code}: {said.text}"
         waits = [one for one in said.summary["findings"] if one["cause"].startswith("awaits")]
         assert all(EPOCH < fit["since"] <= time.time() for fit in said.summary["fits"]), said.text
         for site in self._running:
             if site.name in self._events.unfit:
                 assert peer_status(site.state).code == 1, f"{site} does not tell of its table"
+            if site not in self._learning:
+                continue
+            if self._leaves_out_class(site):
+                named = said.peers_with(Cause.CLASSES_LEFT_OUT)
+                assert site.rounds.index in named, f"a class of {site} is left out: {said.text}"
+                assert self._world.has_module or NEW_CLASS in said.text, said.text
             if not site.common:
                 continue
             contributors = site.rounds.service.holding.edition.contributors
@@ -206,13 +244,12 @@ class Promises:
                 is_told = "learning is paused" in said.text and not self._can_learn
                 is_told |= any(site.rounds.index in wait["peers"] for wait in waits)
                 assert is_told, f"{site} waits untold: {said.text}"
-            if self._leaves_out_class(site):
-                assert NEW_CLASS in said.text, f"a class of {site} is left out: {said.text}"
 
     def _leaves_out_class(self, site):
         has_it = site.name in self._events.widened - self._events.unfit
-        is_unknown = NEW_CLASS not in site.rounds._recorder._schema.class_names
-        return has_it and is_unknown and self._can_learn and not self._plan.epsilon
+        is_unknown = site.classes == 2
+        may_tell = not (self._plan.epsilon or self._events.listed[site.name])
+        return has_it and is_unknown and self._can_learn and may_tell
 
     def _exit_codes(self):
         """Return the exit codes that status may have: one, unless the story leaves it open."""
@@ -221,6 +258,10 @@ class Promises:
         has_begun = any(site.round and site.rounds for site in self._learning)
         if any(site.name in events.unfit and site.rounds for site in self._running):
             return {1}
+        if any(map(events.has_other_module, self._running)):
+            return {1}
+        if any(site.is_too_slow for site in self._running):
+            return {0, 1}  # `Meanwhile` knows whether its training has begun
         if has_begun and not self._can_learn and not self._plan.epsilon:
             return {1} if all(site.has_model for site in self._learning) else {0, 1}
         if self._can_learn and self._lacks_epsilon:

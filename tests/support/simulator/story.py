@@ -3,6 +3,8 @@
 import random
 from typing import NamedTuple
 
+from tests.support.simulator.samples import FORMS
+
 NAMES = "abcdefghijkl"
 NODE = "node"
 FOR_GOOD = None
@@ -22,7 +24,21 @@ _OF_SITES = {"split": 1, "slow": 1, "delay": 2, "grow": 3, "shrink": 2, "spoil":
 _WITH_TICKETS = {"leave": 1, "revoke": 3, "change": 2}
 _WITHOUT_GROUPS = (855481, 6010731)
 """These seeds have shown faults before there were groups, and keep their tables."""
-_CAN_LAST = ("stop", "kill", "shrink", "spoil", "slow")
+WITHOUT_FLEET = (
+    *range(22),
+    41,
+    108,
+    1017,
+    2130,
+    2315,
+    4015,
+    *_WITHOUT_GROUPS,
+    954740013,
+    954740486,
+)
+"""These seeds keep the stories that they had before `_with_fleet`. The last have shown faults."""
+_OF_FLEETS = {"hang": 3, "drag": 2, "grow": 2, "widen": 2, "shrink": 1, "spoil": 1}
+_CAN_LAST = ("stop", "kill", "shrink", "spoil", "slow", "hang", "drag")
 _STEPS = ("meet", "share", "list", "offer", "part", "total", "edition", "announce")
 """Kinds and topics of messages, which mark the steps of the protocols."""
 
@@ -35,6 +51,8 @@ class Arrival(NamedTuple):
     work: float
     is_hidden: bool
     is_opposed: bool = False
+    listed: str = ""  # the names of the sites in its --members
+    device: dict | None = None  # the arguments of a `Device`
 
 
 class Event(NamedTuple):
@@ -94,19 +112,68 @@ def draw(seed):
     if len(names) >= 6 and seed not in _WITHOUT_GROUPS and rng.random() < 0.7:
         opposed = rng.sample(names, len(names) // 2)
         arrivals = [own._replace(is_opposed=own.name in opposed) for own in arrivals]
-    return Story(seed, tickets, wishes, keys, arrivals, events)
+    story = Story(seed, tickets, wishes, keys, arrivals, events)
+    return story if seed in WITHOUT_FLEET else _with_fleet(story)
+
+
+def _with_fleet(story):
+    """Return the story with events of a fleet in place of some others, and perhaps with devices
+    that have their own module, or with a site that lists its members."""
+    rng = random.Random(f"fleet {story.seed}")
+    names = [arrival.name for arrival in story.arrivals]
+    kinds = _OF_FLEETS | ({"tune": 2, "adopt": 2} if story.tickets else {})
+    if "epsilon" not in story.wishes and rng.random() < 2 / 3:
+        story = _with_devices(rng, story)
+        kinds["update"] = 4
+    by_sums = "share" in story.wishes or "epsilon" in story.wishes
+    if story.tickets and by_sums and len(names) >= 3 and rng.random() < 0.4:
+        story = _with_listed(rng, story)
+    events = []
+    for event in story.events:
+        if rng.random() < 0.55:
+            events.append(event)
+            continue
+        kind = _weighted(rng, kinds)
+        if kind == "update":  # an operator rolls out one module at a time
+            del kinds[kind]
+        events.append(_event(rng, kind, names, durations=(20, 100, 100, 200)))
+    return story._replace(events=events)
+
+
+def _with_devices(rng, story):
+    forms = rng.choice([FORMS, *([form] for form in FORMS)])
+    has_signals = rng.random() < 0.6
+    arrivals = []
+    for arrival in story.arrivals:
+        device = {
+            "form": rng.choice(forms),
+            "has_signals": has_signals,
+            "has_other_bits": rng.random() < 0.25,
+        }
+        # A round of a module is an epoch, so many rows would only cost time.
+        arrivals.append(arrival._replace(device=device, rows=min(arrival.rows, 200)))
+    return story._replace(wishes=story.wishes | {"model": "custom"}, arrivals=arrivals)
+
+
+def _with_listed(rng, story):
+    """Let the first site count only on some of the others."""
+    first, *others = story.arrivals
+    listed = rng.sample([other.name for other in others], rng.randint(2, len(others)))
+    if first.device:  # a floor counts a tailored batch as one row, and wants ten in a round
+        story = story._replace(keys=story.keys | {"training": {"steps": 10}})
+    return story._replace(arrivals=[first._replace(listed="".join(sorted(listed))), *others])
 
 
 def step_of(detail):
     return _STEPS[detail % len(_STEPS)]
 
 
-def _event(rng, kind, names):
+def _event(rng, kind, names, durations=(1, 5, 20, 20, 60, 150)):
     who = rng.choice(names)
-    at_node = {"change": 1, "restore": 0.7}.get(kind, 0.2 * (kind in _OF_MACHINES))
+    at_node = {"change": 1, "tune": 1, "restore": 0.7}.get(kind, 0.2 * (kind in _OF_MACHINES))
     if rng.random() < at_node:
         who = NODE
-    seconds = rng.choice([1, 5, 20, 20, 60, 150])
+    seconds = rng.choice(durations)
     if kind in _CAN_LAST and who != NODE and rng.random() < 0.25:
         seconds = FOR_GOOD
     at = round(rng.uniform(0, rng.choice([20, 150, 150])), 1)

@@ -33,7 +33,7 @@ from bootstrap.tickets.first_plan import Wishes, example_of, plan_text
 from panmesh import Peer, PeerSettings, Plan, load_model
 from peer.errors import UnreachableError
 from peer.joining.leaving import mark_left, tell_node
-from peer.learning.blend.access import common_of
+from peer.learning.blend.access import common_of, finishing_in
 from peer.learning.training.sklearn_learner import EstimatorLearner
 from peer.network.reach.calls import DeniedError
 from peer.plan.catalog import CUSTOM
@@ -261,6 +261,12 @@ class Site(Machine):
     def common(self):
         """The common models that it holds, while it runs."""
         return self.rounds and common_of(self.rounds.learner)
+
+    @property
+    def rows_in_use(self):
+        """How many rows it trains and tests on. It must have come to its rounds."""
+        data = finishing_in(self.rounds.learner)._data
+        return len(data.train_y) + len(data.test_y)
 
     @property
     def classes(self):

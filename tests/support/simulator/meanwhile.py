@@ -1,0 +1,143 @@
+"""Judges status, and the progress of the healthy devices, while a story's faults are going on.
+
+Only what is certain counts: a fact that has held without a break for as long as status may lag.
+"""
+
+import asyncio
+from typing import NamedTuple
+
+from peer.base.tasks import background
+from peer.errors import UnreachableError
+from tests.support.simulator.status import LAG
+
+_SAMPLE = 1.0
+"""Seconds between two looks at the facts. No fault of a story is shorter."""
+_AGAIN = 60
+"""Seconds after which status is asked again about the same facts."""
+_WELL = "all is well"
+_NODE_DOWN = "the node is down"
+_LAGS = "trains while others are ahead"
+_LEARNS = "can learn"
+
+
+class Fact(NamedTuple):
+    """Something that is so, perhaps of a `site`. It begins anew when its `circumstances` change."""
+
+    text: str
+    site: object = None
+    circumstances: tuple = ()
+
+
+class Meanwhile:
+    """Watches the world of some `events`. `is_well()` tells whether the events that are over have
+    left nothing that status may count as a fault."""
+
+    def __init__(self, events, is_well):
+        self._events = events
+        self._world = events.world
+        self._is_well = is_well
+        self._since = {}  # the time at which each present fact began
+        self._asked = {}  # the time at which status was last asked about a fact
+        self._rounds = {}  # each site's last round, and since when
+
+    async def run(self):
+        async with background() as start:
+            start(self._sample(), "facts")
+            while True:
+                await asyncio.sleep(_SAMPLE)
+                await self._judge_status()
+
+    async def _sample(self):
+        while True:
+            await asyncio.sleep(_SAMPLE)
+            self._note_facts()
+            self._judge_progress()
+
+    def _note_facts(self):
+        self._since = {fact: self._since.get(fact, self._world.now) for fact in self._facts()}
+
+    def _older_than(self, seconds):
+        return [fact for fact, since in self._since.items() if self._world.now > since + seconds]
+
+    async def _judge_status(self):
+        now = self._world.now
+        certain = self._older_than(LAG)
+        if all(now < self._asked.get(fact, 0) + _AGAIN for fact in certain):
+            return
+        self._asked = dict.fromkeys(certain, now)
+        try:
+            said = await self._world.status()
+        except UnreachableError:
+            said = None
+        self._note_facts()  # a look takes time, in which a fact may have ended
+        for fact in certain:
+            if fact in self._older_than(LAG):
+                complaint = f"for {LAG} s, {fact.site or ''} {fact.text}, and status says: "
+                assert said and _agrees(said, fact), f"{complaint}{said and said.text}"
+
+    def _judge_progress(self):
+        now = self._world.now
+        for site in self._world.sites.values():
+            if site not in self._rounds or self._rounds[site][0] != site.round:
+                self._rounds[site] = site.round, now
+        patience = 2 * self._world.plan.pace + LAG
+        for fact in self._older_than(patience):
+            if fact.text == _LEARNS:
+                _, since = self._rounds[fact.site]
+                assert now < since + patience, f"{fact.site} has had no round for {patience} s"
+
+    def _facts(self):
+        world = self._world
+        node = world.node
+        if not node.is_running and world.has_tickets:  # by address, status cannot look then
+            yield Fact(_NODE_DOWN)
+        if not self._events.is_undisturbed(node) or node.serving is None:
+            return
+        members = [site for site in world.sites.values() if site.name not in self._events.ended]
+        for site in members:
+            if site.row is not None and (fault := self._fault_of(site)):
+                yield Fact(fault, site, (node.serving, site.process))
+            if self._lags(site):
+                yield Fact(_LAGS, site, (node.serving, site.process.blocked_since))
+        running = [site for site in world.sites.values() if site.is_running]
+        sound = [site for site in members if self._events.is_sound(site)]
+        sound = [site for site in sound if not self._events.lacks_listed(site, sound)]
+        circumstances = (node.serving, *(site.process for site in running))
+        if len(sound) >= world.plan.quorum and all(map(self._events.is_undisturbed, running)):
+            is_killed = any(site.process.is_killed for site in world.sites.values())
+            if sound == running and not is_killed and self._is_well():
+                yield Fact(_WELL, None, circumstances)
+            if not world.plan.epsilon:  # a spent budget is a fault of sound sites, too
+                yield from (Fact(_LEARNS, site, circumstances) for site in sound)
+
+    def _lags(self, site):
+        if not (site.has_learned_since_start and site.process.blocked_since):
+            return False
+        others = filter(self._events.is_undisturbed, self._world.sites.values())
+        rounds = [other.round for other in others if other.generation == site.generation]
+        return self._events.is_undisturbed(site) and max(rounds) > site.round
+
+    def _fault_of(self, site):
+        """Return what status must hold against a site, if anything."""
+        process = site.process
+        if not site.is_running:
+            return "is dead" if process.is_killed and site.has_learned_since_start else None
+        if process.deferred is not None or site.host.island is not None:
+            return "is out of reach" if site.has_learned_since_start else None
+        if not self._events.is_undisturbed(site):
+            return None
+        if self._events.has_other_module(site):
+            return "has another module"
+        if process.blocked_since is not None:
+            is_late = self._world.now > process.blocked_since + self._world.plan.pace
+            return "is stuck in its training" if is_late else None
+        return "cannot use its data" if site.name in self._events.unfit else None
+
+
+def _agrees(said, fact):
+    if fact.site is None:
+        return said.code == (0 if fact.text == _WELL else 1)
+    if fact.text == _LAGS:
+        return fact.site.row.index in said.blamed | said.peers_with("lags")
+    is_named = fact.site.row is not None and fact.site.row.index in said.blamed
+    return not is_named if fact.text == _LEARNS else is_named and said.code == 1
