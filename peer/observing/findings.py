@@ -38,7 +38,9 @@ WORDS: Final[Mapping[str, str]] = {
     Cause.AWAITS_LISTED: "no sum is joined until two of the owner's --members are running",
     Cause.AWAITS_CONTRIBUTORS: "the next fit waits for {members}, whose rows it would lose; the "
     "present models stay in use. Start an absent member, or revoke it if it will not return",
-    Cause.LAGS: "training takes longer than at other devices, so a round has had to wait for it",
+    Cause.AWAITS_PEERS: "the round waits for {members}",
+    Cause.PASSES_OVER: "the rounds go on without {members}",
+    Cause.LAGS: "training takes longer than at other devices, so rounds may have to wait for it",
     Cause.TOO_SLOW: "training is too slow for the pace, so the others' rounds go on without it; "
     "a longer pace would bring it back",
     Cause.HANGS: "training takes far longer than expected, and may hang; if that lasts, restart "
@@ -77,6 +79,9 @@ _OF_TABLES: Final[Mapping[str, str]] = {
 """The words where a plan names a label column. Any other plan may be for images or arrays."""
 _BACK_WITHIN: Final = 25 * 3600.0
 """Seconds after which a device that has used its bytes is overdue."""
+_OF_OTHERS: Final = (Cause.PASSES_OVER, Cause.AWAITS_PEERS)
+_EXPLAINING: Final = (Cause.LAGS, Cause.TOO_SLOW, Cause.HANGS, Cause.FITTING)
+"""Causes by which a device says itself why it is late."""
 _RUNNING: Final = (Presence.ALIVE, Presence.JOINING)
 _UNSURE: Final = (Presence.SUSPECT, Presence.UNKNOWN)
 _ABOUT_ONE: Final = (Cause.BYTES_SPENT, Cause.PLAN_REFUSED, Cause.AWAITS_CONSENT)
@@ -110,7 +115,11 @@ def findings(
     members = {i: seen for i, seen in sorted(sightings.items()) if seen.presence not in NO_MEMBER}
     pause = None if partial else _pause(plan, members)
     merged: dict[object, Finding] = {}
-    for found in (*_noticed(plan, members, now, partial=partial), *_columns(plan, members)):
+    for found in (
+        *_noticed(plan, members, now, partial=partial),
+        *_late(members),
+        *_columns(plan, members),
+    ):
         if pause is not None and found.cause in (Cause.AWAITS_COMPANY, Cause.AWAITS_START):
             continue  # the pause says so, and names who is awaited
         key = (found.text, found.is_stuck, found.peers if found.cause in _ABOUT_ONE else ())
@@ -161,6 +170,8 @@ def _noticed(
             # A class stays left out while its site is away.
             if seen.presence not in _RUNNING and notice.cause != Cause.CLASSES_LEFT_OUT:
                 continue
+            if notice.cause in _OF_OTHERS and notice.members and not partial:
+                continue  # `_late` tells it of those members
             text = seen.texts.get(notice.cause)
             if not text and notice.cause != Cause.COLUMNS_LEFT_OUT:
                 text = _words(plan, notice)
@@ -175,6 +186,25 @@ def _offline(index: int, spent: ToldNotice, now: float) -> Finding:
     is_overdue = now > spent.since + _BACK_WITHIN
     text = "has used its bytes, and has not come back" if is_overdue else WORDS[spent.cause]
     return Finding(spent.cause, text, is_overdue, (index,), spent.since)
+
+
+def _late(members: Mapping[int, Sighting]) -> Iterator[Finding]:
+    """Yield a finding for each running device that others call late, unless it says why itself."""
+    running = {i: seen.condition for i, seen in members.items() if seen.presence in _RUNNING}
+    named: dict[Cause, set[int]] = {cause: set() for cause in _OF_OTHERS}
+    for told in filter(None, running.values()):
+        for cause in _OF_OTHERS:
+            if notice := told.notice(cause):
+                named[cause].update(notice.members)
+    for index, own in running.items():
+        if own is not None and any(map(own.notice, _EXPLAINING)):
+            continue
+        if index in named[Cause.PASSES_OVER]:
+            text = "no model comes from there in time, so the others' rounds go on without it"
+            yield Finding(Cause.TOO_SLOW.value, text, is_stuck=True, peers=(index,))
+        elif index in named[Cause.AWAITS_PEERS]:
+            text = "the others' round waits for a model from there"
+            yield Finding(Cause.LAGS.value, text, is_stuck=False, peers=(index,))
 
 
 def _is_arriving(seen: Sighting, now: float) -> bool:

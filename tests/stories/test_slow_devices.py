@@ -2,9 +2,11 @@
 
 import json
 import math
+from functools import partial
 
 import pytest
 
+from peer.rounds.live.gossip import GossipRounds
 from peer.storage.checkpoint import usable_checkpoint
 from peer.storage.run_directory import HEALTH, read_topology
 from tests.support.simulator.seams import simulated
@@ -66,6 +68,28 @@ async def test_a_slow_device_costs_at_most_a_tenth_of_the_rounds(tmp_path, way, 
         await world.wait(20)
         assert await named(world) == (0, {})
         assert is_ready(slow)
+        assert is_averaged(slow, others)
+
+
+@pytest.mark.parametrize("way", ["auto", "sums"])
+@pytest.mark.parametrize("seconds", [30, math.inf])
+@simulated
+async def test_a_device_that_does_not_step_aside_is_passed_over(tmp_path, way, seconds):
+    async with world_of(tmp_path, way, pace=3) as world:
+        slow, *others = await fleet_in(world)
+        # As one of an earlier release, it neither watches itself nor makes up rounds.
+        slow.rounds._lateness._look_at = lambda _: None
+        slow.rounds._keep_up = partial(GossipRounds._keep_up, slow.rounds)
+        before = others[0].round
+        slow.slow_down(seconds)
+        await world.wait(61)
+        assert min(site.round for site in others) - before >= 18
+        assert await named(world) == (1, {"a": "too-slow"})
+        assert all(map(is_ready, others))
+
+        slow.recover()
+        await world.wait(30)
+        assert await named(world) == (0, {})
         assert is_averaged(slow, others)
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from typing import TYPE_CHECKING, TypeVar
 
 from peer.base.tasks import wait_at_most
 from peer.errors import MisdirectedError, ProtocolError, UnreachableError
@@ -23,6 +23,8 @@ from peer.plan import Plan
 if TYPE_CHECKING:
     import numpy as np
 
+
+Item = TypeVar("Item")
 
 members_log = logging.getLogger("peer.network.swarm.members")
 """Who comes and goes: n lines at each of n peers, which not everybody wants to see."""
@@ -79,6 +81,9 @@ class View:
         self.has_joined = False
         self.may_agree_again = False
         """Whether this peer gives up its encoding for that of a bootstrap node's members."""
+        self.passed_over: frozenset[int] = frozenset()
+        """The peers that this one's rounds do not wait for, because they are late."""
+        self._waits: dict[asyncio.Timeout, int] = {}
         self._seen = self.membership.version
         self._seen_own = self.membership.own
         self._changed = asyncio.Event()
@@ -207,6 +212,31 @@ class View:
     def overdue(self, index: int, detail: str) -> None:
         """Report that a peer lives but does not deliver: counted, and logged once."""
         self.transport.blame(Fault.OVERDUE, ("overdue", index), f"peer {index} {detail}")
+
+    def pass_over(self, indices: Iterable[int]) -> None:
+        """Replace `passed_over`, and end the waits for those peers."""
+        self.passed_over = frozenset(indices)
+        for wait, index in self._waits.items():
+            if index in self.passed_over and wait.when() is None:
+                wait.reschedule(0)
+
+    async def unless_passed_over(
+        self, index: int, fetch: Callable[[int], Awaitable[Item]]
+    ) -> Item | None:
+        """Return what `fetch` gets of a peer, or None as soon as that peer is passed over."""
+        if index in self.passed_over:
+            return None
+        wait = asyncio.timeout(None)
+        try:
+            async with wait:
+                self._waits[wait] = index
+                return await fetch(index)
+        except TimeoutError:
+            if not wait.expired():
+                raise
+            return None
+        finally:
+            del self._waits[wait]
 
     async def ping(
         self, address: str, updates: Sequence[Update], patience: float, *, of: str | None

@@ -4,7 +4,7 @@ Pull, not push: after its training of round t a peer publishes a snapshot on its
 others ask for the evidence that they need (`SnapshotExchange.probe`) and for the models that they
 will use (`SnapshotExchange.pull`). `staleness` bounds the age of an answer. In lockstep (0) the
 answer is exactly round t, however long that takes; only peers that membership calls dead or
-unreachable are left out.
+unreachable are left out, and under a pace those that are late.
 """
 
 from __future__ import annotations
@@ -281,7 +281,10 @@ class SnapshotExchange:
         ordered = sorted(indices)
         async with asyncio.TaskGroup() as group:
             tasks = [
-                group.create_task(_run(fetch(index)), name=f"fetch-{index}") for index in ordered
+                group.create_task(
+                    self._swarm.unless_passed_over(index, fetch), name=f"fetch-{index}"
+                )
+                for index in ordered
             ]
         self.tally.exchanges += len(ordered)
         found = {index: task.result() for index, task in zip(ordered, tasks, strict=True)}
@@ -453,7 +456,8 @@ class SnapshotExchange:
         try:
             async with asyncio.timeout(seconds):
                 while waiting := self._behind(round_) - deaf:
-                    await asyncio.gather(*map(ask, sorted(waiting)))
+                    asks = (self._swarm.unless_passed_over(j, ask) for j in sorted(waiting))
+                    await asyncio.gather(*asks)
         except TimeoutError:
             return False
         return True
@@ -506,6 +510,7 @@ class SnapshotExchange:
             index
             for index in self._swarm.trusted(round_)
             if (member := self._swarm.member(index))
+            and index not in self._swarm.passed_over
             and member.status.finished < round_
             and not self._is_beyond(member.record, round_)
         } - {index for index, _ in self._overdue}
@@ -670,7 +675,3 @@ class SnapshotExchange:
 
 def _chunks(part: memoryview | Offloaded) -> Iterable[memoryview]:
     return part.chunks(CHUNK) if isinstance(part, Offloaded) else split(part)
-
-
-async def _run(awaitable: Awaitable[Item]) -> Item:
-    return await awaitable

@@ -34,6 +34,7 @@ from peer.rounds.hooks import Hooks
 from peer.rounds.live.attendance import ACQUAINTANCE, has_company, watch_attendance
 from peer.rounds.live.context import LOOK, LiveRounds, PeerContext
 from peer.rounds.live.exchange import Probed, Received, SnapshotExchange
+from peer.rounds.live.laggards import Laggards
 from peer.rounds.live.lateness import Stage
 from peer.rounds.live.pace import Pace
 from peer.rounds.live.snapshots import Snapshot, SnapshotStore
@@ -85,6 +86,9 @@ class GossipRounds(LiveRounds):
             credentials=context.credentials,
             finisher=finisher,
         )
+        self._laggards = Laggards(
+            context, self._lateness, self.exchange.progress, self.pace.is_hurried
+        )
         self._notes: dict[str, Any] = {}
 
     @property
@@ -118,6 +122,7 @@ class GossipRounds(LiveRounds):
         async with background() as start:
             start(watch_attendance(self._context, self.service, self.pace.look), "attendance")
             start(self._watch_lateness(), "lateness")
+            start(self._laggards.watch(), "laggards")
             await self._run_rounds(await self._begin())
         await self._finish()
         return self._outcome(self.status.finished, self._exported, self._matcher.bag)
@@ -323,7 +328,8 @@ class GossipRounds(LiveRounds):
 
     def _known_in(self, t: int) -> list[int]:
         """Return the peers among which round t chooses."""
-        return self.swarm.trusted(t)
+        self._laggards.take_back()
+        return [index for index in self.swarm.trusted(t) if index not in self.swarm.passed_over]
 
     async def _add_up(self, request: program.AddUp) -> Mean | None:
         part = await self._in_worker(self._work.part, request.of)

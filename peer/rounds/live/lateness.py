@@ -39,7 +39,7 @@ _TEXTS = {
     "module and the data, and restart this device",
     Cause.TOO_SLOW: "training is too slow for the pace, so the rounds go on without this device; "
     "it still gets models, and rejoins when it keeps up",
-    Cause.LAGS: "training takes longer than at other devices, so a round has had to wait for it",
+    Cause.LAGS: "training takes longer than at other devices, so rounds may have to wait for it",
 }
 
 
@@ -77,6 +77,9 @@ class Lateness:
 
     Args:
         waiters: returns devices that wait for this one, although their status does not show it.
+
+    Attributes:
+        exchanging: set from the end of its training to the end of a round with the others.
     """
 
     def __init__(
@@ -89,6 +92,8 @@ class Lateness:
         is_in_step = plan.traits.is_central or plan.network.staleness != "async"
         self._others_wait = is_in_step and waiting.has_exchanges(plan)
         self._is_busy = asyncio.Event()
+        self.exchanging = asyncio.Event()
+        self._last_took: dict[Stage, float] = {}
         self._step: _Step | None = None
         self._durations: defaultdict[tuple[Stage, bool], deque[float]] = defaultdict(
             lambda: deque(maxlen=2)
@@ -100,6 +105,16 @@ class Lateness:
     def is_too_slow(self) -> bool:
         """Whether the others have run several rounds during one of this device's last steps."""
         return Cause.TOO_SLOW in self._lasting.values()
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether the device computes at the moment."""
+        return self._is_busy.is_set()
+
+    @property
+    def last_round_took(self) -> float:
+        """Seconds that the device has computed in the last step of each stage."""
+        return sum(self._last_took.values())
 
     @contextmanager
     def busy(self) -> Iterator[None]:
@@ -115,12 +130,16 @@ class Lateness:
         if self._step is None or (self._step.t, self._step.stage) != (t, stage):
             self.end()
             self._step = _Step(t, stage, max(t, self._front()), is_awaited and self._others_wait)
+            if stage is Stage.CLOSING and self._step.is_awaited:
+                self.exchanging.set()
 
     def end(self) -> None:
         """Note that the present step is over."""
         step, self._step = self._step, None
         if step is None:
             return
+        self.exchanging.clear()
+        self._last_took[step.stage] = step.busy
         self._lasting.pop(step.stage, None)
         if step.is_outpaced:
             self._lasting[step.stage] = Cause.TOO_SLOW
@@ -193,11 +212,9 @@ class Lateness:
         return step.behind_most >= waiting.patience(self._plan, others_took, is_hurried=is_hurried)
 
     def _lags(self, step: _Step) -> bool:
-        if not step.is_awaited:
-            return False
         is_noticeable = bool(self._plan.pace) or step.behind_most >= waiting.HURRIED_PATIENCE
         is_overdue = is_noticeable and self._is_overdue(step, is_hurried=True)
-        return is_overdue or step.behind_any >= LONG_WAIT
+        return (step.is_awaited and is_overdue) or step.behind_any >= LONG_WAIT
 
     def _is_outpaced(self, step: _Step) -> bool:
         if not (self._plan.pace and self._others_wait):

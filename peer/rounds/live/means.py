@@ -110,16 +110,22 @@ class LiveMeans:
     async def _ready(self, t: int) -> list[int]:
         """Return the peers that have come to the same mean. One that lives and has not come in a
         whole `round_timeout` gets only a `request_timeout` from then on, until it comes again."""
-        network, others = self._context.plan.network, set(self._context.swarm.trusted(t))
+        network, swarm = self._context.plan.network, self._context.swarm
         turns = max(1, round(network.round_timeout / network.request_timeout))
-        usual, overdue = await asyncio.gather(
-            self._board.read(Read(dict.fromkeys(others - self._overdue, READY), 1, turns)),
-            self._board.read(Read(dict.fromkeys(others & self._overdue, READY), 1)),
-        )
-        for index in (j for j, told in usual.items() if told is None):
-            self._context.swarm.overdue(index, f"did not come in {network.round_timeout:g} s")
-        self._overdue = {j for j, told in (usual | overdue).items() if told is None}
-        return sorted(j for j, told in (usual | overdue).items() if told)
+
+        async def ask(index: int) -> dict[int, bytes | None]:
+            own_turns = 1 if index in self._overdue else turns
+            return await self._board.read(Read({index: READY}, 1, own_turns))
+
+        told: dict[int, bytes | None] = {}
+        asks = (swarm.unless_passed_over(index, ask) for index in swarm.trusted(t))
+        for answer in await asyncio.gather(*asks):
+            told |= answer or {}
+        overdue = {index for index, content in told.items() if content is None}
+        for index in sorted(overdue - self._overdue):
+            swarm.overdue(index, f"did not come in {network.round_timeout:g} s")
+        self._overdue = overdue
+        return sorted(index for index, content in told.items() if content)
 
     def _lookup(self, request: Collect) -> bytes | None:
         """Answer a topic that is not on the board: see `Board`."""

@@ -77,7 +77,8 @@ class PacedRounds(GossipRounds):
         return await self._follow(t) if self.snapshots.is_aside else t
 
     async def _keep_up(self, t: int) -> int:
-        if not self.state.has_usable:
+        # One that falls behind while it runs, as on a slow link, might miss every renewal.
+        if not self.state.has_usable or self.status.published:
             rumour = rules.typical(status.reached for status in self._living())
             is_far_behind = t == 1 or rules.has_fallen_behind(self.plan, t, rumour)
             has_missed_one = missed_renewal(self.plan, self._work.state.t, rumour) is not None

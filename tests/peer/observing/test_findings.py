@@ -30,6 +30,8 @@ HARMLESS = {
     Cause.AWAITS_CONTRIBUTORS,
     Cause.FITTING,
     Cause.LAGS,
+    Cause.AWAITS_PEERS,
+    Cause.PASSES_OVER,
     Cause.CLASSES_LEFT_OUT,
     Cause.COLUMNS_LEFT_OUT,
     Cause.COLUMNS_LACKING,

@@ -157,6 +157,7 @@ class Scripted:
         self.answer: tuple[Reply, list[memoryview]]
         self.offences: list[Offence | None] = []
         self.heard: list[Status] = []
+        self.passed_over: frozenset[int] = frozenset()
 
     def allow(self, allowance: Allowance) -> None:
         pass

@@ -1,0 +1,131 @@
+"""Names the peers that this device waits for, and under a pace goes on without them.
+
+Most slow devices step aside by themselves a moment sooner. This is for those that cannot: one of
+an earlier release, one on a slow link, or one that hangs outside its rounds.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Awaitable, Callable
+
+from peer.base.condition import Cause
+from peer.base.tasks import wait_at_most
+from peer.metrics.formatting import peer_names
+from peer.rounds import waiting
+from peer.rounds.live.context import PeerContext
+from peer.rounds.live.lateness import LONG_WAIT, Lateness, in_the_rounds
+
+log = logging.getLogger(__name__)
+
+TICK = 0.5
+RESTING_TICK = 5.0
+"""Seconds between two looks during a wait, and at peers that are passed over."""
+HEAD_START = 3.0
+"""[choice] Seconds beyond the round's patience in which a slow device can still step aside."""
+PASSING = 30.0
+"""[choice] Seconds for which a peer may be passed over before status hears of it."""
+
+
+class Laggards:
+    """Watches the waits of the peer of a `context`, while `watch` runs.
+
+    Args:
+        lateness: tells when the peer waits, and how long it has computed itself.
+        ask_progress: brings the others' status up to date, since rumours of it can be old.
+        is_hurried: tells whether a round begins without a rest.
+    """
+
+    def __init__(
+        self,
+        context: PeerContext,
+        lateness: Lateness,
+        ask_progress: Callable[[], Awaitable[object]],
+        is_hurried: Callable[[int], bool],
+    ) -> None:
+        self._context = context
+        self._plan = context.plan
+        self._swarm = context.swarm
+        self._lateness = lateness
+        self._ask_progress = ask_progress
+        self._is_hurried = is_hurried
+        self._passed_over_at: dict[int, float] = {}
+
+    async def watch(self) -> None:
+        """Time each wait for the others; never returns."""
+        exchanging = self._lateness.exchanging
+        while True:
+            await wait_at_most(exchanging, RESTING_TICK if self._passed_over_at else None)
+            self.take_back()
+            if exchanging.is_set():
+                await self._watch_round()
+
+    def take_back(self) -> None:
+        """Wait again for those that have caught up, and for all if too few others are left."""
+        if not self._passed_over_at:
+            return
+        others = in_the_rounds(self._plan, self._swarm)
+        own = self._swarm.own.status.published
+        behind = {j for j in self._passed_over_at if j in others and others[j].published < own}
+        present = len(others) + 1
+        if not waiting.can_go_on(self._plan, present - len(behind), present):
+            behind = set()
+        self._passed_over_at = {j: self._passed_over_at[j] for j in behind}
+        self._swarm.pass_over(behind)
+        lasting = [j for j in behind if time.monotonic() >= self._passed_over_at[j] + PASSING]
+        self._note(Cause.PASSES_OVER, "the rounds go on without", sorted(lasting))
+
+    async def _watch_round(self) -> None:
+        """Return when this peer gets on or its company changes. Either may end others' waits."""
+        status = self._swarm.own.status
+        company = self._company().keys()
+        is_hurried = self._is_hurried(status.published)
+        took = self._lateness.last_round_took
+        patience = waiting.patience(self._plan, took, is_hurried=is_hurried) + HEAD_START
+        due = patience
+        waited = 0.0
+        while self._lateness.exchanging.is_set():
+            await asyncio.sleep(TICK)
+            if self._swarm.own.status != status or self._company().keys() != company:
+                break
+            if not self._lateness.is_busy:
+                waited += TICK
+            if waited >= LONG_WAIT:
+                self._note(Cause.AWAITS_PEERS, "the round waits for", self._hindmost())
+            if self._plan.pace and waited >= due:
+                due += patience
+                await self._ask_progress()
+                if self._swarm.own.status == status:
+                    self._pass_over(self._hindmost())
+        self._context.state.condition.clear(Cause.AWAITS_PEERS)
+
+    def _company(self) -> dict[int, int]:
+        """Return the round that each peer has reached for which this one may wait."""
+        others = in_the_rounds(self._plan, self._swarm)
+        return {j: own.reached for j, own in others.items() if j not in self._passed_over_at}
+
+    def _hindmost(self) -> list[int]:
+        """Return the peers that are furthest behind. Any others may only be waiting for those."""
+        company = self._company()
+        last = min(company.values(), default=0)
+        if last >= self._swarm.own.status.reached:
+            return []
+        return [index for index, reached in company.items() if reached == last]
+
+    def _pass_over(self, late: list[int]) -> None:
+        ready = len(self._company()) + 1 - len(late)
+        present = len(in_the_rounds(self._plan, self._swarm)) + 1
+        if late and waiting.can_go_on(self._plan, ready, present):
+            self._passed_over_at |= dict.fromkeys(late, time.monotonic())
+            self._swarm.pass_over(self._passed_over_at)
+
+    def _note(self, cause: Cause, words: str, members: list[int]) -> None:
+        condition = self._context.state.condition
+        if not members:
+            condition.clear(cause)
+            return
+        text = f"{words} {peer_names(self._context.recorder.plan, members)}"
+        if condition.note(cause, text, members=tuple(members)):
+            log.info("%s", text)
