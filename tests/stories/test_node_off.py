@@ -24,4 +24,4 @@ async def test_a_restarted_device_is_dialled_where_it_was(tmp_path, restarts):
             assert all_count(sites, 2)
         before = max(site.round for site in sites)
         await world.until(lambda: all(site.round > before for site in sites), 130)
-        assert not any(site.logged("nobody answers at") for site in sites)
+        assert not any(site.logged("cannot be reached from here") for site in sites)
