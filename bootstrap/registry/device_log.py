@@ -23,7 +23,7 @@ SAVE_INTERVAL: Final = 30.0
 """Seconds between two files while only rounds and scores change."""
 REST_INTERVAL: Final = 600.0
 """Seconds between two files while the devices only give signs of life."""
-OUTSIDE_FOR: Final = 2.5 * RECEIPT_INTERVAL
+OUTSIDE_FOR: Final = 2 * RECEIPT_INTERVAL
 """Seconds after its last word for which a device that is in no round counts as present."""
 _RUNNING: Final = (DeviceState.ALIVE, DeviceState.JOINING)
 
