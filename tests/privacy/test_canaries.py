@@ -64,7 +64,7 @@ async def test_no_forbidden_canary_leaves(seed, tmp_path, monkeypatch):
     outlives = Refusals.outlives
 
     def note_refusal(refusals, error):
-        refused.append(refusals._tried)
+        refused.append(refusals._tried and refusals._tried.digest)
         return outlives(refusals, error)
 
     def have_finished():
