@@ -70,6 +70,10 @@ class OtherModuleError(UserError):
     """This device's module code is newer or older than that of its federation."""
 
 
+class ModuleFailsError(OtherModuleError):
+    """This device's new module code has not passed its trial."""
+
+
 class SchemaMismatchError(UserError):
     """The federation means something else by inputs or classes than this peer."""
 

@@ -40,6 +40,8 @@ def rollout_of(members: list[DeviceReport], name: str) -> Rollout:
     device = next((own for own in members if name_key(own.name) == name_key(name)), None)
     if device is None:
         raise UserError(f"no member is named {shown([name])}", "bootstrap status lists them")
+    if device.condition and device.condition.notice(Cause.MODULE_FAILS):
+        raise UserError(f"the module of {device.name} fails", "its own log has the error")
     if device.condition is None or device.condition.module is None:
         raise UserError(
             f"{device.name} has not told the bootstrap node of a module of its own",

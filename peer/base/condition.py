@@ -54,6 +54,8 @@ class Cause(StrEnum):
     """The device cannot follow the changed plan, and waits for other data or another plan."""
     OTHER_MODULE = "other-module"
     """The device has another module than the federation, and waits for other code or a change."""
+    MODULE_FAILS = "module-fails"
+    """The device's module code cannot be trained, and it waits for other code."""
     AWAITS_CONSENT = "awaits-consent"
     """The plan asks for a use of the table that the owner has not agreed to."""
     TABLE_ABSENT = "table-absent"
@@ -76,6 +78,7 @@ BLOCKING = frozenset(
         Cause.NODE_BEHIND,
         Cause.PLAN_REFUSED,
         Cause.OTHER_MODULE,
+        Cause.MODULE_FAILS,
         Cause.AWAITS_CONSENT,
         Cause.TABLE_ABSENT,
         Cause.TABLE_REFUSED,

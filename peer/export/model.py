@@ -576,7 +576,7 @@ def model_in(
     if not fits:
         raise UserError(
             f"the model of {state} has changed: its factory makes another layout now",
-            "install the code of before, or start the peer with the new code and wait a minute",
+            "install the code of before; or lift any pin, and start the peer with the new code",
         )
     checkpoint.check_frozen(learner.manifest, state)
     return LearnedModel(learner, card, checkpoint, device)

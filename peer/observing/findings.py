@@ -54,7 +54,9 @@ WORDS: Final[Mapping[str, str]] = {
     Cause.NODE_BEHIND: "the bootstrap node serves an earlier plan than the one in use here",
     Cause.PLAN_REFUSED: "cannot follow the changed plan; its own log has the reason",
     Cause.OTHER_MODULE: "the module is not the federation's, so nothing is learned there; install "
-    "the federation's code, or roll this one out by bootstrap change --module-of NAME",
+    "the federation's code. If this code is the newer one, run bootstrap change --module-of NAME",
+    Cause.MODULE_FAILS: "the module fails, so the device cannot learn and may not predict; its own "
+    "log has the error. Mend the code, and start the device again",
     Cause.AWAITS_CONSENT: AWAITS_CONSENT,
     Cause.TABLE_ABSENT: "the data are missing; any last model stays in use",
     Cause.TABLE_REFUSED: "the changed data are refused, so no new samples are learned; peer status "

@@ -18,6 +18,7 @@ from peer.data.sources.unreadable import UnreadableSampleError
 from peer.errors import (
     ConsentError,
     ModelMismatchError,
+    ModuleFailsError,
     OtherModuleError,
     PlanChanged,
     RefusedError,
@@ -171,6 +172,10 @@ class Refusals:
             self._cause = Cause.TABLE_REFUSED
             trouble = "waits for its data"
             self._reason = f"this device {trouble}"
+        elif isinstance(error, ModuleFailsError):
+            self._cause = Cause.MODULE_FAILS
+            trouble = "waits for a module that can be trained"
+            self._reason = f"this device {trouble}"
         elif self._refused.model == CUSTOM and isinstance(
             error, ModelMismatchError | OtherModuleError
         ):
@@ -185,6 +190,8 @@ class Refusals:
         log.error("this device %s: %s", trouble, error.message)
         if error.hint:
             log.error("hint: %s", error.hint)
+        if self._cause is Cause.MODULE_FAILS:  # its last model may need the old code
+            return True
         log.warning("its last model stays in use; it tries again when its data or the plan change")
         return True
 

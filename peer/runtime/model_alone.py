@@ -119,12 +119,19 @@ class ModelAlone:
             await asyncio.sleep(PATIENCE / LOOKS)
         return False
 
-    async def stand_in(self, tensors: LocalState) -> None:
+    async def stand_in(self, tensors: LocalState | None) -> None:
         """Make a model of the last offer at once, from those of the `tensors` that fit, to stand in
-        for one that needs older module code. Raises UserError or StateError."""
-        if self._offer is not None:
-            plan, rows = self._offer
-            self._offer = None
+        for one that needs older module code. None only builds its learner, which tries a step.
+
+        Raises UserError or StateError.
+        """
+        if self._offer is None:
+            return
+        plan, rows = self._offer
+        self._offer = None
+        if tensors is None:
+            await self._in_worker(lambda: self._build(plan_without_others(plan), rows()))
+        else:
             await self._make(plan_without_others(plan), rows, tensors)
 
     async def _make(

@@ -172,7 +172,9 @@ class Preparation:
             self.newer_learner = partial(self._keeper.learner_after, source, card, self._learner)
         return learner, card
 
-    async def _stand_in(self, plan: Plan, card: ModelCard | None, tensors: LocalState) -> None:
+    async def _stand_in(
+        self, plan: Plan, card: ModelCard | None, tensors: LocalState | None
+    ) -> None:
         source = self._source(plan)
         if card is None:
             await self._in_worker(source.read_alone, self._index)

@@ -63,12 +63,15 @@ def test_the_guide_takes_a_fleet_from_its_first_device_to_a_rollback(tmp_path):
 
         go_on_to("peer --state north")
         shell.wait_for("north", "waits for the same module")
+        shell.until(lambda: "--module-of" in shell.run("bootstrap status", codes=(0, 1)))
         assert "south" in go_on_to("--module-of")
         shell.wait_for("south", "waits for the same module")
         go_on_to("peer --state south")
         shell.wait_for("north", "keeping 3 of 6 tensors.*verdict of north")
 
         go_on_to("peer rollback")
+        of_old_code = kept_models(north)[0].name
+        assert "cannot be loaded" in shell.run(f"peer rollback {of_old_code} --state north")
         pinned = kept_models(north)[-1]
         go_on_to("peer rollback", pinned.name)
         shell.until(lambda: usable_checkpoint(north).t > usable_checkpoint(pinned).t)

@@ -9,6 +9,7 @@ from peer.learning.training.torch_learner import TorchLearner
 from peer.runtime.module.new_code import last_network
 from peer.storage.module_files import CARRIED, stored_tensors
 from peer.storage.state import stored_sides
+from tests.support.simulator.own_code import Net
 from tests.support.simulator.seams import simulated
 from tests.support.simulator.world import World
 
@@ -114,3 +115,23 @@ async def test_carried_tensors_are_never_tested_on_their_training_samples(tmp_pa
         sides = stored_sides(a.state)
         assert len(sides.train) + len(sides.test) == 200
         assert not np.isin(sides.test, trained).any()
+
+
+@simulated
+async def test_code_that_fails_is_named_and_cannot_be_rolled_out(tmp_path):
+    forward = Net.forward
+
+    def mistyped(net, x):
+        return net.midle(x) if net.middle.out_features == 9 else forward(net, x)
+
+    async with World(tmp_path, model="custom", keys={"pace": 60, "renew": 2}) as world:
+        world.patch.setattr(Net, "forward", mistyped)
+        a, b = world.join("a", "b")
+        await world.until(lambda: a.has_model and b.has_model)
+        await update(a, 9)
+        await world.wait(30)
+        said = await world.status()
+        assert (said.code, "a: the module fails" in said.text) == (1, True)
+        assert a.logged("midle")
+        with pytest.raises(UserError, match="the module of a fails"):
+            world.change(module_of="a")

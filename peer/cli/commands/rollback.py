@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sys
 import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -12,7 +13,7 @@ import typer
 from peer.cli.parsing import AsJson
 from peer.cli.process import harmless
 from peer.cli.setting_options import State, settings_of
-from peer.errors import UserError
+from peer.errors import StateError, UserError
 from peer.metrics.headline import headline_named
 from peer.storage.run_directory import replica_states
 
@@ -49,6 +50,7 @@ def rollback(
         lift_pin(path)
     elif number is not None:
         pin_model(path, number)
+        _warn_of_other_code(path)
     models = [describe_model(folder) for folder in kept_models(path)]
     if as_json:
         listed = [model._asdict() for model in models]
@@ -64,6 +66,23 @@ def rollback(
         print("No model is pinned, so the newest one is in use. To pin one, add its number.")
     else:
         print("No model is kept yet. A device keeps one at each renewal, and before a change.")
+
+
+def _warn_of_other_code(state: Path) -> None:
+    """The pin stands all the same: the code may be installed next, or be a program's own."""
+    from peer.export.model import model_in
+    from peer.storage.generations import directory_in_use
+    from peer.storage.state import stored_card
+
+    card = stored_card(directory_in_use(state))
+    if card is None or card.factory is None:
+        return
+    try:
+        model_in(directory_in_use(state))
+    except (UserError, StateError) as error:
+        warning = f"warning: the pinned model cannot be loaded here: {error.message}"
+        print(harmless(warning), file=sys.stderr)
+        print("hint: it needs the module code that it was trained with", file=sys.stderr)
 
 
 def _pinned_number(state: Path) -> int | None:

@@ -9,7 +9,7 @@ from typing import Any
 
 from peer.base.sources import Sources
 from peer.data.dataset.card import ModelCard
-from peer.errors import OtherModuleError, StateError, UserError
+from peer.errors import ModuleFailsError, OtherModuleError, StateError, UserError
 from peer.learning.learner import Learner, LocalState, Vector
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM
@@ -23,8 +23,9 @@ from peer.storage.state import StateDirectory, stored_card
 
 log = logging.getLogger(__name__)
 
-MakeStandIn = Callable[[Plan, ModelCard | None, LocalState], Awaitable[None]]
-"""Makes and stores a stand-in by a plan from some tensors, of the data as a card reads them."""
+MakeStandIn = Callable[[Plan, ModelCard | None, LocalState | None], Awaitable[None]]
+"""Makes and stores a stand-in by a plan from some tensors, of the data as a card reads them.
+Without tensors it only tries one training step."""
 
 
 class ModuleKeeper:
@@ -61,16 +62,23 @@ class ModuleKeeper:
         layout = Layout.stored(self._state)
         personal = layout.manifest.personal if layout else ()
         name = await self._in_worker(new_code.module_name, card, personal)
-        self._condition.module = name
 
         # The name says nothing of the values of frozen tensors.
         is_known = layout is not None and layout.module == name and not layout.manifest.frozen
         fits = checkpoint is None or is_known
         fits = fits or await self._in_worker(new_code.can_load, self._state, self._sources)
-        if (fits and folder == self._state) or await self._in_worker(self._can_use, folder):
+        needs_none = fits and folder == self._state
+        if needs_none or await self._in_worker(self._can_use, folder):
             drop_models_alone(self._state, STAND_IN)
+            failure = "" if fits else await self._attempt(folder, make, None)
         else:
-            await self._stand_in_for(folder, make)
+            failure = await self._stand_in_for(folder, make)
+        if failure and not fits:
+            raise ModuleFailsError(failure, "mend the code or the data, or install the old code")
+        if failure:
+            log.warning("this device cannot predict with the new module yet: %s", failure)
+        else:  # only code that runs can be rolled out
+            self._condition.module = name
         if not fits:
             remedy = "install the code of before"
             if self._can_change:
@@ -85,22 +93,26 @@ class ModuleKeeper:
             return True
         return new_code.can_load(folder, self._sources) or new_code.can_load(folder)
 
-    async def _stand_in_for(self, folder: Path, make: MakeStandIn) -> None:
+    async def _stand_in_for(self, folder: Path, make: MakeStandIn) -> str:
+        """See that the model in a folder has a stand-in. Return why it has none, or ""."""
         last = await self._in_worker(stand_in, self._state)
         if last is not None and await self._in_worker(self._can_use, last):
-            return
+            return await self._attempt(folder, make, None)
         log.info("the module has changed; training the new one alone, to predict with meanwhile")
-        plan = stored_plan(folder) or self._plan
         tensors = await self._in_worker(new_code.last_network, self._state)
+        return await self._attempt(folder, make, tensors)
+
+    async def _attempt(self, folder: Path, make: MakeStandIn, tensors: LocalState | None) -> str:
+        """Call `make` for the model in a folder. Return why that has failed, or ""."""
         # A module with more outputs than before may not fit the stored classes.
         for card in (stored_card(folder), None):
             try:
-                await make(plan, card, tensors)
+                await make(stored_plan(folder) or self._plan, card, tensors)
             except (UserError, StateError) as error:
                 reason = error.message
             else:
-                return
-        log.warning("this device cannot predict with the new module yet: %s", reason)
+                return ""
+        return reason
 
     def accept(self, learner: Learner, card: ModelCard | None) -> None:
         """Check the module of the learner that is about to take part, and store its layout."""

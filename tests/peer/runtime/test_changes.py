@@ -98,6 +98,7 @@ async def test_a_mistyped_label_ends_no_device_and_a_mended_table_is_taken_up(tm
         files = await learn(made, tmp_path)
         await change(made, "--label", "wieght", "--task", "regression")
         await made.until(lambda: caplog.text.count("cannot follow the changed plan") == 2)
+        await asyncio.sleep(1)  # a device logs the error, and then opens its sockets anew
         flags = ["status", "--state", str(made.directory.path)]
         status = await asyncio.to_thread(CliRunner().invoke, bootstrap_app, flags)
         assert (status.exit_code, status.output.count("cannot follow the changed plan")) == (1, 2)
