@@ -132,7 +132,10 @@ class GossipRounds(LiveRounds):
 
     def _hurry_to_first_model(self, t: int) -> None:
         front = rules.typical(status.finished for status in self._living())
-        self.pace.hurry(max(t, front + 1) if front >= self.plan.rounds else t)
+        if self._alone:  # it only has to come as far as they are
+            self.pace.hurry_to_renewal(max(t, front))
+        else:
+            self.pace.hurry(max(t, front + 1) if front >= self.plan.rounds else t)
 
     async def _run_rounds(self, t: int) -> None:
         if not self.state.has_usable:
