@@ -136,12 +136,13 @@ class Coordinator:
         self._late_pulls = asyncio.Semaphore(1)
         self._ahead = PeersAhead()
         self._pace = Pace(plan)
-        self._hurried_for: dict[int, int] = {}  # by peer, the round that it had finished then
+        self._hurried_for: set[int] = set()
         self._peers_with_models: set[int] = set()
         self._changed = asyncio.Event()
         self._waiting = 0
         self._turn = 0
         self._begun = 0  # the last round that has begun
+        self._begun_with: dict[int, PeerRecord] = {}
         self.summed_up = False
         """Whether the last round was closed by those who were there, and their summary written."""
         self._store = None if state is None else CoordinatorStore(state, plan)
@@ -189,7 +190,7 @@ class Coordinator:
                 f"{'it will catch up' if self.plan.rolls else remedy}",
             )  # fmt: skip
             raise RefusedError(Reason.BEHIND, f"round {self.finished} was the last finished here")
-        self._hurry_for(record.index, status.finished)
+        self._hurry_for(record, status.finished)
         self._contacts[record.index] = _Contact(record, self._clock())
         client = Client(record.peer, request.samples, status.finished)
         self._decisions.report(record.index, client)
@@ -212,9 +213,10 @@ class Coordinator:
         port = self._transport.ports[-1]
         return Assignment(data_port=port, task=task, **to_wire(pooled, request)), chunks
 
-    def _hurry_for(self, index: int, finished: int) -> None:
+    def _hurry_for(self, record: PeerRecord, finished: int) -> None:
         """Run a round at once for a peer that has missed some, and may have no usable model.
         It then makes up the last renewal. A peer of an earlier release needs the next one."""
+        index = record.index
         # A late round proves no model: a newcomer begins there. Only a finished renewal does.
         if self.plan.periods.ends(finished):
             self._peers_with_models.add(index)
@@ -222,12 +224,14 @@ class Coordinator:
             self._peers_with_models.discard(index)
         has_missed_rounds = not finished or finished < self.finished - 1
         if index in self._peers_with_models:
-            self._hurried_for.pop(index, None)
-        elif index not in self._hurried_for:
-            if has_missed_rounds:
-                self._hurried_for[index] = finished
+            self._hurried_for.discard(index)
+            return
+        if has_missed_rounds:
+            self._hurried_for.add(index)
+            # A restart changes the record, and may have cost the peer its part in that round.
+            if self._present(index) == record.peer and self._begun_with.get(index) != record:
                 self._hurry_one_round()
-        elif self._hurried_for[index] < self.plan.rounds < finished:
+        if index in self._hurried_for and finished > self.plan.rounds and not has_missed_rounds:
             self._pace.hurry_to_renewal(finished)
 
     def _hurry_one_round(self) -> None:
@@ -438,6 +442,7 @@ class Coordinator:
                 break
             await self._change(RETURN)
         self._begun = self.finished + 1
+        self._begun_with = {i: self._contacts[i].record for i in self._decisions.present}
         with self._transport.activity.working():
             outcome = await self._drive(self._decisions.begin_round())
         if outcome is None:

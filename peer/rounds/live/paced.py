@@ -123,7 +123,8 @@ class PacedRounds(GossipRounds):
             self._their_mean = Mean(self._work.state.model, count, count, tuple(self._followed))
         began = time.monotonic()
         for t in range(first, last + 1):
-            if t == last or time.monotonic() < began + MAKING_UP:
+            has_time = time.monotonic() < began + MAKING_UP
+            if t == last or (has_time and not self.plan.periods.ends(t)):  # one renewal is enough
                 await super()._take_part(t)
         self._their_mean = None
         return True
