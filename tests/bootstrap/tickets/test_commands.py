@@ -12,7 +12,7 @@ from bootstrap.tickets.directory import Addresses, FederationDirectory
 from panmesh import load_model
 from peer.network.security.ticket import Ticket
 from peer.plan import Plan
-from peer.storage.run_directory import read_metrics, read_plan
+from peer.storage.run_directory import read_metrics
 from simulations.running.launcher import UNSEEN, free_port
 from tests.support.invited import Terminal, table_plan, write_site
 
@@ -194,10 +194,6 @@ def test_a_federation_lives_through_a_newcomer_new_rows_a_sleep_and_a_restart(te
     assert "still serves the previous plan" in " ".join(
         terminal.run("bootstrap", "status").stdout.split()
     )
-    # While the newcomer hurries all, 40 rounds may be over before they hear of the new end.
-    served, first = read_plan(folder / "late"), read_metrics(folder / "late")[0].t
-    hurried = served.periods.end_of(first + served.rounds - 1)
-    terminal.wait(lambda: reached(terminal, "north") >= hurried)
     last = reached(terminal, "north") + 40
     text = plan.read_text().replace('"kith"', '"auto"')
     plan.write_text(text.replace('rounds = "open"', f"rounds = {last}"))
@@ -206,7 +202,8 @@ def test_a_federation_lives_through_a_newcomer_new_rows_a_sleep_and_a_restart(te
     assert [(own[-1].index, own[-1].t) for own in rows.values()] == [(i, last) for i in range(4)]
     assert all(load_model(folder / name).checkpoint.t == last for name in names)
     assert all(own[-1].verdict.federated > 0.7 for own in rows.values())
-    assert rows["late"][0].t > 50
+    assert "caught_up_with" in rows["late"][0].notes
+    assert next(row.t for row in rows["late"] if row.verdict) >= 50
     assert rows["south"][-1].verdict.rows > 1.5 * rows["north"][-1].verdict.rows
     status = json.loads(terminal.run("bootstrap", "status", "--json").stdout)
     assert [own["state"] for own in status["peers"]] == ["finished"] * 4
