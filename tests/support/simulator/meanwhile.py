@@ -129,7 +129,7 @@ class Meanwhile:
         if self._events.has_other_module(site):
             return "has another module"
         if process.blocked_since is not None:
-            is_late = self._world.now > process.blocked_since + self._world.plan.pace
+            is_late = self._world.loop.now > process.blocked_since + self._world.plan.pace
             return "is stuck in its training" if is_late else None
         return "cannot use its data" if site.name in self._events.unfit else None
 

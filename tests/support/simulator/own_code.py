@@ -1,6 +1,6 @@
 """What the owners of simulated devices have written: a module, a data function and a Dataset.
 
-All devices name the same import paths. What they get depends on the process that calls them.
+All devices import this file. What they get depends on the process that calls it.
 """
 
 import math

@@ -13,7 +13,7 @@ from tests.support.simulator.events import NEW_WIDTH, Events
 from tests.support.simulator.invariants import Invariants
 from tests.support.simulator.meanwhile import Meanwhile
 from tests.support.simulator.seams import EPOCH, simulate
-from tests.support.simulator.status import peer_status
+from tests.support.simulator.status import LAG, peer_status
 from tests.support.simulator.tables import NEW_CLASS
 from tests.support.simulator.world import World
 
@@ -64,10 +64,18 @@ class Promises:
                 await self._world.until(lambda: all(s.round != rounds[s] for s in rounds), patience)
                 await self._world.until(self._new_rows_count, 3 * patience + SLOW_FIT)
                 await self._settle()
+            await self._outlast_slow_training()
         most = _FITS_OF_EVENT * (len(self._events.story.events) + len(self._world.sites))
         for site in self._world.sites.values():
             assert len(site.logged("meeting the other members")) <= most, f"{site} keeps fitting"
         assert not self._invariants.broken, self._invariants.broken
+
+    async def _outlast_slow_training(self):
+        """Go on until `Meanwhile` has judged the training that is blocked for good."""
+        blocked = [site.process.blocked_since for site in self._running if site.is_too_slow]
+        if began := max(filter(None, blocked), default=None):
+            certain = began + self._world.plan.pace + LAG
+            await self._world.wait(certain + _LOOK - self._world.loop.now)
 
     async def _watch(self):
         while True:

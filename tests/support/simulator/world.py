@@ -306,15 +306,17 @@ class Device(Site):
         has_other_bits=False,
         **properties,
     ):
-        from tests.support.simulator.own_code import Recordings  # tables need no torch
+        from tests.support.simulator import own_code  # tables need no torch
 
         self.has_signals = has_signals
         super().__init__(world, name, rows, **properties)
         self.code = samples.Code(has_other_bits=has_other_bits, samples=self.table)
+        # All hosts share one home, where a device keeps its floors under the name of its data.
+        world.patch.setattr(own_code, f"read_{name}", own_code.read, raising=False)
         data = {
             "npz": f"npz:{self.table}",
-            "function": f"{samples.OWN_CODE}:read",
-            "dataset": Recordings(self),
+            "function": f"{samples.OWN_CODE}:read_{name}",
+            "dataset": own_code.Recordings(self),
         }
         self.settings = {"data": data[form], "model": f"{samples.OWN_CODE}:Net"}
 
