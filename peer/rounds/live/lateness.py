@@ -230,17 +230,20 @@ class Lateness:
         if step.t > 1 and not any(self._durations.values()):
             others_took = 0.0  # a restarted device begins its round while the others still rest
         is_far_behind = step.behind_any >= max(LONG_WAIT, min(2 * others_took, timeout))
+        # Once a step has outlasted the pace, a round is overdue, whatever the others do.
+        longest = min(timeout, self._plan.pace + LONG_WAIT) if self._plan.pace else timeout
         if earlier := self._durations[step.stage, self._renews(step)]:
             # If nobody is ahead, all may hang, or all may have become slow.
-            is_long = is_far_behind or step.busy > max(LONG_WAIT, timeout)
+            is_long = is_far_behind or step.busy > max(LONG_WAIT, longest)
             return is_long and step.busy > UNUSUAL * min(earlier)
         if not is_far_behind:
             return False
-        if not self._plan.pace or (self._renews(step) and not step.is_awaited):
+        if not self._plan.pace:
             return step.behind_any >= timeout  # nothing tells how long it should take
         if self._renews(step):  # the first one may train T rounds alone
             training = max(self._durations[Stage.TRAINING, False], default=0.0)
-            return step.busy > min(UNUSUAL * self._plan.rounds * training, timeout)
+            is_unusual = step.busy > min(UNUSUAL * self._plan.rounds * training, timeout)
+            return is_unusual and (step.is_awaited or step.busy > longest)
         return True
 
     def _tell(self) -> None:
