@@ -117,6 +117,8 @@ class DeviceLog:
         self._set(index, condition=condition)
         if condition.module and is_news:
             self._due = 0.0  # `bootstrap change` reads the modules from the file
+            if condition.is_outside:  # status shows that at once, and the change may follow
+                self.save()
         is_starting = index in self._outside_until or self._reports[index].state not in _RUNNING
         if condition.ending not in (None, Ending.INTERRUPTED):
             self._enter(index, DeviceState.LEFT)

@@ -47,24 +47,34 @@ def rollout_of(members: list[DeviceReport], name: str) -> Rollout:
             f"{device.name} has not told the bootstrap node of a module of its own",
             "start the node, and that device with the new code; bootstrap status then shows it",
         )
-    return Rollout(
+    rollout = Rollout(
         device.condition.module,
         ready=[own.name for own in members if _layers(own) == _layers(device)],
         waiting=[own.name for own in members if _layers(own) not in ("", _layers(device))],
         untold=[own.name for own in members if not _layers(own)],
     )
+    if not (rollout.waiting or any(map(_has_other_module, members))):
+        raise UserError(
+            f"{device.name} has the module that all devices have, as far as the node has heard",
+            "wait until bootstrap status shows its new code, or leave out --module-of",
+        )
+    return rollout
 
 
 def check_one_module(members: list[DeviceReport]) -> None:
     """Raise UserError if running devices have different modules: the first to start after the
     change would decide for all."""
     running = [own for own in members if own.state in _RUNNING]
-    odd = [own for own in running if own.condition and own.condition.notice(Cause.OTHER_MODULE)]
+    odd = [own for own in running if _has_other_module(own)]
     if odd and (others := [own.name for own in running if _layers(own) != _layers(odd[0])]):
         raise UserError(
             f"{odd[0].name} has another module than {shown(others)}",
             f"say which one is to be learned: --module-of {odd[0].name} or --module-of {others[0]}",
         )
+
+
+def _has_other_module(device: DeviceReport) -> bool:
+    return bool(device.condition and device.condition.notice(Cause.OTHER_MODULE))
 
 
 def _layers(device: DeviceReport) -> str:

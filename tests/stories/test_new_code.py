@@ -128,6 +128,9 @@ async def test_code_that_fails_is_named_and_cannot_be_rolled_out(tmp_path):
         world.patch.setattr(Net, "forward", mistyped)
         a, b = world.join("a", "b")
         await world.until(lambda: a.has_model and b.has_model)
+        await world.wait(10)
+        with pytest.raises(UserError, match="a has the module that all devices have"):
+            world.change(module_of="a")
         await update(a, 9)
         await world.wait(30)
         said = await world.status()
