@@ -43,6 +43,11 @@ log = logging.getLogger(__name__)
 
 OnRound = Callable[[Plan, MetricRow], None]
 
+_LASTING = 3
+"""[choice] Training that diverges in so many rounds in a row is not expected to recover."""
+_HINT_EVERY = 20
+"""[choice] Rounds after which the remedy is named again, so that the end of a log has it."""
+
 
 @dataclass
 class Stopwatch:
@@ -100,6 +105,8 @@ class Recorder:
         """In how many rounds so far training diverged, those before a restart included."""
         self._untrained: bool | None = None
         self._hinted = False
+        self._diverged_in_a_row = 0
+        self._next_remedy = 0  # the first round that may name the remedy for lasting divergence
         self._saved_digests: dict[int, str] = {}  # of the last saved model, by its round
         self._started = time.monotonic()
 
@@ -117,6 +124,7 @@ class Recorder:
     def _count(self, row: MetricRow) -> None:
         self.diverged += row.diverged
         if row.notes.get("took_part", True):
+            self._diverged_in_a_row = self._diverged_in_a_row + 1 if row.diverged else 0
             failed = is_untrained([(row.diverged, row.notes)])
             self._untrained = failed and self._untrained is not False
 
@@ -137,11 +145,26 @@ class Recorder:
         )
 
     def warn_of_divergence(self, t: int, what: str) -> None:
-        """Log that training diverged in round t, and the remedy; the first time with a hint."""
+        """Log that training diverged in round t, and `what` was done. The first time has a hint,
+        and so has lasting divergence in a plan that goes on."""
         log.warning("training diverged in round %d; %s", t, what)
-        if not self._hinted:
+        goes_on = self.plan.until is not None and t < self.plan.last
+        if goes_on and self._diverged_in_a_row + 1 >= _LASTING:
+            self._name_remedy(t)
+        elif not self._hinted:
             self._hinted = True
             log.warning("hint: %s", SCALE_HINT)
+
+    def _name_remedy(self, t: int) -> None:
+        if t < self._next_remedy:
+            return
+        self._next_remedy = t + _HINT_EVERY
+        log.warning(
+            "hint: training keeps diverging, and the model may stay ruined after the cause is "
+            "gone. Mend the cause, such as a large training.lr or unscaled inputs; if it goes "
+            "on, the operator can %s, which learns a new model",
+            "run bootstrap change" if self.plan.devices else "start again with fresh states",
+        )
 
     def resume(self, checkpoint: Checkpoint) -> None:
         """Go on where a checkpoint ended."""

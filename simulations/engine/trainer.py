@@ -100,7 +100,8 @@ class StackTrainer:
         self._table = table
         self._plan = plan
         self._trainable = trainable
-        plain = plan.training.optimiser == "sgd" and not plan.training.weight_decay
+        trainings = (plan.training, plan.founding.training)  # models alone follow the second
+        plain = all(own.optimiser == "sgd" and not own.weight_decay for own in trainings)
         self._split = stack.split() if plain and table.x.is_cpu else None
         self._grams: dict[bytes, Tensor] = {}
         self._room = GRAM_BYTES

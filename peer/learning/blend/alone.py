@@ -25,7 +25,15 @@ from peer.learning.blend.comparison import row_errors
 from peer.learning.blend.estimators import MOST_ROWS, fit_linear, scores_of
 from peer.learning.blend.logarithm import LogLabels
 from peer.learning.blend.networks import Network, Networks
-from peer.learning.blend.progress import OWN, TRIAL, Progress, Track, stopped_early, tracks
+from peer.learning.blend.progress import (
+    OWN,
+    TRIAL,
+    Progress,
+    Track,
+    plan_of_track,
+    stopped_early,
+    tracks,
+)
 from peer.learning.blend.reuse import KEPT, STORE
 from peer.learning.blend.summary import summarise
 from peer.learning.learner import MAKING, LocalState, local_state, restore
@@ -116,7 +124,7 @@ class OwnModels:
                 y = data.train_y[[0, 0]]
                 data = PeerData(x, y, x, y, data.classes, x.shape[1:], data.class_names)
             # The prior comes with the shared learner's state, which has none under a user's step.
-            plan = self.tracks[OWN].plan
+            plan = plan_of_track(self._plan, OWN)
             training = plan.training.model_copy(update={"prior": False})
             learner = self._make(plan.model_copy(update={"training": training}), data)
             self._apart[encoding] = Networks(learner)

@@ -41,7 +41,7 @@ from peer.learning.blend.candidates import (
 )
 from peer.learning.blend.networks import Network, Networks
 from peer.learning.blend.place import is_like_nobody
-from peer.learning.blend.progress import OWN, TRIAL, Progress, plan_alone
+from peer.learning.blend.progress import OWN, TRIAL, Progress, plan_alone, plan_of_track
 from peer.learning.blend.short_series import towards_plain_mean
 from peer.learning.blend.single import NetworkChoice, for_others
 from peer.learning.blend.summary import LEAST_SHARED, ON_FOLDS, UNNAMED, ErrorSummary, summarise
@@ -262,7 +262,7 @@ class Finishing(Wrapper):
         t = t or plan.rounds
         if plan.blends and progress.summary is None:
             self.weigh(model)
-        self.alone.train(t + plan.training.fine_tune, *self._tracks)
+        self.alone.train(t + plan.founding.training.fine_tune, *self._tracks)
         if plan.blends:
             # A copy: it may become a part, and an engine writes the result over `model`.
             federated = self._federated(model.copy())
@@ -271,7 +271,7 @@ class Finishing(Wrapper):
             if self._forecasts and progress.summary and progress.summary.folds:
                 shares = towards_plain_mean(shares, progress.summary.folds)
             if NETWORK in shares and (self._skips_blend or NETWORK in self.alone.shares):
-                self.alone.train(t + plan.training.fine_tune)
+                self.alone.train(t + plan.founding.training.fine_tune)
             blend = self._blend(made, shares)
             blend = replace(blend, margins=self._margins(blend, shares), groups=self._groups())
             if progress.common is not None:
@@ -435,7 +435,7 @@ class Finishing(Wrapper):
     def _network(self, name: str, made: Callable[[str], Blend], t: int) -> Network:
         """Return the network of a candidate of round t, without the site's other own models."""
         if name == NETWORK:
-            self.alone.train(t + self._plan.training.fine_tune)
+            self.alone.train(t + self._plan.founding.training.fine_tune)
             return self.alone.network(OWN)
         network = made(name).parts[name]
         assert isinstance(network, Network)
@@ -459,7 +459,7 @@ class Finishing(Wrapper):
     def _candidate(self, name: str, federated: Network, track: str) -> Blend:
         """Return a candidate of the summary that has learned from the samples of the `track`."""
         entry = CANDIDATES[name]
-        plan = self.alone.tracks[track].plan
+        plan = plan_of_track(self._plan, track)
         if name == NETWORK:
             single = self._skips_blend
             return self.alone.blend({NETWORK: 1.0} if single else self.alone.shares, track)

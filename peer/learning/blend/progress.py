@@ -43,15 +43,26 @@ def plan_alone(plan: Plan) -> Plan:
     return plan.model_copy(update=update)
 
 
-def tracks(plan: Plan, *, is_table: bool) -> dict[str, Track]:
-    """Return the networks that a peer of a plan with a blend or a verdict trains alone."""
+def plan_of_track(plan: Plan, track: str) -> Plan:
+    """Return the plan that trains alone on the samples of a track."""
     training = plan.training.model_copy(update={"prior": plan.prior})
     alone = plan_alone(plan).model_copy(update={"training": training})
+    return alone.model_copy(update={"final": FinalPlan(blend=track == TRIAL)})
+
+
+def tracks(plan: Plan, *, is_table: bool) -> dict[str, Track]:
+    """Return the networks that a peer of a plan with a blend or a verdict trains alone.
+
+    They go by the founding values. Otherwise a bad edit would also ruin the model that a blend
+    falls back on, and that a verdict compares with.
+    """
+    plan = plan.founding
+    alone = plan_of_track(plan, OWN)
     # A rolling model holds T rounds of learning, so its rivals get T rounds, too.
     later = 0 if plan.rolls else plan.last - plan.rounds
     found = {OWN: Track(alone, plan.rounds + plan.training.fine_tune + later)}
     if plan.blends or is_table or plan.tailored:
-        trial = alone.model_copy(update={"final": FinalPlan(blend=True)})
+        trial = plan_of_track(plan, TRIAL)
         is_short = plan.traits.blend and not (is_table or plan.tailored)
         until = -(-min(trial.validated_until, plan.rounds) // (SHORT_TRIAL if is_short else 1))
         found[TRIAL] = Track(trial, until)

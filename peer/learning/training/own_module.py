@@ -40,7 +40,9 @@ def caller_for(plan: Plan, data: PeerData, task: Task, *, has_step: bool) -> Cal
 def own_step_for(plan: Plan, module: nn.Module, step: Step | None, calling: Calling) -> OwnStep:
     """Return what trains by the user's `step`, or without one by the module's own methods."""
     if step is None:
-        rounds = (plan.rounds if plan.rolls else plan.last) + plan.training.fine_tune
+        # The schedule must also last for the model alone, which keeps the founding values.
+        fine_tune = max(plan.training.fine_tune, plan.founding.training.fine_tune)
+        rounds = (plan.rounds if plan.rolls else plan.last) + fine_tune
         step = partial(lightning_step, rounds=rounds)
     compares = calling.converts_for_step and calling.label_kind != "loss"
     return OwnStep(module, step, compares_inputs=compares)

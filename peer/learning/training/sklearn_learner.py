@@ -63,16 +63,21 @@ class EstimatorLearner:
         self._train_x = data.train_x.reshape(len(data.train_y), -1)
         self._scorer = Scorer(plan, task or task_for(plan), data.classes, data.target)
         self._regression = self._scorer.task is REGRESSION
-        self._adamw = plan.training.optimiser == "adamw"
-        self._damping = damping(plan, self._train_x)
-        if self._regression and kind == "sklearn-sgd":
-            # It steps after every sample, so it takes normalised least mean squares.
-            self._damping = 1 / (1 + mean_square(self._train_x))
         self._weights = class_weights(plan, data)
-        left_out = (draw(plan, index, self.samples, data.ties) for draw in (held_out, validation))
-        self._batch = min(plan.training.batch, max(1, self.samples - sum(map(len, left_out))))
+        self._set_optimiser(plan)
         self._manifest = Manifest(tuple(Entry(n, s) for n, s in self._shapes().items()))
         self._start: Vector | None = None
+
+    def _set_optimiser(self, plan: Plan) -> None:
+        self._adamw = plan.training.optimiser == "adamw"
+        self._damping = damping(plan, self._train_x)
+        if self._regression and self._kind == "sklearn-sgd":
+            # It steps after every sample, so it takes normalised least mean squares.
+            self._damping = 1 / (1 + mean_square(self._train_x))
+        left_out = (
+            draw(plan, self._index, self.samples, self._ties) for draw in (held_out, validation)
+        )
+        self._batch = min(plan.training.batch, max(1, self.samples - sum(map(len, left_out))))
 
     @property
     def manifest(self) -> Manifest:
@@ -123,6 +128,8 @@ class EstimatorLearner:
         """Return a learner of the same data that trains by another plan's schedule."""
         other = copy.copy(self)
         other._plan = plan
+        if self._plan.adjusted_keys and not plan.adjusted_keys:
+            other._set_optimiser(self._plan.founding)
         vars(other).pop("_primed_sgd", None)  # it has this plan's weight decay
         return other
 

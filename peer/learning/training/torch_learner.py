@@ -72,6 +72,7 @@ from peer.learning.training.tailoring import (
 from peer.learning.training.tallied_tasks import task_of_labels
 from peer.learning.training.tasks import Task, loss_units, output_count, task_for
 from peer.plan import Plan
+from peer.plan.adjustment import with_values
 
 _CHUNK, _CHUNK_VALUES = 200, 1 << 22
 """Samples, and their values, of a forward pass when nothing is trained: they bound the memory of
@@ -111,12 +112,12 @@ class TorchLearner:
         self._index = index
         self._ties = data.ties
         self._damping = damping_of(plan, data)
+        self._founding_damping = damping_of(plan.founding, data) if plan.adjusted_keys else None
         self._at_once = module.at_once if isinstance(module, InParts) else None
         self._chunk = self._at_once or max(1, min(_CHUNK, _CHUNK_VALUES // math.prod(data.shape)))
         task = task_of_labels(task or task_for(plan), data.calling)
         calling = data.calling or Calling()
-        is_lightning = data.calling is not None and has_training_step(module)
-        has_step = step is not None or is_lightning
+        has_step = step is not None or (data.calling is not None and has_training_step(module))
         self.caller = caller_for(plan, data, task, has_step=has_step)
         self._width = output_count(task, data.classes)
         self._scorer = Scorer(plan, task, data.classes, data.target, is_text(data.train_x))
@@ -241,10 +242,17 @@ class TorchLearner:
         return tailored(with_eps(plan, self._calling), self._sizes)
 
     def following(self, plan: Plan) -> Self:
-        """Return a learner of the same module and data that trains by another plan's schedule."""
+        """Return a learner of the same module and data that trains by another plan's schedule.
+        If that has the founding values, nothing of an adjustment remains."""
         other = copy.copy(self)
         other._plan = self.plan_in_use(plan)
         other._began = None
+        if self._founding_damping is not None and not plan.adjusted_keys:
+            other._damping = self._founding_damping
+            other._written_out = MlpGradient.applies(self._module, self._loss, plan)
+            if other._plan.training.batch < self._fewest:  # only the edit has made it trainable
+                batch = {"training.batch": self._plan.training.batch}
+                other._plan = self.plan_in_use(with_values(plan, batch))
         return other
 
     def fit_near(self, model: Vector, anchor: Vector, t: int) -> Vector:
