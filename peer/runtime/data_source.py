@@ -121,6 +121,7 @@ class DataSource:
         """
         from peer.data.loading.mended_sides import mended_sides
         from peer.learning.build import check_sources
+        from peer.runtime.former_classes import within_head
 
         plan, settings = self._plan, self._settings
         check_sources(plan, settings.sources)
@@ -161,6 +162,7 @@ class DataSource:
             self._sides = None if checkpoint is None else mended_sides(local, self._state.sides())
         elif checkpoint is None:
             self._local = local
+            summary = within_head(summary, local.reading, self._state.path)
         else:
             raise StateError(
                 f"the encoding of the model in {self._state.path} is lost: neither {MODEL_CARD} "

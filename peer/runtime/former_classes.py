@@ -6,6 +6,8 @@ from pathlib import Path
 
 from peer.data.dataset.classes import class_numbers, without_spares
 from peer.data.encoding.summary import Summary
+from peer.data.loading.fixed_head import room_in_module
+from peer.data.loading.local_data import Reading
 from peer.plan import Plan
 from peer.storage.generations import earlier_models, stored_plan
 from peer.storage.state import stored_card
@@ -21,6 +23,24 @@ def former_classes(state: Path, plan: Plan) -> tuple[str, ...]:
     if card.encoding is not None:
         return card.encoding.classes
     return tuple(without_spares(card.schema.class_names or class_numbers(card.schema.classes)))
+
+
+def within_head(summary: Summary, reading: Reading, state: Path) -> Summary:
+    """Return a summary without the new classes that the module has no outputs for.
+
+    An agreement on an encoding takes every class that is named, so no device could follow it.
+    """
+    former = former_classes(state, reading.plan)
+    new = [name for name in summary.classes if name not in former]
+    card = stored_card(earlier_models(state)[-1]) if former and new else None
+    if card is None or len(former) > card.schema.classes or reading.plan.table.positive:
+        return summary
+    room = room_in_module(reading, card.schema.shape, len(former) + len(new))
+    if room < len(former) or len(new) == len(summary.classes):  # these are other classes altogether
+        return summary
+    beyond = new[room - len(former) :]
+    kept = tuple(name for name in summary.classes if name not in beyond)
+    return summary.model_copy(update={"classes": kept})
 
 
 def for_rollout(summary: Summary, former: tuple[str, ...], plan: Plan) -> Summary:

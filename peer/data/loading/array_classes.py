@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Sequence
 from dataclasses import replace
-from functools import cache
+from functools import cache, partial
 from typing import Any
 
 import numpy as np
@@ -19,6 +19,7 @@ from peer.base.names import shown
 from peer.data.dataset.classes import class_numbers, one_class, with_spare_outputs, without_spares
 from peer.data.dataset.dataset import Array, Dataset, Samples
 from peer.data.encoding.summary import Summary, merged_classes
+from peer.data.loading.fixed_head import room_in_module
 from peer.data.loading.labels import Classes
 from peer.data.loading.local_data import Reading
 from peer.data.tables.cells import canonical
@@ -39,7 +40,10 @@ class ArrayClasses:
         self._reading = reading
         self._found = Classes(count, samples.class_names)
         self._are_listed = samples.lists_classes or samples.class_names is None
-        self._outputs_for = samples.outputs_for and cache(samples.outputs_for)
+        outputs_for = samples.outputs_for
+        if samples.calling is None and not samples.fields:
+            outputs_for = partial(room_in_module, reading, samples.train[0].shape[1:])
+        self._outputs_for = outputs_for and cache(outputs_for)
         labels = np.concatenate([y for _, y in filter(None, samples[:2])]).astype(np.int64)
         sizes = np.bincount(labels, minlength=count).tolist()
         self.counts: dict[str, int] = dict(zip(_labels_of(self._found), sizes, strict=True))
@@ -109,11 +113,15 @@ class ArrayClasses:
         counted = zip(self.counts.items(), numbers, strict=True)
         return {name: count for (name, count), number in counted if count and number < 0}
 
+    def needed(self, dataset: Dataset) -> int:
+        """Return how many classes a data set's model would have with the `unknown` ones."""
+        if dataset.class_names is None:
+            return max(self._found.size, dataset.classes + 1)
+        return len(without_spares(dataset.class_names)) + len(self.unknown(dataset))
+
     def remedy(self, dataset: Dataset) -> str:
         """Return what would bring the `unknown` classes into a data set's model."""
-        needed = max(self._found.size, dataset.classes + 1)
-        if dataset.class_names is not None:
-            needed = len(without_spares(dataset.class_names)) + len(self.unknown(dataset))
+        needed = self.needed(dataset)
         plan = self._reading.plan
         steps = []
         if self.room_for(needed) < needed:

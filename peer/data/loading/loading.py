@@ -92,7 +92,7 @@ def read_data(
         unnamed=card is not None and card.schema.class_names is None, dealt=dealt,
         resumed=card is not None and not is_new,
         by_cell=plan.has_noise and (not dealt or encoding is not None),
-        codes=card.site.codes if card and card.site else None, sources=sources,
+        codes=card.site.codes if card and card.site else None, sources=sources, device=device,
     )  # fmt: skip
     if card is not None and card.data_version is not None:
         request = replace(request, options={**options, "version": str(card.data_version)})
@@ -106,7 +106,6 @@ def read_data(
         request = replace(
             request,
             as_written=True,
-            device=device,
             calling=card.calling if card else None,
             has_own_task=plan.task.kind == CUSTOM,
         )

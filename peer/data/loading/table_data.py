@@ -12,7 +12,7 @@ import numpy as np
 
 from peer.base.logs import warn_once
 from peer.base.names import natural, printable, shown
-from peer.data.dataset.classes import one_class
+from peer.data.dataset.classes import class_numbers, one_class, without_spares
 from peer.data.dataset.dataset import Array, Dataset
 from peer.data.dataset.schema import plan_line
 from peer.data.dataset.splits import Keys
@@ -34,6 +34,7 @@ from peer.data.loading.checks.check import check_fit, check_tables
 from peer.data.loading.checks.clipping import clipping_notes, without_repeats
 from peer.data.loading.checks.notes import Note, tell
 from peer.data.loading.checks.numbers import is_dated
+from peer.data.loading.fixed_head import room_in_module, with_spare_classes
 from peer.data.loading.labels import Classes, RowLabels, is_comparison, read_labels, respelling_hint
 from peer.data.loading.lacking import lacking_columns
 from peer.data.loading.local_data import LocalData, Reading, scaled_target, statistics_of
@@ -409,6 +410,8 @@ class TableData(LocalData):
         )  # fmt: skip
         if not encoding.columns:
             return dataset
+        if classes is not None and not self.roles.positive:
+            dataset = with_spare_classes(dataset, self.reading)
         sites = [*map(self.for_models, self.sites)]
         if not complete and (self._apart or not self.reading.dealt):
             keep = (*self.roles.keep, *self.roles.categorical)
@@ -449,7 +452,7 @@ class TableData(LocalData):
         y: Array = classes.numbers(labels.names)[labels.values[rows]]
         if len(lost := np.sort(rows[y < 0])):
             names = [labels.names[place] for place in np.unique(labels.values[lost])]
-            known = classes.names or [str(number) for number in range(classes.size)]
+            known = without_spares(classes.names or class_numbers(classes.size))
             found = (
                 f"{site.table.where(lost[0])}: the federation's classes ({shown(known)}) lack "
                 f"{shown(names)}"
@@ -457,6 +460,10 @@ class TableData(LocalData):
             hint = f"list all class names in the plan: {plan_line([*known, *names])}"
             if not self.plan.n:  # a newcomer finds the classes fixed long ago
                 hint = f"the operator can {hint}, and run bootstrap change"
+            needed = len(known) + len(names)
+            card = self.reading.card
+            if card and room_in_module(self.reading, card.schema.shape, needed) < needed:
+                hint = f"the module needs {needed} outputs first; then {hint}"
             column, at = self.roles.labels[0], site.name * self._apart
             if len(lost) > len(names):  # a class of one row is unknown in any spelling
                 hint = respelling_hint(column, labels.names, known, at) + "; else " + hint
