@@ -34,7 +34,8 @@ async def background() -> AsyncIterator[Start]:
             for task in running:
                 task.cancel()
     except BaseExceptionGroup as failures:
-        raise first_failure(failures) from None
+        failure = first_failure(failures)
+        raise failure from failure.__cause__
 
 
 async def in_own_task(work: Callable[[], Coroutine[Any, Any, Item]], name: str) -> Item:

@@ -9,6 +9,7 @@ import importlib
 import inspect
 import re
 import sys
+import traceback
 from asyncio import CancelledError
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -16,7 +17,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any
 
-from peer.errors import PanmeshError, UserError
+from peer.errors import PanmeshError, StateError, UserError
 from peer.wording import flag
 
 HELD = "python-object:"
@@ -29,11 +30,14 @@ _ONE_DEVICE = (
     "let your code follow its input's device, as in .to(x.device), or name the one that it uses, "
     "such as " + flag("device", "cuda")
 )
+_NOT_OWN = {"peer", "bootstrap", "simulations", "panmesh", *sys.stdlib_module_names}
 
 
 @contextmanager
-def user_code_errors(what: str, hint: str = "") -> Iterator[None]:
-    """Run a person's own code: whatever it raises becomes the UserError "`what`: first line".
+def user_code_errors(
+    what: str, hint: str = "", kind: type[UserError] = UserError
+) -> Iterator[None]:
+    """Run a person's own code: whatever it raises becomes the `kind` "`what`: first line".
 
     SystemExit too, which would end the process without a word; Ctrl-C interrupts as ever.
     """
@@ -44,7 +48,23 @@ def user_code_errors(what: str, hint: str = "") -> Iterator[None]:
     except BaseException as error:
         if isinstance(error, RuntimeError) and _TWO_DEVICES.search(str(error)):
             hint = _ONE_DEVICE
-        raise UserError(f"{what}: {first_line(error)}", hint) from error
+        raise kind(f"{what}: {first_line(error)}", hint) from error
+
+
+def with_place(error: UserError | StateError) -> str:
+    """Return an error's message, with the innermost line of a person's code that has caused it."""
+    cause = error.__cause__
+    while isinstance(cause, PanmeshError):
+        cause = cause.__cause__
+    places: list[str] = []
+    for frame, line in traceback.walk_tb(cause.__traceback__ if cause else None):
+        package = str(frame.f_globals.get("__name__")).partition(".")[0]
+        file = frame.f_code.co_filename
+        # A module may be installed like a library, but then its `forward` is not torch's.
+        is_forward = frame.f_code.co_name == "forward" and package != "torch"
+        if package not in _NOT_OWN and ("-packages" not in file or (is_forward and not places)):
+            places.append(f"{file}, line {line}")
+    return f"{error.message} ({places[-1]})" if places else error.message
 
 
 def first_line(error: BaseException) -> str:

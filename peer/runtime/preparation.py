@@ -14,7 +14,7 @@ from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Dataset
 from peer.data.encoding.summary import Summary
 from peer.data.loading.local_data import takes_changes
-from peer.errors import UserError
+from peer.errors import ModuleFailsError, UserError
 from peer.export.columns import with_order_of
 from peer.export.own_code import remember_code
 from peer.joining.agreement.classes import ClassAgreement
@@ -275,7 +275,8 @@ class Preparation:
             # Even the guess tells something of the label, so the owner's consent comes first.
             source.read(self._index, None)
         elif self._keeper is not None:
-            with suppress(UnusableDataError):  # the federation may decide on the other task
+            # The federation may decide on the other task.
+            with suppress(UnusableDataError, ModuleFailsError):
                 source.read_alone(self._index)
         return guess, source
 

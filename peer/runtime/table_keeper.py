@@ -16,7 +16,7 @@ from dataclasses import replace
 from typing import Any, Final, TypeVar
 
 from peer.base.condition import Cause
-from peer.base.user_code import HELD
+from peer.base.user_code import HELD, with_place
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Dataset
 from peer.data.loading.local_data import takes_changes
@@ -221,7 +221,7 @@ class TableKeeper:
             KnownTable.stored(path).asking(None).keep(path)
         if isinstance(error, ConsentError):
             self._watch.await_consent(path)
-        text = f"{consequence}: {error.message}"
+        text = f"{consequence}: {with_place(error)}"
         if self._state.condition.note(cause, f"{text}; {error.hint}" if error.hint else text):
             log.warning("%s", text)
             if error.hint:

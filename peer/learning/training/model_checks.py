@@ -16,7 +16,7 @@ from peer.base.logs import warn_once
 from peer.base.rng import GLOBAL_RNG, Purpose, integer_seed
 from peer.base.user_code import user_code_errors
 from peer.compute.seeding import seed_torch, seeded, torch_generators_kept
-from peer.errors import UserError
+from peer.errors import ModuleFailsError, UserError
 from peer.learning.learner import Vector
 from peer.learning.modules.calling import Caller, Given, first_tensor
 from peer.learning.modules.flat import IN_PLACE, FlatModule, Layout
@@ -140,7 +140,8 @@ class ModelTrial:
         if private is not None:
             private.clear()
         self.module.train()
-        with user_code_errors(what, hint):
+        # A hint points to the plan, and not to the module.
+        with user_code_errors(what, hint, UserError if hint else ModuleFailsError):
             logits = self.caller(self.module, x.clone())
         _check_logits(logits, len(y), self.width, self.caller, " in training")
         if not logits.requires_grad:
@@ -261,7 +262,9 @@ def check_output(module: nn.Module, x: Given, width: int, seed: int, caller: Cal
     with (
         seeded(integer_seed(seed, Purpose.INITIAL_WEIGHTS)),
         torch.no_grad(),
-        user_code_errors(f"the model cannot take inputs of shape {tuple(first.shape[1:])}"),
+        user_code_errors(
+            f"the model cannot take inputs of shape {tuple(first.shape[1:])}", kind=ModuleFailsError
+        ),
     ):
         output = caller(module, x)
     _check_logits(output, len(x), width, caller)

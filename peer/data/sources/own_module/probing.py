@@ -33,7 +33,7 @@ from peer.data.sources.own_module.step_checks import (
 from peer.data.sources.own_module.trial_runs import Found, TrialRuns, last_operation
 from peer.data.sources.spec import Request, flag, split_list
 from peer.data.sources.torch_data.loaders import LABELS
-from peer.errors import UserError
+from peer.errors import ModuleFailsError, UserError
 
 _OF_TYPES: Final[tuple[tuple[Conversion, ...], ...]] = (
     (),
@@ -66,6 +66,7 @@ class Probe:
         options = self._request.options
         columns = self._scans[0].columns
         failures: list[UserError] = []
+        of_module: list[UserError] = []
         doubtful: list[Found] = []
         candidates = layouts(columns, options.get("label"), split_list(options.get("omit", "")))
         first = next(iter(columns))
@@ -79,6 +80,8 @@ class Probe:
                         tried = self._unless_it_takes_labels(self._tried(calling))
                     except UserError as failure:
                         failures.append(failure)
+                        if self._blames_module(failure, calling):
+                            of_module.append(failure)
                         continue
                     if not tried.reading.is_doubtful:
                         return tried
@@ -88,7 +91,19 @@ class Probe:
             telling = min(failures, key=lambda failure: isinstance(failure, _CannotTakeError))
             if found := self._by_own_loss(telling):
                 return found
+        if of_module and isinstance(telling, _CannotTakeError):
+            telling = of_module[0]
+            raise ModuleFailsError(telling.message, telling.hint) from telling.__cause__
         raise UserError(telling.message, telling.hint) from telling.__cause__
+
+    def _blames_module(self, failure: UserError, calling: Calling) -> bool:
+        """Tell whether the module has raised an error on inputs like any stored model's."""
+        stored = self._request.calling
+        if failure.__cause__ is None or stored is None:
+            return failure.__cause__ is not None
+        if stored.is_ragged:
+            return (calling.label, calling.conversions) == (stored.label, stored.conversions)
+        return calling.inputs == stored.inputs
 
     def _unless_it_takes_labels(self, found: Found) -> Found:
         """Distrust a label under an unusual key if `forward` makes a loss of the whole batch: that
