@@ -12,7 +12,7 @@ from tests.support.simulator.events import Events
 from tests.support.simulator.promises import Promises, check
 from tests.support.simulator.story import WITHOUT_FLEET, draw
 
-OF_FLEETS = (10001, 10034, 10047, 10086, 10088, 10119)
+OF_FLEETS = (10001, 10005, 10034, 10038, 10042, 10047, 10086, 10088, 10091, 10119, 20013)
 """Most of these have shown a fault."""
 SEEDS = [*WITHOUT_FLEET, *OF_FLEETS]
 

@@ -7,7 +7,7 @@ import asyncio
 from typing import NamedTuple
 
 from peer.base.tasks import background
-from peer.errors import UnreachableError
+from peer.errors import UserError
 from tests.support.simulator.status import LAG
 
 _SAMPLE = 1.0
@@ -67,11 +67,12 @@ class Meanwhile:
         self._asked = dict.fromkeys(certain, now)
         try:
             said = await self._world.status()
-        except UnreachableError:
+        except UserError:  # it could not look, which is right only if the node has just gone
             said = None
         self._note_facts()  # a look takes time, in which a fact may have ended
         for fact in certain:
             if fact in self._older_than(LAG):
+                self._world.note(f"status is judged: {fact.site or ''} {fact.text}")
                 complaint = f"for {LAG} s, {fact.site or ''} {fact.text}, and status says: "
                 assert said and _agrees(said, fact), f"{complaint}{said and said.text}"
 
