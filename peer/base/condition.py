@@ -105,6 +105,7 @@ class Notice:
 
     `text` is for the owner, and never leaves the device: it may have paths and counts. `members`
     are indices. `names` are classes or columns, and only such as the plan lets the device tell.
+    `needs_outputs` says that the device's module has no room for those classes.
     """
 
     cause: Cause
@@ -112,6 +113,7 @@ class Notice:
     since: float
     members: tuple[int, ...] = ()
     names: tuple[str, ...] = ()
+    needs_outputs: bool = False
 
 
 @dataclass(frozen=True)
@@ -150,13 +152,19 @@ class Condition:
         return not self.has_begun and is_kept_out
 
     def note(
-        self, cause: Cause, text: str, *, members: tuple[int, ...] = (), names: tuple[str, ...] = ()
+        self,
+        cause: Cause,
+        text: str,
+        *,
+        members: tuple[int, ...] = (),
+        names: tuple[str, ...] = (),
+        needs_outputs: bool = False,
     ) -> bool:
         """Note that something holds, and tell whether it is news, and so worth a line in a log."""
         with _WRITING:
             former = self.notices.get(cause)
             since = time.time() if former is None else former.since
-            notice = Notice(cause, text, since, members, names)
+            notice = Notice(cause, text, since, members, names, needs_outputs)
             self.notices = self.notices | {cause: notice}
         return notice != former
 

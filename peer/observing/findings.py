@@ -217,6 +217,9 @@ def _is_arriving(seen: Sighting, now: float) -> bool:
 def _words(plan: Plan, notice: ToldNotice) -> str:
     # Only a federation with tickets, whose devices have names, can be changed.
     change = "bootstrap change" if plan.devices else "a new start with fresh states"
+    if notice.needs_outputs:
+        rollout = f"{change} --module-of NAME" if plan.devices else change
+        change = f"the module needs more outputs first, and then {rollout}"
     words = {**WORDS, **_OF_TABLES} if plan.table.label else WORDS
     return words.get(notice.cause, notice.cause).format(
         members=peer_names(plan, notice.members), names=shown(notice.names), change=change

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from peer.base.condition import Cause
 from peer.base.names import name_key, shown
-from peer.base.user_code import HELD
+from peer.base.user_code import HELD, with_place
 from peer.data.dataset.card import ModelCard
 from peer.data.loading.local_data import takes_changes
 from peer.data.sources.growth import forget_reading
@@ -144,7 +144,8 @@ class Refusals:
         if self._is_adjusted and self._is_starting and self._may_wait:
             return True
         if not self._settings.is_invited:  # no change can come, and the state may be a stranger's
-            return self._is_member and isinstance(error, OtherModuleError)
+            goes_on = self._tried.until is not None
+            return self._is_member and goes_on and isinstance(error, OtherModuleError)
         if isinstance(error, _MISFITS):
             return self._is_member
         return self._is_starting and (self._may_wait or isinstance(error, ConsentError))
@@ -172,9 +173,9 @@ class Refusals:
             self._cause = Cause.TABLE_REFUSED
             trouble = "waits for its data"
             self._reason = f"this device {trouble}"
-        elif isinstance(error, ModuleFailsError):
+        elif self._refused.model == CUSTOM and isinstance(error, ModuleFailsError):
             self._cause = Cause.MODULE_FAILS
-            trouble = "waits for a module that can be trained"
+            trouble = "waits, because its module fails"
             self._reason = f"this device {trouble}"
         elif self._refused.model == CUSTOM and isinstance(
             error, ModelMismatchError | OtherModuleError
@@ -186,8 +187,9 @@ class Refusals:
             self._cause = Cause.PLAN_REFUSED
             trouble = "cannot follow the changed plan"
             self._reason = "this device cannot follow the plan"
-        self._explanation = f"{trouble}: " + "; ".join(filter(None, (error.message, error.hint)))
-        log.error("this device %s: %s", trouble, error.message)
+        message = with_place(error)
+        self._explanation = f"{trouble}: " + "; ".join(filter(None, (message, error.hint)))
+        log.error("this device %s: %s", trouble, message)
         if error.hint:
             log.error("hint: %s", error.hint)
         if self._cause is Cause.MODULE_FAILS:  # its last model may need the old code

@@ -45,6 +45,7 @@ class ToldNotice(_Told):
     since: _Time
     members: _Members = ()
     names: Annotated[tuple[_Name, ...], Field(max_length=MAX_NAMES)] = ()
+    needs_outputs: Annotated[bool | None, OMITTED_IF_NONE] = None
 
 
 class ToldFit(_Told):
@@ -128,6 +129,7 @@ class ToldCondition(_Told):
                 since=notice.since,
                 members=notice.members[:MAX_MEMBERS],
                 names=tuple(map(printable, notice.names[:MAX_NAMES])),
+                needs_outputs=notice.needs_outputs or None,
             )
             for cause, notice in sorted(condition.notices.items())
         )

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from peer.base.sources import Sources
+from peer.base.user_code import with_place
 from peer.data.dataset.card import ModelCard
 from peer.errors import ModuleFailsError, OtherModuleError, StateError, UserError
 from peer.learning.learner import Learner, LocalState, Vector
@@ -109,7 +110,7 @@ class ModuleKeeper:
             try:
                 await make(stored_plan(folder) or self._plan, card, tensors)
             except (UserError, StateError) as error:
-                reason = error.message
+                reason = with_place(error)
             else:
                 return ""
         return reason

@@ -12,9 +12,11 @@ import numpy as np
 
 from peer.base.condition import Cause, Condition
 from peer.base.names import shown
+from peer.data.dataset.classes import class_numbers, without_spares
 from peer.data.dataset.dataset import Dataset
 from peer.data.encoding.summary import ColumnSummary
 from peer.data.loading.array_data import ArrayData
+from peer.data.loading.fixed_head import room_in_module
 from peer.data.loading.labels import Classes
 from peer.data.loading.lacking import spare_columns
 from peer.data.loading.local_data import LocalData
@@ -52,8 +54,20 @@ def note_left_out(condition: Condition, data: LocalData, dataset: Dataset, state
     if tells and plan.class_names is None and (agreed is None or agreed.names_classes):
         # A class of one row is that row's value, and is in no summary.
         names = tuple(name for name, rows in classes.items() if rows > 1)
+    needs_outputs = _lacks_outputs(data, dataset, len(classes))
+    if needs_outputs and not remedy:
+        remedy = "; the module needs more outputs to bring it in"
     text = f"the federation's models lack this site's class {shown([*classes])}{remedy}"
-    condition.note(Cause.CLASSES_LEFT_OUT, text, names=names)
+    condition.note(Cause.CLASSES_LEFT_OUT, text, names=names, needs_outputs=needs_outputs)
+
+
+def _lacks_outputs(data: LocalData, dataset: Dataset, new: int) -> bool:
+    """Tell whether the model has no room for so many `new` classes, even if it is built anew."""
+    if isinstance(data, ArrayData) and data.classes is not None:
+        needed = data.classes.needed(dataset)
+        return data.classes.room_for(needed) < needed
+    needed = len(without_spares(dataset.class_names or class_numbers(dataset.classes))) + new
+    return room_in_module(data.reading, dataset.shape, needed) < needed
 
 
 def _note_columns(
