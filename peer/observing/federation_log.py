@@ -531,7 +531,9 @@ class FederationLog:
         """Tell whether it is a fault if a running peer is many rounds behind the others."""
         if self.plan.epsilon or self.plan.traits.is_alone:  # such rounds have no exchange
             return False
-        is_new = seen.since is not None and time.time() < seen.since + CATCHING_UP
+        # Under a coordinator, a peer that returns can only catch up in the next round.
+        allowed = CATCHING_UP + (self.plan.pace if self.plan.traits.is_central else 0.0)
+        is_new = seen.since is not None and time.time() < seen.since + allowed
         is_fitting = seen.condition is not None and seen.condition.notice(Cause.FITTING)
         return not (is_new or is_fitting)
 
