@@ -158,8 +158,10 @@ class Promises:
         for site in self._learning:
             assert site.has_model or not self._can_learn, f"{site} has no model of the federation"
         for site in self._running:
-            is_new = not site.has_model or (site.code and site.code.width == NEW_WIDTH)
-            if site.is_too_slow and is_new:
+            has_new_code = site.code and site.code.width == NEW_WIDTH
+            if has_new_code and site.name in self._events.unfit and not site.rounds:
+                continue  # it may have had no data to train the new layers on
+            if site.is_too_slow and (has_new_code or not site.has_model):
                 continue  # it may never have finished any training of its module
             try:
                 site.load_model()
