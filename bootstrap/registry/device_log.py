@@ -115,7 +115,7 @@ class DeviceLog:
         self._heard[index] = time.time()
         is_news = _of_module(self._reports[index].condition) != _of_module(condition)
         self._set(index, condition=condition)
-        if condition.module and is_news:
+        if is_news and (condition.module or condition.is_outside):
             self._due = 0.0  # `bootstrap change` reads the modules from the file
             if condition.is_outside:  # status shows that at once, and the change may follow
                 self.save()

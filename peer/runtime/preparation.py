@@ -117,6 +117,7 @@ class Preparation:
         if self._settings.data is None and self._make_learner is None:
             remember_sources(self._settings)
         self._state.keep_notes(notes)
+        await self.module.give_precedence()
         return prepared
 
     async def _prepare(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from pathlib import Path
@@ -17,12 +18,15 @@ from peer.plan.catalog import CUSTOM
 from peer.runtime.module import new_code
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import CHECKPOINTS, Checkpoint
-from peer.storage.generations import model_directory, stand_in, stored_plan
+from peer.storage.generations import earlier_models, model_directory, stand_in, stored_plan
 from peer.storage.made_alone import STAND_IN, drop_models_alone, models_alone
 from peer.storage.module_files import CARRIED, Layout, stored_tensors
 from peer.storage.state import StateDirectory, stored_card
 
 log = logging.getLogger(__name__)
+
+PRECEDENCE = 20.0
+"""[choice] Seconds by which a module that no change has named comes after the former one."""
 
 MakeStandIn = Callable[[Plan, ModelCard | None, LocalState | None], Awaitable[None]]
 """Makes and stores a stand-in by a plan from some tensors, of the data as a card reads them.
@@ -47,6 +51,7 @@ class ModuleKeeper:
         self._condition = state.condition
         self._in_worker = in_worker
         self._can_change = settings.is_invited
+        self._has_unnamed_code = False
         has_module = plan.model == CUSTOM and settings.model is not None
         self._is_active = has_module and (settings.is_invited or plan.until is not None)
 
@@ -88,6 +93,18 @@ class ModuleKeeper:
                 f"the module no longer fits the federation's model in {self._state}", remedy
             )
         await self._in_worker(new_code.check_module, self._plan, card, personal, name)
+        if checkpoint is None and self._plan.module is None and earlier_models(self._state):
+            is_as_before = await self._in_worker(new_code.can_load, folder, self._sources)
+            self._has_unnamed_code = not is_as_before
+
+    async def give_precedence(self) -> None:
+        """Pause if this device brings new code into a generation whose plan names no module.
+
+        The first to announce itself then decides, and that should be one with the former module.
+        """
+        if self._has_unnamed_code:
+            log.info("the change names no module; devices with the former one may begin first")
+            await asyncio.sleep(PRECEDENCE)
 
     def _can_use(self, folder: Path) -> bool:
         if folder in models_alone(self._state):  # it is made anew at every start
