@@ -12,7 +12,21 @@ from tests.support.simulator.events import Events
 from tests.support.simulator.promises import Promises, check
 from tests.support.simulator.story import WITHOUT_FLEET, draw
 
-OF_FLEETS = (10001, 10005, 10034, 10038, 10042, 10047, 10086, 10088, 10091, 10119, 20013)
+OF_FLEETS = (
+    10001,
+    10005,
+    10034,
+    10038,
+    10042,
+    10047,
+    10086,
+    10088,
+    10091,
+    10119,
+    20013,
+    30076,
+    30090,
+)
 """Most of these have shown a fault."""
 SEEDS = [*WITHOUT_FLEET, *OF_FLEETS]
 
