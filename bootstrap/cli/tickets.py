@@ -168,8 +168,10 @@ def _first_plan(directory: Path, file: Path | None, wishes: Wishes) -> str:
         return plan_text(wishes)
     source = file or directory / PLAN
     given = Plan.from_toml(text := text_of(source, "the plan"), source=str(source))
-    adapts = not has_plan and is_of_trial(given)
     allowed = [Wishes(wishes.name), Wishes(wishes.name, min_peers=2)]
+    is_trial = not has_plan and is_of_trial(given)
+    # Programs of earlier releases give such a plan alone, and wait for its devices to finish.
+    adapts = is_trial and wishes not in allowed
     if adapts:
         allowed = [
             Wishes(wishes.name, rounds=wishes.rounds, pace=wishes.pace, min_peers=wishes.min_peers)
@@ -179,6 +181,9 @@ def _first_plan(directory: Path, file: Path | None, wishes: Wishes) -> str:
             f"the plan is {source}, so options of a plan have no effect",
             "leave them out, or name an empty directory without --plan",
         )
+    if is_trial and not adapts:
+        print(f"{source} is a trial's plan, for {given.n} devices and {given.rounds} rounds")
+        print("hint: with --pace 10m, init makes it a fleet of any size that keeps learning")
     if not adapts:
         return text
     text = fleet_text(given, wishes)

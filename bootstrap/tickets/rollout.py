@@ -69,7 +69,7 @@ def check_one_module(members: list[DeviceReport]) -> None:
     if odd and (others := [own.name for own in running if _layers(own) != _layers(odd[0])]):
         raise UserError(
             f"{odd[0].name} has another module than {shown(others)}",
-            f"say which one is to be learned: --module-of {odd[0].name} or --module-of {others[0]}",
+            f"give --module-of {odd[0].name} or --module-of {others[0]}, or stop {odd[0].name}",
         )
 
 

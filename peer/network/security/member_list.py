@@ -102,7 +102,7 @@ class FleetTicket(BaseModel):
 
 
 FleetTickets = Annotated[tuple[FleetTicket, ...], Field(exclude_if=lambda tickets: not tickets)]
-"""Left out while there are none, so that earlier releases can still read the node's file."""
+"""Left out while there are none, as in the files and lists of earlier releases."""
 
 
 class Lineage(BaseModel):

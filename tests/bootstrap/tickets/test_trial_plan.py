@@ -75,11 +75,12 @@ def test_more_and_other_devices_than_a_trial_had_learn_on_by_its_plan(tmp_path):
 @pytest.mark.parametrize(
     ("keys", "options", "expected"),
     [
-        ({}, {}, (0, 2, 40, "open", 600)),
+        ({}, {}, (3, 3, 40, None, 0)),
+        ({}, {"pace": "10m"}, (0, 2, 40, "open", 600)),
         ({}, {"rounds": "7", "min_peers": 5}, (0, 5, 7, None, 0)),
-        ({"until": 90, "pace": 5}, {}, (0, 2, 40, 90, 5)),
-        ({"method": "dpsgd"}, {}, (3, 3, 40, "open", 600)),
-        ({"privacy": {"noise": 1.0}}, {}, (0, 2, 40, None, 0)),
+        ({"until": 90, "pace": 5}, {"min_peers": 3}, (0, 3, 40, 90, 5)),
+        ({"method": "dpsgd"}, {"pace": "10m"}, (3, 3, 40, "open", 600)),
+        ({"privacy": {"noise": 1.0}}, {"min_peers": 3}, (0, 3, 40, None, 0)),
     ],
 )
 def test_who_learns_by_a_trials_plan_and_for_how_long(tmp_path, keys, options, expected):
