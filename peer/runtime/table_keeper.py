@@ -78,6 +78,7 @@ class TableKeeper:
         self._index = index
         self._in_worker = in_worker
         self._watch = DataWatch(settings.data)
+        self._noun = "table" if plan.table.label else "data"
         self._goes_on = takes_changes(plan)
         self._function: FunctionWatch | None = None
         if self._goes_on and can_grow(settings.sources):
@@ -100,7 +101,7 @@ class TableKeeper:
                 if not await self._in_worker(self._can_await, error):
                     self._clear()
                     raise
-                self._refuse(error, "waiting for the data; the last model stays in use")
+                self._refuse(error, f"waiting for the {self._noun}; the last model stays in use")
             else:
                 self._accept()
                 router.otherwise = answer

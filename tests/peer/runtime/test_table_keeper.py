@@ -66,7 +66,7 @@ def test_real_processes_learn_from_a_stump_only_after_peer_agree(tmp_path):
         before = model.read_bytes()
         (tmp_path / "a.csv").unlink()
         terminal.start("again", "peer", "--state", "a")
-        terminal.wait(lambda: "waiting for the data" in terminal.log("again"))
+        terminal.wait(lambda: "waiting for the table" in terminal.log("again"))
         write_site(tmp_path / "a.csv", 0, first=20)
         terminal.wait(lambda: "peer agree" in terminal.log("again"))
         assert model.read_bytes() == before
