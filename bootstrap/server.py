@@ -206,6 +206,7 @@ class BootstrapNode:
             transport=self._transport,
             present=self._peers.id_if_present,
             lost=self._peers.lose,
+            hangs=self._peers.devices.hangs,
             state=self._state,
             clock=self._clock,
         )

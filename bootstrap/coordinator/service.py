@@ -103,6 +103,7 @@ class Coordinator:
         transport: asks peers; its data socket is where models are fetched.
         present: returns the id of the present peer of an index, None without one.
         lost: called with the index of a peer that is gone.
+        hangs: tells whether the peer of an index has said that its training seems to hang.
         state: directory for the state across restarts and for the run's rows; None keeps nothing.
 
     Raises StateError when the directory's content is damaged.
@@ -115,6 +116,7 @@ class Coordinator:
         transport: Transport,
         present: Callable[[int], str | None],
         lost: Callable[[int], None],
+        hangs: Callable[[int], bool],
         state: Path | None,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
@@ -126,7 +128,7 @@ class Coordinator:
         self._reputation = Reputation(transport, plan.network.ban_score, clock)
         self._contacts: dict[int, _Contact] = {}
         self._decisions = Decisions(plan, is_barred=self._is_barred)
-        self._stragglers = Stragglers(self._decisions)
+        self._stragglers = Stragglers(self._decisions, hangs)
         self._summaries = Summaries(plan)
         self._layout: Layout | None = None
         self._expected: tuple[int, ...] = ()

@@ -9,6 +9,7 @@ so it counts in whichever round comes next.
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 
 from bootstrap.coordinator.decisions import Decisions, OpenExchange
 from bootstrap.methods.exchanges import Exchange
@@ -19,11 +20,14 @@ from peer.rounds import waiting
 class Stragglers:
     """Times the exchanges of `decisions`. It is given the time, and does nothing without a pace.
 
+    `hangs` tells whether the peer of an index has said that its training seems to hang.
+
     Attributes:
         late: collects the late answers that tell a peer's cluster.
     """
 
-    def __init__(self, decisions: Decisions) -> None:
+    def __init__(self, decisions: Decisions, hangs: Callable[[int], bool]) -> None:
+        self._hangs = hangs
         self._decisions = decisions
         self._plan = decisions.plan
         self.late = OpenExchange(Exchange(Work.TRAIN, {}), math.inf)
@@ -71,7 +75,8 @@ class Stragglers:
                 self._training_took = took
             self._deadline = self._opened_at + self._allowed(took)
         is_arriving = not waited_for.isdisjoint(opened.collecting)
-        return not waited_for or (now >= self._deadline and not is_arriving)
+        is_in_vain = now >= self._deadline or all(map(self._hangs, waited_for))
+        return is_in_vain and not is_arriving
 
     def task_of(self, index: int) -> Task | None:
         """Return what a peer is to do now."""

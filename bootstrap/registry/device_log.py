@@ -9,7 +9,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from peer.base.condition import Ending
+from peer.base.condition import Cause, Ending
 from peer.errors import NewerReleaseError, StateError
 from peer.metrics.headline import headline_of
 from peer.network.wire.conditions import RECEIPT_INTERVAL, ToldCondition
@@ -167,6 +167,11 @@ class DeviceLog:
             report.model_copy(update={"heard": self._heard.get(index)})
             for index, report in sorted([*self._reports.items()])  # a live table has its own thread
         ]
+
+    def hangs(self, index: int) -> bool:
+        """Tell whether a device has last told this process that its training seems to hang."""
+        told = self._told.get(index)
+        return told is not None and told.condition.notice(Cause.HANGS) is not None
 
     def peer_of(self, index: int) -> str | None:
         """Return the id of the peer that was last heard by an index."""

@@ -92,7 +92,7 @@ OUT_OF_REACH = (
 """Only commands show the messages of these files."""
 PLAIN = {
     "address.remedy_for",
-    "attendance._note_listed",
+    "company.note_listed",
     "consent.command",
     "contacts._take",
     "coordinated._refused",

@@ -26,6 +26,7 @@ OF_FLEETS = (
     20013,
     30076,
     30090,
+    500006,
 )
 """Most of these have shown a fault."""
 SEEDS = [*WITHOUT_FLEET, *OF_FLEETS]
