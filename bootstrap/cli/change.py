@@ -68,7 +68,7 @@ def change(
     from bootstrap.registry.results import front_in
     from bootstrap.tickets.changed_plan import Change, next_text
     from bootstrap.tickets.directory import FederationDirectory, check_change, checked
-    from bootstrap.tickets.rollout import check_one_module, members_of, rollout_of
+    from bootstrap.tickets.rollout import check_one_module, lacking_outputs, members_of, rollout_of
 
     if task not in (None, "classification", "regression"):
         raise UserError(f"there is no task {task!r}", "write classification or regression")
@@ -96,6 +96,9 @@ def change(
     print(f"wrote generation {plan.generation} of {file}")
     if served is not None and (changes := changes_text(served, plan)):
         print(textwrap.fill(f"It changes {changes}.", 100))
+    if module_of is None and model is None and (narrow := lacking_outputs(devices)):
+        print(f"warning: a class of {shown(narrow)} stays out, as the module has too few outputs")
+        print("hint: widen its last layer, and roll that out with --module-of")
     members = sum(not own.revoked for own in directory.invitations.read().invitations)
     if members < plan.quorum:
         print(f"warning: {plan.quorum} devices must be present to begin, and {members} are invited")

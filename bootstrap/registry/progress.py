@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Callable, Sequence
+from statistics import median_low
 
 from bootstrap.registry.peers import Peers
 from bootstrap.registry.results import Results
@@ -71,6 +72,8 @@ class Progress:
         waited = [i for i in here if not self._results.has_finished(i)]
         running = [self._peers.registered[i].update.status for i in waited]
         reached = min((status.finished for status in running), default=0)
+        if self._plan.pace and running:  # its rounds go on without a slow device
+            reached = median_low(status.finished for status in running)
         begun = any(entry.update.status.reached for entry in self._peers.registered.values())
         if not begun and len(here) < self._plan.quorum:
             here = list({*here, *(update.record.index for update in self._peers.roster.present())})

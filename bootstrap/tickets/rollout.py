@@ -73,6 +73,15 @@ def check_one_module(members: list[DeviceReport]) -> None:
         )
 
 
+def lacking_outputs(members: list[DeviceReport]) -> list[str]:
+    """Return the names of the devices whose module has no output for a class of theirs."""
+    return [
+        own.name
+        for own in members
+        if own.condition and any(notice.needs_outputs for notice in own.condition.notices)
+    ]
+
+
 def _has_other_module(device: DeviceReport) -> bool:
     return bool(device.condition and device.condition.notice(Cause.OTHER_MODULE))
 

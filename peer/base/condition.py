@@ -38,6 +38,8 @@ class Cause(StrEnum):
     """The device cannot keep the pace, so the rounds go on without it."""
     HANGS = "hangs"
     """A step of a round takes far longer than at the others, and than it did before."""
+    STARTS_SLOWLY = "starts-slowly"
+    """A restarted member has been reading its data, or trying its module, for a long time."""
     FITTING = "fitting"
     """A fit is running."""
     FIT_FAILED = "fit-failed"
@@ -79,6 +81,7 @@ BLOCKING = frozenset(
         Cause.PLAN_REFUSED,
         Cause.OTHER_MODULE,
         Cause.MODULE_FAILS,
+        Cause.STARTS_SLOWLY,
         Cause.AWAITS_CONSENT,
         Cause.TABLE_ABSENT,
         Cause.TABLE_REFUSED,

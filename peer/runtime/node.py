@@ -64,6 +64,7 @@ from peer.runtime.preparation import LearnerFactory as LearnerFactory  # noqa: P
 from peer.runtime.preparation import Preparation
 from peer.runtime.recipients import Recipients
 from peer.runtime.reporting import Reporter
+from peer.runtime.slow_start import InWorker, watching_start
 from peer.runtime.start_checks import check_start, in_common, keep_floors
 from peer.runtime.telling import LAST_WORD, Teller, ending_by
 from peer.settings import PeerSettings
@@ -307,8 +308,11 @@ class Peer:
             first_round=0,
             model="",
         )
+        in_worker: InWorker = self._in_worker
+        if checkpoint is not None:
+            in_worker = watching_start(in_worker, state.condition)
         self._preparation = preparation = Preparation(
-            joining, state, plan, own, make_learner=self._make_learner, in_worker=self._in_worker
+            joining, state, plan, own, make_learner=self._make_learner, in_worker=in_worker
         )
         self._audit.spent = partial(spent_by, preparation.budget)
         self._recipients.plan, self._recipients.contacts = plan, preparation.contacts

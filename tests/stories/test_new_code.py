@@ -7,6 +7,7 @@ from peer.base.condition import Cause
 from peer.errors import UserError
 from peer.learning.training.torch_learner import TorchLearner
 from peer.runtime.module.new_code import last_network
+from peer.runtime.preparation import Preparation
 from peer.storage.module_files import CARRIED, stored_tensors
 from peer.storage.state import stored_sides
 from tests.support.simulator.own_code import Net
@@ -138,3 +139,28 @@ async def test_code_that_fails_is_named_and_cannot_be_rolled_out(tmp_path):
         assert a.logged("midle")
         with pytest.raises(UserError, match="the module of a fails"):
             world.change(module_of="a")
+
+
+@simulated
+async def test_a_member_whose_trial_step_hangs_is_not_called_dead(tmp_path):
+    build = Preparation._learner
+
+    def with_training(preparation, dataset):
+        learner, card = build(preparation, dataset)
+        learner.fit(learner.initial(), 1)  # only a fit can hang in the simulator
+        return learner, card
+
+    async with World(tmp_path, model="custom", keys={"pace": 60, "renew": 2}) as world:
+        a, *_ = sites = world.join("a", "b", "c")
+        await world.until(lambda: all(site.has_model for site in sites))
+        await a.stop()
+        world.patch.setattr(Preparation, "_learner", with_training)
+        a.hang()
+        a.start()
+        await world.wait(130)
+        said = await world.status()
+        assert (said.code, [*said.peers_with(Cause.STARTS_SLOWLY)]) == (1, [0])
+        assert "dead" not in said.text
+        a.recover()
+        await world.wait(75)
+        assert (await world.status()).code == 0

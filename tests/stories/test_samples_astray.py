@@ -4,7 +4,15 @@ from torch.utils.data import DataLoader, default_collate
 
 from peer.base.condition import Cause
 from tests.stories.test_samples import fleet, goes_on, learned, names, with_labels
+from tests.support.simulator.own_code import Recordings
 from tests.support.simulator.seams import simulated
+
+
+def unreadable_if_spoiled(recordings, number, read=Recordings.__getitem__):
+    """Also the samples that the device already trains on fail."""
+    if recordings._site.is_spoiled:
+        raise OSError("the recording cannot be read")
+    return read(recordings, number)
 
 
 def collate(samples):
@@ -19,6 +27,7 @@ async def test_a_loader_that_fails_within_a_round_ends_no_device(tmp_path):
             device.settings["data"] = DataLoader(device.settings["data"], 8, collate_fn=collate)
             device.start()
         a, _ = await learned(world, *devices)
+        world.patch.setattr(Recordings, "__getitem__", unreadable_if_spoiled)
         a.spoil()
         await world.wait(70)
         assert a.logged("this device waits for its data")

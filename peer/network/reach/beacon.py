@@ -19,7 +19,7 @@ from typing import Final
 
 from peer.base import traffic
 from peer.base.tasks import wait_at_most
-from peer.errors import UnreachableError, UserError
+from peer.errors import StateError, UnreachableError, UserError
 from peer.network.reach import calls
 from peer.network.reach.board import RESERVATIONS, Board, Routes
 from peer.network.reach.calls import Tasks, Verb
@@ -228,7 +228,7 @@ class Beacon:
                 self._arrive(relay, _Held(there, unmapped(here.partition("%")[0]), _host_in(told)))
                 resting = RESTING_HEARTBEAT if RESTS in told else HEARTBEAT
                 await self._follow_notices(connection, resting)
-        except (UnreachableError, OSError):
+        except (UnreachableError, OSError, StateError):  # a full disk ends the device elsewhere
             pause = min(SLOWEST, 2 * self._failed.get(relay, (0.0, RETRY / 2))[1])
             self._failed[relay] = time.monotonic() + (0 if relay in self._held else pause), pause
         finally:
