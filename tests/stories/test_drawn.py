@@ -27,6 +27,7 @@ OF_FLEETS = (
     30076,
     30090,
     500006,
+    600233,
 )
 """Most of these have shown a fault."""
 SEEDS = [*WITHOUT_FLEET, *OF_FLEETS]

@@ -88,6 +88,7 @@ class Laggards:
         waited = 0.0
         while self._lateness.exchanging.is_set():
             await asyncio.sleep(TICK)
+            self.take_back()  # one may catch up while the round waits for another
             if self._swarm.own.status != status or self._company().keys() != company:
                 break
             if not self._lateness.is_busy:
