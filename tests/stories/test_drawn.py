@@ -28,6 +28,7 @@ OF_FLEETS = (
     30090,
     500006,
     600233,
+    700019,
 )
 """Most of these have shown a fault."""
 SEEDS = [*WITHOUT_FLEET, *OF_FLEETS]

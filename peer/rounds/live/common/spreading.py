@@ -16,6 +16,7 @@ import safetensors.numpy
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 from safetensors import SafetensorError
 
+from peer.base.files.tensor_file import tensor_file
 from peer.errors import ProtocolError, RefusedError, UnreachableError
 from peer.learning.sums.common import LARGEST, Common
 from peer.learning.sums.editions import Edition
@@ -91,7 +92,8 @@ class Spreading:
             raise RefusedError(Reason.GONE, f"no such {kind}")
         if kind == COMMON and models.edition.is_partial:  # release 0.4.0 would take them for whole
             raise RefusedError(Reason.GONE, "the fit is not over")
-        return safetensors.numpy.save((models if kind == HELD else models.common).tensors())
+        # The library's own `save` scrambles an array whose values are not in C order.
+        return b"".join(tensor_file((models if kind == HELD else models.common).tensors()))
 
     async def position_of(self, member: int) -> Position | None:
         """Return where a member stands; None if it is of release 0.4.0, or tells nonsense. Raises
