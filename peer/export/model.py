@@ -115,7 +115,7 @@ class LearnedModel:
         remember_code(self.card)
         checkpoint = self.checkpoint
         manifest = self._learner.manifest
-        tensors = save(manifest.named(checkpoint.exported, checkpoint.local))
+        tensors = save(_in_c_order(manifest.named(checkpoint.exported, checkpoint.local)))
         facts = {
             "index": checkpoint.index,
             "frozen": manifest.frozen_digest,
@@ -398,7 +398,7 @@ class LearnedModel:
             metadata[_SINGLE_MARK] = self._single.model_dump_json()
         arrays = self.arrays
         tied = {name: arrays[first] for name, first in self._tied().items() if first in arrays}
-        write_output(out, save(arrays | tied, metadata=metadata), mode=OWNER_ONLY)
+        write_output(out, save(_in_c_order(arrays | tied), metadata=metadata), mode=OWNER_ONLY)
 
     def _tied(self) -> dict[str, str]:
         """Return the further names of tied weights, all of which `load_state_dict` asks for."""
@@ -580,6 +580,11 @@ def model_in(
         )
     checkpoint.check_frozen(learner.manifest, state)
     return LearnedModel(learner, card, checkpoint, device)
+
+
+def _in_c_order(arrays: LocalState) -> LocalState:
+    """`save` writes an array's memory as it lies, and so would scramble a transposed one."""
+    return {name: np.asarray(array, order="C") for name, array in arrays.items()}
 
 
 def _with_model(card: ModelCard, model: str | Callable[..., Any] | None) -> ModelCard:
