@@ -103,6 +103,11 @@ class Meanwhile:
         running = [site for site in world.sites.values() if site.is_running]
         sound = [site for site in members if self._events.is_sound(site)]
         sound = [site for site in sound if not self._events.lacks_listed(site, sound)]
+        coordinator = node.serving._coordinator
+        if coordinator and self._events.restores["node"]:
+            rounds = [site.round for site in running if site.rounds]
+            if coordinator.finished < max(rounds, default=0):
+                return  # nobody can learn until it has caught up, and status rightly says so
         circumstances = (node.serving, *(site.process for site in running))
         if len(sound) >= world.plan.quorum and all(map(self._events.is_undisturbed, running)):
             is_killed = any(site.process.is_killed for site in world.sites.values())
