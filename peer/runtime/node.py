@@ -69,7 +69,7 @@ from peer.runtime.start_checks import check_start, in_common, keep_floors
 from peer.runtime.telling import LAST_WORD, Teller, ending_by
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import FROZEN_HINT, Checkpoint, completed
-from peer.storage.generations import finish_retiring, is_behind
+from peer.storage.generations import earlier_models, finish_retiring, is_behind
 from peer.storage.recorder import Recorder
 from peer.storage.state import StateDirectory
 
@@ -309,7 +309,7 @@ class Peer:
             model="",
         )
         in_worker: InWorker = self._in_worker
-        if checkpoint is not None:
+        if checkpoint is not None or earlier_models(state.path):
             in_worker = watching_start(in_worker, state.condition)
         self._preparation = preparation = Preparation(
             joining, state, plan, own, make_learner=self._make_learner, in_worker=in_worker

@@ -29,6 +29,9 @@ OF_FLEETS = (
     500006,
     600233,
     700019,
+    800109,
+    800239,
+    800285,
 )
 """Most of these have shown a fault."""
 SEEDS = [*WITHOUT_FLEET, *OF_FLEETS]

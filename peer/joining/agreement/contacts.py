@@ -266,7 +266,8 @@ class Contacts:
                     self.changed.set()
                 if contact.stage is Stage.AS_BEFORE:
                     return
-                took = time.monotonic() - started
+                # No answer takes longer, unless this machine has slept meanwhile.
+                took = min(time.monotonic() - started, 3 * RENDEZVOUS_TIMEOUT * self._slack)
                 # A slow node gets a rest. A silent address is dialled without a gap.
                 rest = (RETRY if contact.pending else POLL) + took
                 pause = rest if contact.standing or contact.pending else POLL - took

@@ -185,7 +185,7 @@ class Lateness:
         step.is_outpaced = self._is_outpaced(step)
         if self._may_hang(step):
             step.cause = Cause.HANGS
-        elif step.is_outpaced:
+        elif step.is_outpaced or self._is_late_again(step):
             step.cause = Cause.TOO_SLOW
         elif self._lags(step):
             step.cause = Cause.LAGS
@@ -223,6 +223,13 @@ class Lateness:
             return False  # a renewal may take as long as many rounds at any device
         is_long = step.busy > waiting.patience(self._plan, 0.0, is_hurried=True)
         return is_long and self._front() >= step.front + 2
+
+    def _is_late_again(self, step: _Step) -> bool:
+        """Tell whether a step is over a pace behind, and is not the first of its kind. One that
+        was as slow before does not seem to hang."""
+        is_late = step.behind_most > self._plan.pace + LONG_WAIT
+        is_known = bool(self._durations[step.stage, self._renews(step)])
+        return bool(self._plan.pace) and self._others_wait and is_late and is_known
 
     def _may_hang(self, step: _Step) -> bool:
         timeout = self._plan.network.round_timeout
