@@ -16,6 +16,9 @@ from bootstrap.methods.exchanges import Exchange
 from peer.network.wire.messages import Task, Work
 from peer.rounds import waiting
 
+FIRST_PATIENCE = 45.0
+"""[choice] The least seconds for which round 1 waits for its first answer."""
+
 
 class Stragglers:
     """Times the exchanges of `decisions`. It is given the time, and does nothing without a pace.
@@ -34,6 +37,7 @@ class Stragglers:
         self._opened_at = 0.0
         self._deadline = math.inf
         self._is_hurried = False
+        self._has_given_up = False
         self._training_took = 0.0  # most peers, the last time
         self._given: dict[int, tuple[Task, float]] = {}
         self._placing: dict[int, Task] = {}
@@ -66,7 +70,7 @@ class Stragglers:
         only_places = not any(map(self._decisions.is_placed, asked))
         quorum = max(1, self._plan.central.quorum * len(asked & punctual))
         if not only_places and len(opened.answers) < quorum:
-            return False
+            return self._gives_up_first_round(opened, now)
         if self._deadline == math.inf:
             took = now - self._opened_at
             if only_places:  # the peers that are ready have had nothing to do
@@ -77,6 +81,14 @@ class Stragglers:
         is_arriving = not waited_for.isdisjoint(opened.collecting)
         is_in_vain = now >= self._deadline or all(map(self._hangs, waited_for))
         return is_in_vain and not is_arriving
+
+    def _gives_up_first_round(self, opened: OpenExchange, now: float) -> bool:
+        """Tell whether round 1 begins anew: none of the first peers answers, and enough others
+        have come since. That happens only once, because all may be as slow."""
+        if self._has_given_up or self._decisions.finished or opened.answers or opened.collecting:
+            return False
+        self._has_given_up = now >= self._opened_at + max(self._plan.pace, FIRST_PATIENCE)
+        return self._has_given_up
 
     def task_of(self, index: int) -> Task | None:
         """Return what a peer is to do now."""

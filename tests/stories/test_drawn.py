@@ -32,6 +32,7 @@ OF_FLEETS = (
     800109,
     800239,
     800285,
+    900002,
 )
 """Most of these have shown a fault."""
 SEEDS = [*WITHOUT_FLEET, *OF_FLEETS]
