@@ -26,6 +26,8 @@ RECEIPT_INTERVAL: Final = 30.0
 """Seconds between two requests for a receipt, while a device's condition stays the same."""
 _RECEIPT: Final = ".condition.invalid:0"
 _NAMING: Final = (Cause.CLASSES_LEFT_OUT, Cause.COLUMNS_LEFT_OUT, Cause.COLUMNS_LACKING)
+_WITH_MEMBERS: Final = (Cause.AWAITS_CONTRIBUTORS, Cause.AWAITS_PEERS, Cause.PASSES_OVER)
+"""Only these notices name members, so that a condition always fits into one message."""
 _LATEST: Final = 1e11
 
 _Time = Annotated[float, Field(ge=0, le=_LATEST)]
@@ -127,7 +129,7 @@ class ToldCondition(_Told):
             ToldNotice(
                 cause=cause.value,
                 since=notice.since,
-                members=notice.members[:MAX_MEMBERS],
+                members=notice.members[:MAX_MEMBERS] if cause in _WITH_MEMBERS else (),
                 names=tuple(map(printable, notice.names[:MAX_NAMES])),
                 needs_outputs=notice.needs_outputs or None,
             )
