@@ -46,7 +46,7 @@ from peer.rounds.coordinated_task import TaskResult, Translation, best_model, mo
 from peer.rounds.finisher import Experience, Finisher
 from peer.rounds.live.attendance import watch_attendance
 from peer.rounds.live.context import LiveRounds, PeerContext
-from peer.rounds.live.lateness import Stage
+from peer.rounds.live.lateness import Stage, in_the_rounds
 from peer.rounds.live.snapshots import PATIENCE, RESTING_PATIENCE
 from peer.rounds.permutation import Permutation
 from peer.rounds.result import Result
@@ -215,7 +215,8 @@ class Coordinated(LiveRounds):
             log.info("the coordinator %s is back", shown_address(self._coordinator))
         self._accepted, self._lost, self._pause = True, False, QUICK
         self.state.condition.clear(Cause.AWAITS_COORDINATOR)
-        if task is None and self._result is None and not self.status.finished:
+        is_new = self._result is None and not self.status.finished
+        if task is None and is_new and not self._have_others_begun():
             self.state.condition.note(
                 Cause.AWAITS_START, "waiting for the coordinator's first task"
             )
@@ -226,6 +227,10 @@ class Coordinated(LiveRounds):
                 await asyncio.sleep(IDLE)
             return None
         return task
+
+    def _have_others_begun(self) -> bool:
+        """Tell whether the rounds are running, so that a newcomer only waits for the next one."""
+        return any(status.reached for status in in_the_rounds(self.plan, self.swarm).values())
 
     async def _report(self, wait: float) -> Task | None:
         """Report to the coordinator and return its task. Raises like a request."""

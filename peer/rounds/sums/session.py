@@ -193,6 +193,7 @@ class Session:
         )  # fmt: skip
         offer = self._company.signed(offer)
         yield Post(key, {f"last {key}": self._total, OFFER: offer.content})
+        seen: set[bytes] = set()
         # All try the same leaders, also one that was slow before, so that they stay in step.
         for leader in sorted({self._member, *self._company.present()}):
             content: bytes | None
@@ -202,8 +203,9 @@ class Session:
                 found = yield Read({leader: f"{LIST} {key}"}, LIST_BYTES, 3)
                 self._missed |= {slow for slow, posted in found.items() if posted is None}
                 content = found.get(leader)
-            if content is None:
+            if content is None or content in seen:
                 continue
+            seen.add(content)
             try:
                 roster = Roster.read(content)
                 if not self._is_sound(roster):
@@ -212,6 +214,9 @@ class Session:
             except ProtocolError as error:
                 self._company.blame(leader, str(error))
                 continue
+            if leader != self._member:
+                # Whoever had not yet heard of that leader may be waiting for this member's list.
+                yield Post(key, {f"{LIST} {own.key}": content for own in roster.offers.values()})
             yield Post(key, {OFFER: None})
             return met
         return None

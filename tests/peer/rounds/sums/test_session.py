@@ -62,6 +62,19 @@ def test_all_get_every_total(count):
     assert_the_others_finish(Room(count, counting).run(), (), count)
 
 
+def test_a_leader_that_arrives_as_the_meeting_begins_costs_no_time():
+    def fault(member, request):
+        if 0 not in room.alive and member == 3 and isinstance(request, Read):
+            room.start(0)  # 2 and 3 are waiting for the list of 1 by now
+            room.start(1)
+        return request
+
+    room = Room(4, counting, fault)
+    room.alive.remove(0)
+    assert_the_others_finish(room.run(), (), 4)
+    assert room.now == 0
+
+
 def test_two_members_post_no_sum():
     room = Room(2, counting)
     assert room.run() == {0: None, 1: None}
