@@ -33,6 +33,8 @@ OF_FLEETS = (
     800239,
     800285,
     900002,
+    910111,
+    920008,
 )
 """Most of these have shown a fault."""
 SEEDS = [*WITHOUT_FLEET, *OF_FLEETS]

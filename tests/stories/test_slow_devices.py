@@ -130,6 +130,29 @@ async def test_a_fleet_that_is_slower_than_its_pace_stays_together(tmp_path, way
 
 @every_way
 @simulated
+async def test_a_first_step_that_hangs_everywhere_is_told(tmp_path, way):
+    async with world_of(tmp_path, way, pace=3) as world:
+        sites = world.join(*"abcd")
+        for site in sites:
+            site.hang()
+        await world.wait(80)
+        assert await named(world) == (1, dict.fromkeys("abcd", "hangs"))
+
+
+@every_way
+@simulated
+async def test_a_fleet_whose_first_step_is_very_slow_comes_together(tmp_path, way):
+    async with world_of(tmp_path, way, pace=3, rounds=12) as world:
+        sites = world.join(*"abcd")
+        for site, seconds in zip(sites, (60, 62, 65, 70), strict=True):
+            site.slow_down(seconds)
+        await world.until(lambda: all(site.round >= 5 for site in sites), 900)
+        assert await named(world) == (0, {})
+        assert is_averaged(sites[-1], sites[:-1])
+
+
+@every_way
+@simulated
 async def test_a_device_that_keeps_a_long_pace_is_waited_for(tmp_path, way):
     async with world_of(tmp_path, way) as world:
         *others, slow = await fleet_in(world)

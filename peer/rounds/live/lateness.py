@@ -239,12 +239,11 @@ class Lateness:
         is_far_behind = step.behind_any >= max(LONG_WAIT, min(2 * others_took, timeout))
         # Once a step has outlasted the pace, a round is overdue, whatever the others do.
         longest = min(timeout, self._plan.pace + LONG_WAIT) if self._plan.pace else timeout
-        if earlier := self._durations[step.stage, self._renews(step)]:
-            # If nobody is ahead, all may hang, or all may have become slow.
-            is_long = is_far_behind or step.busy > max(LONG_WAIT, longest)
-            return is_long and step.busy > UNUSUAL * min(earlier)
-        if not is_far_behind:
+        # If nobody is ahead, all may hang, or all may have become slow.
+        if not is_far_behind and step.busy <= max(LONG_WAIT, longest):
             return False
+        if earlier := self._durations[step.stage, self._renews(step)]:
+            return step.busy > UNUSUAL * min(earlier)
         if not self._plan.pace:
             return step.behind_any >= timeout  # nothing tells how long it should take
         if self._renews(step):  # the first one may train T rounds alone
