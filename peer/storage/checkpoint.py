@@ -3,8 +3,7 @@
 Checkpoints alternate between two files; each carries a checksum of all it says, and the newest
 whole one counts. If all are damaged, a person must see that: no peer silently starts anew.
 
-A resting device spares its disk: where the model of the round before can serve as one of its
-vectors, a checkpoint only refers to the other file. Its own model is always in it.
+That of a resting device may refer to other files: see `peer.storage.sparing`.
 """
 
 from __future__ import annotations
@@ -90,9 +89,10 @@ class _Meta(BaseModel):
     counters: dict[str, int]
     data_schema: Schema | None = None
     frozen: str = ""
-    # Up to version 12, a file had all its tensors in full, and neither of these.
+    # Up to version 12, a file had all its tensors in full, and none of these.
     from_before: FromRoundBefore | None = None
     slices: dict[str, Slice] = {}
+    lacks_common: bool = False
 
 
 @dataclass
@@ -108,7 +108,8 @@ class Checkpoint(PeerState, _Owner):
 
     `is_version_1`: release f270cb2 wrote it. `has_former_split`: 4d309dc or an earlier one did,
     which split the data as `#version=3` does. `frozen` is the digest of the model's frozen tensors,
-    which its factory makes again. `from_before` names the vectors that it lacks.
+    which its factory makes again. `from_before` names the vectors that it lacks. If it
+    `lacks_common`, its common models are those of the `USABLE` checkpoint.
     """
 
     counters: dict[str, int]
@@ -117,6 +118,7 @@ class Checkpoint(PeerState, _Owner):
     frozen: str = ""
     has_former_split: bool = False
     from_before: FromRoundBefore | None = None
+    lacks_common: bool = False
 
     def check_frozen(self, manifest: Manifest, path: Path) -> None:
         """Raise StateError when the model in `path` was trained on other frozen tensors."""
@@ -130,7 +132,7 @@ class Checkpoint(PeerState, _Owner):
     @property
     def file_name(self) -> str:
         """That of its file, which is not the one of the round before."""
-        return _file_name(self.t)
+        return file_name_of(self.t)
 
     def encoded(self) -> Iterable[Part]:
         """Return the content of its file."""
@@ -155,55 +157,15 @@ class Checkpoint(PeerState, _Owner):
             frozen=self.frozen,
             from_before=self.from_before,
             slices=slices,
+            lacks_common=self.lacks_common,
         ).model_dump_json()
         metadata = STATE.metadata | {"meta": meta, "sha256": checksum(meta, tensors)}
         return tensor_file(tensors, metadata)
 
 
-def _file_name(t: int) -> str:
+def file_name_of(t: int) -> str:
+    """Return the name of the file that the checkpoint of round t is written to."""
     return f"checkpoint-{t % GENERATIONS}.safetensors"
-
-
-def vector_digest(vector: Vector) -> str:
-    """Return what a checkpoint knows the model [e] of the round before by."""
-    return checksum("", {_MODEL: vector})
-
-
-def referring_back(checkpoint: Checkpoint, before: str) -> Checkpoint:
-    """Return a checkpoint without the vectors for which the model of the round before can serve.
-
-    That model has the digest `before`, and its training has not diverged. It usually is `previous`,
-    bit for bit. It also stands in for `own`, which was trained from it: that vector is read only
-    if the first training after a restart diverges.
-    """
-    previous = checkpoint.previous
-    from_before = FromRoundBefore(
-        digest=before,
-        own=not np.array_equal(checkpoint.own, checkpoint.model),
-        previous=previous is not None and vector_digest(previous) == before,
-    )
-    if not (from_before.own or from_before.previous):
-        return checkpoint
-    if from_before.previous:
-        previous = None
-    return replace(checkpoint, own=checkpoint.model, previous=previous, from_before=from_before)
-
-
-def with_all_vectors(checkpoint: Checkpoint, path: Path) -> Checkpoint:
-    """Return a checkpoint of a state directory with the vectors that it refers to.
-
-    If the other file is damaged, the peer goes on without them, as after it has adopted a model.
-    """
-    if (wanted := checkpoint.from_before) is None:
-        return checkpoint
-    checkpoint = replace(checkpoint, from_before=None)
-    before = _read(path / _file_name(checkpoint.t - 1))
-    if before is not None and vector_digest(before.model) == wanted.digest:
-        if wanted.own:
-            checkpoint.own = before.model
-        if wanted.previous:
-            checkpoint.previous = before.model
-    return checkpoint
 
 
 def newest_checkpoint(path: Path) -> Checkpoint | None:
@@ -213,7 +175,7 @@ def newest_checkpoint(path: Path) -> Checkpoint | None:
     """
     files = sorted(path.glob(CHECKPOINTS), key=_claimed_round, reverse=True)
     for file in files:  # one after the other: models may be large
-        if (checkpoint := _read(file)) is not None:
+        if (checkpoint := read_checkpoint(file)) is not None:
             return checkpoint
     if files:
         raise StateError(f"every checkpoint in {path} is damaged", RESTORE_OR_LEAVE)
@@ -224,9 +186,9 @@ def usable_checkpoint(path: Path) -> Checkpoint | None:
     """Return the checkpoint whose model a state directory offers for use: `USABLE`, else the
     newest. Raises as `newest_checkpoint`."""
     file = path / USABLE
-    usable = _read(file) if file.exists() and _claimed_round(file) > 0 else None
+    usable = read_checkpoint(file) if file.exists() and _claimed_round(file) > 0 else None
     found = usable or newest_checkpoint(path)
-    if found is None and file.exists() and (found := _read(file)) is None:
+    if found is None and file.exists() and (found := read_checkpoint(file)) is None:
         raise StateError(
             f"{file} is damaged", "restore it from a copy, or choose another by peer rollback"
         )
@@ -275,7 +237,7 @@ def checksum(meta: str, tensors: LocalState) -> str:
     return sha.hexdigest()
 
 
-def _read(path: Path) -> Checkpoint | None:
+def read_checkpoint(path: Path) -> Checkpoint | None:
     """Return the checkpoint in `path`, or None when it is not whole."""
     try:
         with safe_open(path, framework="numpy") as file:
@@ -313,6 +275,7 @@ def _read(path: Path) -> Checkpoint | None:
         is_version_1=version_1,
         frozen=meta.frozen,
         from_before=meta.from_before,
+        lacks_common=meta.lacks_common,
         has_former_split=metadata.get(STATE.key, "1") in map(str, range(8)),
     )
 

@@ -26,7 +26,7 @@ from peer.metrics.rows import (
 from peer.network.wire.counters import Counters
 from peer.network.wire.messages import Status
 from peer.plan import Plan
-from peer.storage.checkpoint import Checkpoint, PeerState, referring_back, vector_digest
+from peer.storage.checkpoint import Checkpoint, PeerState
 from peer.storage.generations import keep_for_rollback
 from peer.storage.journal import Journal
 from peer.storage.run_directory import (
@@ -37,6 +37,7 @@ from peer.storage.run_directory import (
     read_metrics,
     read_topology,
 )
+from peer.storage.sparing import Sparing
 from peer.storage.state import MODEL_CARD, StateDirectory
 
 log = logging.getLogger(__name__)
@@ -107,7 +108,7 @@ class Recorder:
         self._hinted = False
         self._diverged_in_a_row = 0
         self._next_remedy = 0  # the first round that may name the remedy for lasting divergence
-        self._saved_digests: dict[int, str] = {}  # of the last saved model, by its round
+        self._sparing = Sparing(plan)
         self._started = time.monotonic()
 
     @property
@@ -211,7 +212,8 @@ class Recorder:
             frozen=self._manifest.frozen_digest,
         )
         has_finished = state.t >= self.plan.last
-        checkpoint = self._sparing(checkpoint)
+        has_diverged = self.last is not None and self.last[0].diverged
+        checkpoint = self._sparing.shorten(checkpoint, has_diverged=has_diverged)
         if ends and not has_finished:
             self._state.keep_usable(checkpoint)
         self._state.save(checkpoint)
@@ -219,18 +221,6 @@ class Recorder:
             self._state.keep_usable(None)
         if ends:
             keep_for_rollback(self._state.path, has_finished=has_finished)
-
-    def _sparing(self, checkpoint: Checkpoint) -> Checkpoint:
-        """Return what is written of a checkpoint: all of it, unless the device rests after it."""
-        plan = self.plan
-        is_hurried = plan.rolls and checkpoint.t < plan.rounds
-        if not plan.pace or is_hurried or checkpoint.t >= plan.last:
-            return checkpoint
-        before = self._saved_digests.get(checkpoint.t - 1)
-        self._saved_digests = {checkpoint.t: vector_digest(checkpoint.model)}
-        if before is None or (self.last is not None and self.last[0].diverged):
-            return checkpoint
-        return referring_back(checkpoint, before)
 
     def record(
         self,

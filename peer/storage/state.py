@@ -51,11 +51,11 @@ from peer.storage.checkpoint import (
     Checkpoint,
     checksum,
     newest_checkpoint,
-    with_all_vectors,
 )
 from peer.storage.originals import keep_original
 from peer.storage.owner.spare import read_record, write_record
 from peer.storage.run_directory import EARLIER, MODELS, holds_rows
+from peer.storage.sparing import with_all_vectors, with_common_models
 
 if TYPE_CHECKING:
     from peer.network.security.identity import IdentityKey
@@ -228,7 +228,7 @@ class StateDirectory:
         found = newest_checkpoint(self.path)
         if found is None and self._identity is not None and self._identity.learned:
             raise StateError(f"the checkpoints in {self.path} are gone", RESTORE_OR_LEAVE)
-        return found and with_all_vectors(found, self.path)
+        return found and with_all_vectors(with_common_models(found, self.path), self.path)
 
     def keep_spent(self, spent: Sequence[Spent]) -> None:
         """Write what was spent of epsilon: before anything leaves the peer that it was spent on."""

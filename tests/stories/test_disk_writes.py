@@ -11,8 +11,10 @@ import pytest
 
 from peer.base.audit import RESERVE, read_audit
 from peer.errors import StateError
+from peer.learning.blend.blend import within
 from peer.runtime.health import HealthFile
-from peer.storage.checkpoint import newest_checkpoint
+from peer.storage.checkpoint import USABLE, newest_checkpoint, usable_checkpoint
+from peer.storage.sums import HELD
 from tests.support.simulator.seams import simulate, simulated
 from tests.support.simulator.world import World
 
@@ -27,12 +29,12 @@ def module(_, classes):
     return nn.Sequential(nn.Flatten(), nn.Linear(192, 256), nn.ReLU(), nn.Linear(256, classes))
 
 
-def join_with_signals(world, name, count=80):
+def join_with_signals(world, name, shape, count=80):
     site = world.invite(name)
     labels = np.arange(count) % 4
     waves = np.sin(np.arange(64) * (1 + labels[:, None, None]) / 8)
     noise = np.random.default_rng(ord(name)).normal(0, 4, (count, 3, 64))
-    np.savez(site.table, x=(waves + noise).astype(np.float32), y=labels)
+    np.savez(site.table, x=np.float32(waves + noise).reshape(count, *shape), y=labels)
     site.settings["model"] = f"{__name__}:module"
     site.start()
     return site
@@ -74,11 +76,14 @@ async def written_during(world, seconds):
     return written
 
 
-@pytest.mark.parametrize("method", ["auto", "panm-grad", "cfl"])
+@pytest.mark.parametrize(
+    ("method", "shape"),
+    [("auto", (3, 64)), ("panm-grad", (3, 64)), ("cfl", (3, 64)), ("auto", (192,))],
+)
 @simulated
-async def test_a_round_at_rest_writes_at_most_one_and_a_half_models(tmp_path, method):
+async def test_a_round_at_rest_writes_at_most_one_and_a_half_models(tmp_path, method, shape):
     async with World(tmp_path, model="custom", min_peers=3, keys={"method": method}) as world:
-        sites = [join_with_signals(world, name) for name in "abc"]
+        sites = [join_with_signals(world, name, shape) for name in "abc"]
         await world.until(lambda: all(site.has_model for site in sites))
         await world.wait(PACE / 2)
         before = sites[0].round
@@ -88,7 +93,7 @@ async def test_a_round_at_rest_writes_at_most_one_and_a_half_models(tmp_path, me
     models = [own.total() / RENEWAL / model for own in written.values()]
     for own, total in zip(written.values(), models, strict=True):
         by_file = {name: size // RENEWAL for name, size in own.items()}
-        print(f"{method}: {total:.2f} models a round; in bytes: {by_file}")
+        print(f"{method} {shape}: {total:.2f} models a round; in bytes: {by_file}")
     assert 1 < min(models) <= max(models) <= 1.5
 
 
@@ -112,6 +117,28 @@ async def final_models(folder, *, kill_after=None):
 def test_a_run_that_resumes_at_rest_repeats_in_every_bit(tmp_path):
     resumed = simulate(lambda: final_models(tmp_path / "resumed", kill_after=6))
     np.testing.assert_array_equal(resumed, simulate(lambda: final_models(tmp_path / "whole")))
+
+
+@pytest.mark.parametrize("damaged", [None, HELD, USABLE])
+@simulated
+async def test_common_models_are_not_written_in_each_round(tmp_path, damaged):
+    async with World(tmp_path, min_peers=3, keys={"pace": 30}) as world:
+        sites = world.join(*"abc")
+        await world.until(lambda: all(site.round == 6 for site in sites))
+        a = sites[0]
+        before = within("making/common/", usable_checkpoint(a.state).local)
+        assert before
+        for site in sites:
+            await site.kill()
+        assert not within("making/common/", newest_checkpoint(a.state).local)
+        if damaged:
+            (a.state / damaged).write_bytes(b"")
+        for site in sites:
+            site.start()
+        await world.until(lambda: a.round > 4 + RENEWAL, 600)
+    renewed = usable_checkpoint(a.state)
+    assert renewed.t > 6
+    np.testing.assert_equal(within("making/common/", renewed.local), before)
 
 
 @pytest.mark.parametrize("first", ["audit", "checkpoint", "health", "admission"])

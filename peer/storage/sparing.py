@@ -1,0 +1,111 @@
+"""How a resting device spares its disk: a checkpoint leaves out what another file has already.
+
+That is the model of the round before, and the common models of the usable checkpoint. Its own
+model is always in it.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+
+import numpy as np
+
+from peer.learning.learner import MAKING, LocalState, Vector
+from peer.plan import Plan
+from peer.storage.checkpoint import (
+    USABLE,
+    Checkpoint,
+    FromRoundBefore,
+    checksum,
+    file_name_of,
+    read_checkpoint,
+)
+
+
+class Sparing:
+    """Decides what is written of each checkpoint of one start. It must be shown all of them."""
+
+    def __init__(self, plan: Plan) -> None:
+        self._plan = plan
+        self._saved_digests: dict[int, str] = {}  # of the last saved model, by its round
+        self._usable_common = ""  # the digest of the common models in the usable checkpoint
+
+    def shorten(self, checkpoint: Checkpoint, *, has_diverged: bool) -> Checkpoint:
+        """Return what is written of a checkpoint: all of it, unless the device rests after it."""
+        plan = self._plan
+        is_hurried = plan.rolls and checkpoint.t < plan.rounds
+        if not plan.pace or is_hurried or checkpoint.t >= plan.last:
+            return checkpoint
+
+        common = _common_models(checkpoint)
+        if plan.periods.ends(checkpoint.t):
+            self._usable_common = checksum("", common)
+        elif common and checksum("", common) == self._usable_common:
+            rest = {name: value for name, value in checkpoint.local.items() if name not in common}
+            checkpoint = replace(checkpoint, local=rest, lacks_common=True)
+
+        before = self._saved_digests.get(checkpoint.t - 1)
+        self._saved_digests = {checkpoint.t: vector_digest(checkpoint.model)}
+        if before is None or has_diverged:
+            return checkpoint
+        return referring_back(checkpoint, before)
+
+
+def _common_models(checkpoint: Checkpoint) -> LocalState:
+    prefix = f"{MAKING}common/"
+    return {name: value for name, value in checkpoint.local.items() if name.startswith(prefix)}
+
+
+def with_common_models(checkpoint: Checkpoint, path: Path) -> Checkpoint:
+    """Return a checkpoint of a state directory with the common models that it has left out.
+
+    If the usable checkpoint is damaged, the peer still has them in `peer.storage.sums.HELD`.
+    """
+    if not checkpoint.lacks_common:
+        return checkpoint
+    usable = read_checkpoint(path / USABLE)
+    common = {} if usable is None else _common_models(usable)
+    return replace(checkpoint, local=checkpoint.local | common, lacks_common=False)
+
+
+def vector_digest(vector: Vector) -> str:
+    """Return what a checkpoint knows the model [e] of the round before by."""
+    return checksum("", {"model": vector})
+
+
+def referring_back(checkpoint: Checkpoint, before: str) -> Checkpoint:
+    """Return a checkpoint without the vectors for which the model of the round before can serve.
+
+    That model has the digest `before`, and its training has not diverged. It usually is `previous`,
+    bit for bit. It also stands in for `own`, which was trained from it: that vector is read only
+    if the first training after a restart diverges.
+    """
+    previous = checkpoint.previous
+    from_before = FromRoundBefore(
+        digest=before,
+        own=not np.array_equal(checkpoint.own, checkpoint.model),
+        previous=previous is not None and vector_digest(previous) == before,
+    )
+    if not (from_before.own or from_before.previous):
+        return checkpoint
+    if from_before.previous:
+        previous = None
+    return replace(checkpoint, own=checkpoint.model, previous=previous, from_before=from_before)
+
+
+def with_all_vectors(checkpoint: Checkpoint, path: Path) -> Checkpoint:
+    """Return a checkpoint of a state directory with the vectors that it refers to.
+
+    If the other file is damaged, the peer goes on without them, as after it has adopted a model.
+    """
+    if (wanted := checkpoint.from_before) is None:
+        return checkpoint
+    checkpoint = replace(checkpoint, from_before=None)
+    before = read_checkpoint(path / file_name_of(checkpoint.t - 1))
+    if before is not None and vector_digest(before.model) == wanted.digest:
+        if wanted.own:
+            checkpoint.own = before.model
+        if wanted.previous:
+            checkpoint.previous = before.model
+    return checkpoint
