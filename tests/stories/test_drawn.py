@@ -35,6 +35,7 @@ OF_FLEETS = (
     900002,
     910111,
     920008,
+    931004,
 )
 """Most of these have shown a fault."""
 SEEDS = [*WITHOUT_FLEET, *OF_FLEETS]

@@ -39,6 +39,7 @@ class Meanwhile:
         self._since = {}  # the time at which each present fact began
         self._asked = {}  # the time at which status was last asked about a fact
         self._rounds = {}  # each site's last round, and since when
+        self._in_reach = set()  # the processes that were not cut off from their start on
 
     async def run(self):
         async with background() as start:
@@ -54,6 +55,8 @@ class Meanwhile:
             self._judge_progress()
 
     def _note_facts(self):
+        sites = self._world.sites.values()
+        self._in_reach |= {site.process for site in sites if site.host.island is None}
         self._since = {fact: self._since.get(fact, self._world.now) for fact in self._facts()}
 
     def _older_than(self, seconds):
@@ -96,7 +99,9 @@ class Meanwhile:
             return
         members = [site for site in world.sites.values() if site.name not in self._events.ended]
         for site in members:
-            if site.row is not None and (fault := self._fault_of(site)):
+            # Of a start that never reached it, the node knows only how the one before has ended.
+            is_known = site.row is not None and site.process in self._in_reach
+            if is_known and (fault := self._fault_of(site)):
                 yield Fact(fault, site, (node.serving, site.process))
             if self._lags(site):
                 yield Fact(_LAGS, site, (node.serving, site.process.blocked_since))
