@@ -78,6 +78,8 @@ class Invariants:
     def look_at_models(self):
         """Note a site that had a model to predict with, and has none now."""
         for site in self._world.sites.values():
+            if site.is_running and site.process.is_killed:
+                continue  # what it writes while it unwinds is undone
             if site.state.exists() and usable_checkpoint(model_directory(site.state)) is not None:
                 self._have_models.add(self.life_of(site))
             elif self.life_of(site) in self._have_models:
