@@ -229,10 +229,14 @@ class FederationObserver:
         self.log.review()
         self._looks += 1
         # One silence decides nothing.
-        self.log.is_settled = self._looks > 1 or not any(
+        has_silent = any(
             own.silences and self.log.presence(i) not in (*GONE, Presence.FINISHED)
             for i, own in asked.items()
         )
+        # A member may just have named a peer that a restored node has never heard of.
+        unasked = self._contacts.keys() - asked.keys()
+        has_unknown = any(self.log.presence(i) is Presence.UNKNOWN for i in unasked)
+        self.log.is_settled = self._looks > 1 or not (has_silent or has_unknown)
 
     def _take_own_record(self, *, is_node_off: bool) -> None:
         """Go by this device's own record where the node cannot know better."""

@@ -33,14 +33,14 @@ def rounds_for(context: PeerContext, settings: PeerSettings, hooks: Hooks | None
     if plan.traits.is_central:
         led = _coordinated(context, finisher, settings)
         if has_sums:
-            led.service = LiveSums(context, lambda: led.learner)
+            led.service = LiveSums(led.service_context, lambda: led.learner)
         return led
     driver = PacedRounds if plan.pace and has_exchanges(plan) else GossipRounds
     rounds = driver(context, finisher, hooks)
     if has_sums:
         means = LiveMeans(context, rounds.pace.asked_for)
         rounds.service = LiveSums(
-            context, lambda: rounds.learner, means, rounds.pace.hurry_to_renewal
+            rounds.service_context, lambda: rounds.learner, means, rounds.pace.hurry_to_renewal
         )
     return rounds
 

@@ -36,6 +36,9 @@ OF_FLEETS = (
     910111,
     920008,
     931004,
+    931359,
+    931421,
+    931457,
 )
 """Most of these have shown a fault."""
 SEEDS = [*WITHOUT_FLEET, *OF_FLEETS]

@@ -311,6 +311,9 @@ class Membership:
         if current.restarted:
             current.restarted = False
             self._events.append(Event(Change.RESTARTED, record))
+        if claim is not None and claim.incarnation < record.incarnation:
+            # A peer that steps aside and soon rejoins is faster than the rumour of that.
+            claim = claim.model_copy(update={"first_round": record.first_round})
         forged = claim is not None and not _same_but_newer(claim, record)
         if forged or record.incarnation < believed.record.incarnation:
             return [f"what was said of peer {believed.record.index} is not so"]

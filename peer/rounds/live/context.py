@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import KW_ONLY, dataclass, replace
 from typing import TYPE_CHECKING, Any
 
 from peer.learning.learner import UNTESTED, Learner, Vector
@@ -73,6 +73,11 @@ class LiveRounds:
         self._context = context
         self._newer_learner = context.newer_learner
         self._scores = UNTESTED
+
+    @property
+    def service_context(self) -> PeerContext:
+        """The context for the service, whose waits for the worker count as this device's time."""
+        return replace(self._context, in_worker=self._in_worker)
 
     def _waiters(self) -> frozenset[int]:
         return self.service.waiters()

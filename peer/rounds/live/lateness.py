@@ -92,6 +92,7 @@ class Lateness:
         is_in_step = plan.traits.is_central or plan.network.staleness != "async"
         self._others_wait = is_in_step and waiting.has_exchanges(plan)
         self._is_busy = asyncio.Event()
+        self._busy_blocks = 0
         self.exchanging = asyncio.Event()
         self._last_took: dict[Stage, float] = {}
         self._step: _Step | None = None
@@ -118,12 +119,15 @@ class Lateness:
 
     @contextmanager
     def busy(self) -> Iterator[None]:
-        """Count the time of a block as this device's own."""
+        """Count the time of a block as this device's own. Blocks may overlap."""
+        self._busy_blocks += 1
         self._is_busy.set()
         try:
             yield
         finally:
-            self._is_busy.clear()
+            self._busy_blocks -= 1
+            if not self._busy_blocks:
+                self._is_busy.clear()
 
     def begin(self, t: int, stage: Stage, *, is_awaited: bool = True) -> None:
         """Note that a stage of round t begins, unless it has begun already."""

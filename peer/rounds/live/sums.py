@@ -225,6 +225,7 @@ class LiveSums(Service):
             self._enter(Phase.ENDED if self._had_finished else Phase.RESTING)
             async with background() as start:
                 start(self._watch_members(), "sums-members")
+                start(self.holding.hand_over_later(), "sums-learner")
                 while self.phase is not Phase.ENDED:
                     site = await self._step(site)
         self._enter(Phase.ENDED)

@@ -83,6 +83,7 @@ class Holding:
         self._folder = context.state.path
         self._plan = context.plan
         self._logged_place = ""
+        self._learner_was_busy = asyncio.Event()
 
     @property
     def edition(self) -> Edition | None:
@@ -183,10 +184,18 @@ class Holding:
         tensors = models.tensors() | {"given": np.array(self.given), "since": np.array([since])}
         await asyncio.to_thread(keep_sums, self._folder / HELD, self._plan.digest, tensors)
         (self._folder / PAID).unlink(missing_ok=True)
-        # Training that hangs must not keep this peer in a fit. Its next round hands them over, too.
-        with suppress(TimeoutError):
+        try:
             async with asyncio.timeout(self._plan.network.request_timeout):
                 await self.hand_to_learner()
+        except TimeoutError:  # training that hangs must not keep this peer in a fit
+            self._learner_was_busy.set()
+
+    async def hand_over_later(self) -> None:
+        """Give the learner the models that it was too busy for, once it is free; never returns."""
+        while True:
+            await self._learner_was_busy.wait()
+            self._learner_was_busy.clear()
+            await self.hand_to_learner()
 
     async def hand_to_learner(self) -> None:
         """Let the learner's next blend use the models. New rows bring another learner."""
