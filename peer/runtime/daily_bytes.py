@@ -119,11 +119,19 @@ class Day:
 class DailyBytes:
     """Keeps the starts of the peer of a `state` within a `cap` of bytes a day.
 
+    `offline` is what the peer does at its cap.
+
     Raises StateError if the count cannot be read or written.
     """
 
-    def __init__(self, state: StateDirectory, cap: int) -> None:
+    def __init__(
+        self,
+        state: StateDirectory,
+        cap: int,
+        offline: Callable[[], Coroutine[Any, Any, None]] | None,
+    ) -> None:
         self._state = state
+        self._offline = offline
         self._day = Day(state.path, cap)
 
     async def run(self, start_peer: Callable[[], Coroutine[Any, Any, Item]]) -> Item:
@@ -175,6 +183,8 @@ class DailyBytes:
             async with background() as start:
                 start(health.run(Activity()), "health")
                 start(end_on_leaving(state.path), "end-on-leaving")
+                if self._offline is not None:
+                    start(self._offline(), "offline")
                 while self._day.meter.is_spent:
                     await asyncio.sleep(LOOK)
                     self._day.update()

@@ -60,11 +60,18 @@ from peer.runtime.data_source import prior_of
 from peer.runtime.health import Health, HealthFile, stored_fit, stored_status
 from peer.runtime.last_data import remember_data
 from peer.runtime.module.initial import InitialWeights
+from peer.runtime.offline import keep_a_model
 from peer.runtime.preparation import LearnerFactory as LearnerFactory  # noqa: PLC0414
 from peer.runtime.preparation import Preparation
 from peer.runtime.recipients import Recipients
 from peer.runtime.reporting import Reporter
-from peer.runtime.slow_start import InWorker, watching_start
+from peer.runtime.slow_start import (
+    LAST_STEP,
+    InWorker,
+    LastStepEnded,
+    await_last_step,
+    watching_start,
+)
 from peer.runtime.start_checks import check_start, in_common, keep_floors
 from peer.runtime.telling import LAST_WORD, Teller, ending_by
 from peer.settings import PeerSettings
@@ -129,6 +136,7 @@ class Peer:
         self._context = context
         self._hooks = hooks
         self._new_beginnings = 0
+        self._is_held_up = False  # whether the worker is still busy with the start before
         self._shaper = None if hooks is None else hooks.shaper
         self._forget()
 
@@ -156,7 +164,10 @@ class Peer:
             self._is_stopping: Callable[[], bool] = lambda: task.cancelling() > earlier_stops
             start = partial(self._run, state)
             if self._settings.daily_bytes is not None:
-                start = partial(DailyBytes(state, self._settings.daily_bytes).run, start)
+                offline = None
+                if self._make_learner is None:
+                    offline = partial(keep_a_model, self._settings, state, self._in_worker)
+                start = partial(DailyBytes(state, self._settings.daily_bytes, offline).run, start)
             while True:
                 try:
                     return await in_own_task(start, "start")
@@ -164,14 +175,18 @@ class Peer:
                     self._new_beginnings += 1
                     await self._in_worker(begin_with_the_others, state)
                     await asyncio.sleep(2.0**self._new_beginnings)  # while its partners give way
-                except (BytesSpent, ModelRetired, InitialTaken):
+                except (BytesSpent, ModelRetired, InitialTaken, LastStepEnded):
                     pass
                 except PlanChanged:
                     log.info("the federation's plan has changed; going on by the new one")
                 except UserError as error:
                     if not self._refusals.outlives(error):
                         raise
-                await self._in_worker(lambda: None)  # a step of the old plan may still write
+                self._is_held_up = True  # a step of the old plan may still write
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(None if self._is_stopping() else LAST_STEP):
+                        await self._in_worker(lambda: None)
+                    self._is_held_up = False
                 if self._is_stopping():
                     # A task group that ends with an error swallows a cancellation.
                     raise asyncio.CancelledError
@@ -184,7 +199,8 @@ class Peer:
         state.condition.has_begun = False
         self._audit.name_of = names = Recipients(self._settings)
         joining = await joining_for(self._settings, state, self._context, self._shaper)
-        check_floors = await self._in_worker(keep_floors, self._settings, state)
+        if not self._is_held_up:
+            check_floors = await self._in_worker(keep_floors, self._settings, state)
         names.credentials, self._recipients = joining.transport.credentials, names
         transport, checkpoint = joining.transport, state.newest()
         before_start = stored_status(state, checkpoint)
@@ -210,6 +226,8 @@ class Peer:
             teller = Teller(transport, joining.settings.bootstrap, plan, state.condition)
             start_inside = await entered.enter_async_context(self._telling(teller, health))
             start_inside(self._follow_plan(joining, plan, index, teller), "follow-plan")
+            if self._is_held_up:
+                await await_last_step(self._in_worker, state.condition, transport.router)
             if self._make_learner is None:
                 joining.settings = await self._in_worker(remember_data, joining.settings, plan)
             await self._refusals.wait_for_remedy(plan, joining.settings.data, transport.router)

@@ -15,7 +15,6 @@ from peer.data.dataset.dataset import Dataset
 from peer.data.encoding.summary import Summary
 from peer.data.loading.local_data import takes_changes
 from peer.errors import ModuleFailsError, UserError
-from peer.export.columns import with_order_of
 from peer.export.own_code import remember_code
 from peer.joining.agreement.classes import ClassAgreement
 from peer.joining.agreement.contacts import Contacts
@@ -24,7 +23,7 @@ from peer.joining.errands import fetch_start
 from peer.joining.joining import Joining
 from peer.joining.task_guess import awaits_task, decided_task, guess_task, tell_guess, with_task
 from peer.learning.blend.access import Proxy
-from peer.learning.learner import Learner, LocalState
+from peer.learning.learner import Learner
 from peer.learning.personal import PartlyPersonal, with_personal
 from peer.learning.training.budget import Budget, SharedBudget
 from peer.learning.trial import try_learner
@@ -36,14 +35,13 @@ from peer.runtime.data_source import DataSource, UnusableDataError, blaming_data
 from peer.runtime.floors import Floors
 from peer.runtime.former_classes import for_rollout, former_classes
 from peer.runtime.last_data import remember_sources
-from peer.runtime.model_alone import ModelAlone
-from peer.runtime.module.keeper import ModuleKeeper
+from peer.runtime.offline import OfflinePreparation, build_learner
 from peer.runtime.plan_check import check_own_learner
 from peer.runtime.start_checks import check_learner
 from peer.runtime.table_keeper import TableKeeper
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import Checkpoint, completed, follow_layout
-from peer.storage.state import StateDirectory, predates_0_5
+from peer.storage.state import StateDirectory
 from peer.wording import flag
 
 if TYPE_CHECKING:
@@ -53,7 +51,7 @@ LearnerFactory = Callable[[Plan, int], Learner]
 Item = TypeVar("Item")
 
 
-class Preparation:
+class Preparation(OfflinePreparation):
     """Makes the learner of the peer whose record, still without a model, is `own`.
 
     `make_learner` is that of `Peer`. `in_worker` runs a function off the event loop.
@@ -75,10 +73,9 @@ class Preparation:
         make_learner: LearnerFactory | None,
         in_worker: Callable[..., Any],
     ) -> None:
-        self._joining, self._settings, self._state = joining, joining.settings, state
-        self._plan, self._index = plan, own.index
-        self._make_learner, self._in_worker = make_learner, in_worker
-        self._start: StartModel | None = None
+        super().__init__(joining.settings, state, plan, own.index, in_worker)
+        self._joining = joining
+        self._make_learner = make_learner
         self.budget: Budget | SharedBudget | None = None
         if plan.privacy.enabled:
             self.budget = Budget(plan.privacy, state.spent())
@@ -93,8 +90,6 @@ class Preparation:
             peers=self._settings.peer,
         )
         self.members = Floors.stored(state.path).members
-        self._alone = ModelAlone(state, own.index, self._learner_alone, in_worker)
-        self.module = ModuleKeeper(plan, self._settings, state, in_worker)
         self._keeper: TableKeeper | None = None
         self._card: ModelCard | None = None
         self.is_answering = False
@@ -112,7 +107,7 @@ class Preparation:
         with collected_warnings() as notes:
             self._keeper = await self._in_worker(self._make_keeper, checkpoint)
             if self._keeper is not None:
-                await self.module.check_code(checkpoint, self._stand_in)
+                await self._check_code(checkpoint)
             prepared = await self._prepare(checkpoint, start)
         if self._settings.data is None and self._make_learner is None:
             remember_sources(self._settings)
@@ -173,16 +168,6 @@ class Preparation:
             self.newer_learner = partial(self._keeper.learner_after, source, card, self._learner)
         return learner, card
 
-    async def _stand_in(
-        self, plan: Plan, card: ModelCard | None, tensors: LocalState | None
-    ) -> None:
-        source = self._source(plan)
-        if card is None:
-            await self._in_worker(source.read_alone, self._index)
-        else:
-            await self._in_worker(source.read_by, self._index, card)
-        await self._alone.stand_in(tensors)
-
     def _agreement_for(self, source: DataSource, summary: Summary | None) -> Agreement:
         """Return the agreement that the data need, with their summary on offer."""
         former: tuple[str, ...] = ()
@@ -235,17 +220,6 @@ class Preparation:
             await self._in_worker(source.follow, agreement.schema)
         return made if source.dataset is own else None
 
-    def _in_known_order(self, card: ModelCard, checkpoint: Checkpoint | None) -> ModelCard:
-        """Return the card with the order of columns in which the site's programs pass arrays.
-
-        A stored model keeps its order. A new one has the table's, unless its state is from before
-        0.5.0: the programs around that state outlast a change of the federation.
-        """
-        stored = None if checkpoint is None else self._state.card()
-        if stored is None and not predates_0_5(self._state.path):
-            return card
-        return with_order_of(stored, card)
-
     async def _guess_task(self, start: Start) -> None:
         """Help the node to decide the task. Its next plan ends this start by `PlanChanged`."""
         plan, settings, transport = self._plan, self._settings, self._joining.transport
@@ -281,11 +255,6 @@ class Preparation:
                 source.read_alone(self._index)
         return guess, source
 
-    def _source(self, plan: Plan) -> DataSource:
-        card = self._start and self._start.card
-        offer = self._alone.offer if self._learns_alone else None
-        return DataSource(plan, self._settings, self._state, card, on_table=offer)
-
     def _make_keeper(self, checkpoint: Checkpoint | None) -> TableKeeper | None:
         if checkpoint is not None and checkpoint.t >= self._plan.last:
             return None  # nothing is left that would be worth a wait
@@ -315,18 +284,6 @@ class Preparation:
         if self._alone.has_offer:  # a model is made of these rows before any round takes them
             source.store_size()
 
-    @property
-    def _learns_alone(self) -> bool:
-        """[choice] An adapter is too costly to train twice, as it is for a verdict."""
-        return self._keeper is not None and self._plan.adapter is None
-
-    def _learner_alone(self, plan: Plan, dataset: Dataset) -> tuple[Learner, ModelCard]:
-        learner, card = build_learner(
-            plan, self._index, self._settings, dataset, budget=None, start=self._start
-        )
-        remember_code(card)
-        return learner, self._in_known_order(card, None)
-
     def _learner(self, dataset: Dataset | None) -> tuple[Learner, ModelCard | None]:
         """Return the learner and, unless it is a person's own, how to build its model again."""
         plan, index, budget = self._plan, self._index, self.budget
@@ -355,32 +312,6 @@ def _warn_of_lost_step(stored: ModelCard | None, card: ModelCard) -> None:
             + flag("train")
             + ", panmesh's step goes on, and your optimiser's state is dropped"
         )
-
-
-def build_learner(
-    plan: Plan,
-    index: int,
-    settings: PeerSettings,
-    dataset: Dataset | None,
-    *,
-    budget: Budget | None,
-    start: StartModel | None,
-) -> tuple[Learner, ModelCard]:
-    """Return a peer's learner after a trial step, and its card. Raises UserError."""
-    from peer.learning.build import prepare
-
-    return prepare(
-        plan,
-        index,
-        sources=settings.sources,
-        dealt=settings.dealt,
-        device=settings.device,
-        threads=settings.threads,
-        dataset=dataset,
-        budget=budget,
-        verdict=settings.data is not None and not settings.dealt,
-        start=start and start.tensors,
-    )
 
 
 def fit_to_checkpoint(

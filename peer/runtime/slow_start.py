@@ -5,23 +5,39 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
-from typing import Any
+from typing import Any, NoReturn
 
 from peer.base.condition import Cause, Condition
+from peer.errors import PlanChanged, RefusedError
+from peer.network.transport.router import Router
+from peer.network.wire.messages import Reason, Reply
 from peer.rounds.live.lateness import LONG_WAIT
 
 log = logging.getLogger(__name__)
 
 InWorker = Callable[..., Awaitable[Any]]
-_TEXT = "reading the data or trying the module takes long, so this start has not come to its rounds"
+_TEXTS = {
+    Cause.STARTS_SLOWLY: "reading the data or trying the module takes long, so this start has not "
+    "come to its rounds",
+    Cause.HANGS: "the training by the former plan has not ended, and may hang; if that lasts, "
+    "check the module and the data, and restart this device",
+}
+LAST_STEP = 10.0
+"""[choice] Seconds for which a device stays offline while a step of its last start goes on."""
 
 
-def watching_start(in_worker: InWorker, condition: Condition) -> InWorker:
+class LastStepEnded(PlanChanged):
+    """The last start's step is over at last, so the peer starts again and reads its state anew."""
+
+
+def watching_start(
+    in_worker: InWorker, condition: Condition, cause: Cause = Cause.STARTS_SLOWLY
+) -> InWorker:
     """Return `in_worker` with a notice for as long as one call holds up the start."""
 
     def note() -> None:
-        if not condition.has_begun and condition.note(Cause.STARTS_SLOWLY, _TEXT):
-            log.warning("%s", _TEXT)
+        if not condition.has_begun and condition.note(cause, _TEXTS[cause]):
+            log.warning("%s", _TEXTS[cause])
 
     async def watched(*call: Any) -> Any:
         timer = asyncio.get_running_loop().call_later(LONG_WAIT, note)
@@ -29,6 +45,18 @@ def watching_start(in_worker: InWorker, condition: Condition) -> InWorker:
             return await in_worker(*call)
         finally:
             timer.cancel()
-            condition.clear(Cause.STARTS_SLOWLY)
+            condition.clear(cause)
 
     return watched
+
+
+async def await_last_step(in_worker: InWorker, condition: Condition, router: Router) -> NoReturn:
+    """Raise LastStepEnded once the worker is free. Until then the device can say that it hangs."""
+
+    def stay_away(_: object) -> Reply:
+        # The others would wait for a peer that says "not yet".
+        raise RefusedError(Reason.GONE, "this device waits for the end of its training")
+
+    router.otherwise = stay_away
+    await watching_start(in_worker, condition, Cause.HANGS)(lambda: None)
+    raise LastStepEnded

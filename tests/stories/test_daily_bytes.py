@@ -60,6 +60,33 @@ async def test_nobody_waits_for_a_device_at_its_cap(tmp_path, monkeypatch, ticke
         assert "bytes" not in (await world.status()).text
 
 
+@simulated
+async def test_a_device_at_its_cap_predicts_with_new_code(tmp_path):
+    async with World(tmp_path, model="custom", keys=QUICK) as world:
+        *_, c = world.join(*"abc", form="npz")
+        c.settings["daily_bytes"] = "500kB"
+        await world.until(lambda: c.has_model and c.logged("are used"), 300)
+        await c.kill()
+        await world.wait(60)
+        moved = c.host.moved
+        c.install(width=9)
+        c.start()
+        await world.wait(20)
+        assert c.load_model().is_made_alone
+        assert c.host.moved == moved
+
+
+@simulated
+async def test_a_device_that_is_at_its_cap_before_its_first_model_makes_one_alone(tmp_path):
+    async with World(tmp_path, keys=QUICK | {"rounds": 40}, min_peers=3) as world:
+        *_, c = world.join(*"abc")
+        c.settings["daily_bytes"] = "300kB"
+        await world.until(lambda: c.logged("are used"))
+        assert 0 < c.round < 40
+        await world.wait(60)
+        assert c.load_model().is_made_alone
+
+
 class Clocks:
     def __init__(self, patch):
         self.wall = NOW

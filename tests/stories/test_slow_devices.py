@@ -172,6 +172,28 @@ async def test_status_names_the_device_that_a_round_must_wait_for(tmp_path, way,
         assert await named(world) == (1, {"c": "hangs"})
 
 
+@every_way
+@simulated
+async def test_a_device_that_hangs_through_an_edit_is_named_as_hanging(tmp_path, way):
+    async with world_of(tmp_path, way, pace=3) as world:
+        *others, slow = await fleet_in(world)
+        slow.hang()
+        await world.wait(5)
+        world.edit_plan(training={"lr": 0.02})
+        for _ in range(2):
+            before = others[0].round
+            await world.wait(74)
+            assert others[0].round > before + 10
+            assert await named(world) == (1, {"d": "hangs"})
+            assert not is_ready(slow)
+
+        slow.recover()
+        await world.wait(30)
+        assert await named(world) == (0, {})
+        assert slow.rounds.plan.training.lr == 0.02
+        assert is_averaged(slow, others)
+
+
 @simulated
 async def test_fits_go_on_beside_a_hanging_device(tmp_path):
     async with World(tmp_path, keys={"pace": 30}) as world:

@@ -1,0 +1,147 @@
+"""What a device does without the network, so that it has a model which its code can load."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+from peer.data.dataset.card import ModelCard
+from peer.data.dataset.dataset import Dataset
+from peer.errors import OtherModuleError, StateError, UserError
+from peer.export.columns import with_order_of
+from peer.export.own_code import remember_code
+from peer.learning.learner import Learner, LocalState
+from peer.learning.training.budget import Budget
+from peer.plan import Plan
+from peer.runtime.data_source import DataSource
+from peer.runtime.last_data import remember_data
+from peer.runtime.model_alone import ModelAlone
+from peer.runtime.module.keeper import ModuleKeeper
+from peer.settings import PeerSettings
+from peer.storage.checkpoint import Checkpoint
+from peer.storage.generations import has_federated_model, stored_plan
+from peer.storage.state import IDENTITY, Identity, StateDirectory, predates_0_5
+
+if TYPE_CHECKING:
+    from peer.storage.start import Start as StartModel
+
+log = logging.getLogger(__name__)
+
+
+class OfflinePreparation:
+    """The part of a start of peer `index` that needs no other member.
+
+    `in_worker` runs a function off the event loop. The methods raise UserError or StateError.
+    """
+
+    def __init__(
+        self,
+        settings: PeerSettings,
+        state: StateDirectory,
+        plan: Plan,
+        index: int,
+        in_worker: Callable[..., Any],
+    ) -> None:
+        self._settings = settings
+        self._state = state
+        self._plan = plan
+        self._index = index
+        self._in_worker = in_worker
+        self._start: StartModel | None = None
+        self._learns_alone = False
+        self._alone = ModelAlone(state, index, self._learner_alone, in_worker)
+        self.module = ModuleKeeper(plan, settings, state, in_worker)
+
+    async def make_missing_model(self) -> None:
+        """Make a stand-in for new code, or a model alone if the federation has given none."""
+        with suppress(OtherModuleError):  # the next start tells the federation
+            await self._check_code(await self._in_worker(self._state.newest))
+        # A model to start from serves better than one that is trained from nothing.
+        has_model = await self._in_worker(has_federated_model, self._state.path)
+        if not has_model and self._plan.start is None:
+            source = self._source(self._plan)
+            await self._in_worker(source.read_alone, self._index)
+            source.store_size()
+            await self._alone.run()
+
+    async def _check_code(self, checkpoint: Checkpoint | None) -> None:
+        """Begin the start of a device that has data of its own."""
+        # [choice] An adapter is too costly to train twice, as it is for a verdict.
+        self._learns_alone = self._plan.adapter is None
+        await self.module.check_code(checkpoint, self._stand_in)
+
+    async def _stand_in(
+        self, plan: Plan, card: ModelCard | None, tensors: LocalState | None
+    ) -> None:
+        source = self._source(plan)
+        if card is None:
+            await self._in_worker(source.read_alone, self._index)
+        else:
+            await self._in_worker(source.read_by, self._index, card)
+        await self._alone.stand_in(tensors)
+
+    def _source(self, plan: Plan) -> DataSource:
+        card = self._start and self._start.card
+        offer = self._alone.offer if self._learns_alone else None
+        return DataSource(plan, self._settings, self._state, card, on_table=offer)
+
+    def _learner_alone(self, plan: Plan, dataset: Dataset) -> tuple[Learner, ModelCard]:
+        learner, card = build_learner(
+            plan, self._index, self._settings, dataset, budget=None, start=self._start
+        )
+        remember_code(card)
+        return learner, self._in_known_order(card, None)
+
+    def _in_known_order(self, card: ModelCard, checkpoint: Checkpoint | None) -> ModelCard:
+        """Return the card with the order of columns in which the site's programs pass arrays.
+
+        A stored model keeps its order. A new one has the table's, unless its state is from before
+        0.5.0: the programs around that state outlast a change of the federation.
+        """
+        stored = None if checkpoint is None else self._state.card()
+        if stored is None and not predates_0_5(self._state.path):
+            return card
+        return with_order_of(stored, card)
+
+
+def build_learner(
+    plan: Plan,
+    index: int,
+    settings: PeerSettings,
+    dataset: Dataset | None,
+    *,
+    budget: Budget | None,
+    start: StartModel | None,
+) -> tuple[Learner, ModelCard]:
+    """Return a peer's learner after a trial step, and its card. Raises UserError."""
+    from peer.learning.build import prepare
+
+    return prepare(
+        plan,
+        index,
+        sources=settings.sources,
+        dealt=settings.dealt,
+        device=settings.device,
+        threads=settings.threads,
+        dataset=dataset,
+        budget=budget,
+        verdict=settings.data is not None and not settings.dealt,
+        start=start and start.tensors,
+    )
+
+
+async def keep_a_model(
+    settings: PeerSettings, state: StateDirectory, in_worker: Callable[..., Any]
+) -> None:
+    """See that a device which must stay offline can predict, by its last plan. Logs any failure."""
+    try:
+        if (plan := stored_plan(state.path)) is None:
+            return
+        index = Identity.load(state.path / IDENTITY).index
+        settings = await in_worker(remember_data, settings, plan)
+        if index is not None and settings.data is not None and not settings.dealt:
+            await OfflinePreparation(settings, state, plan, index, in_worker).make_missing_model()
+    except (UserError, StateError, FileNotFoundError) as error:
+        log.warning("this device cannot make a model while it is offline: %s", error)
