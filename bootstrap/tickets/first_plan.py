@@ -63,7 +63,7 @@ adaptive = true  # suit the models to a table's long tails, large offsets and id
 [training]
 {training}
 {matching}[final]
-sums = {sums}  # from three devices on, also fit trees and a linear model from masked sums
+{blend}sums = {sums}  # from three devices on, also fit trees and a linear model from masked sums
 {groups}
 {base}[network]
 # Patient enough for relays and mobile links: a silent device counts as dead after about 12 s.
@@ -74,6 +74,10 @@ request_timeout = 30.0
 _TAILOR: Final = """\
 # Each device fits the keys under tailor to its module, loader and samples. To have a value exactly
 # as it stands here, take its name out of that list.
+"""
+_BLEND: Final = """\
+# Advised for a fleet: a device then falls back on its own model if the federated one is worse.
+# blend = true
 """
 _GROUPS: Final = f"groups = true  # find groups of similar sites; {GROUPS_REVEAL}\n"
 
@@ -119,6 +123,7 @@ def plan_text(wishes: Wishes) -> str:
     has_sums = bool(traits_of(wishes.method).blend or wishes.epsilon)
     return _TEXT.format(
         header=HEADER,
+        blend="" if has_sums else _BLEND,
         sums=str(has_sums).lower(),
         **(_module_lines(wishes) if is_module else _table_lines(wishes)),
         **{key: tomli_w.dumps({key: value}).strip() for key, value in keys.items()},

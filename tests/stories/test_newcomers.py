@@ -93,3 +93,15 @@ async def test_the_rows_of_a_newcomer_are_fitted_without_a_hurry(tmp_path, keys)
         await world.wait(120)
         assert [len(site.common.members) for site in (*founders, late)] == [4] * 4
         assert founders[0].round == world.plan.rounds + world.plan.traits.is_central
+
+
+@pytest.mark.parametrize("blend", [False, True])
+@simulated
+async def test_a_blend_protects_a_device_whose_group_is_absent(tmp_path, blend):
+    final = {"blend": blend, "sums": False, "groups": False}
+    keys = PLANS["tailored"] | {"method": "cfl", "rounds": 12, "min_peers": 3, "final": final}
+    async with World(tmp_path, model="custom", keys=keys) as world:
+        world.join("a", "b", rows=300)
+        (lone,) = world.join("x", rows=300, is_opposed=True)
+        await world.until(lambda: lone.round == 12)
+        assert (lone.row.accuracy > 0.7) == blend
