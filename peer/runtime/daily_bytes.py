@@ -125,10 +125,7 @@ class DailyBytes:
     """
 
     def __init__(
-        self,
-        state: StateDirectory,
-        cap: int,
-        offline: Callable[[], Coroutine[Any, Any, None]] | None,
+        self, state: StateDirectory, cap: int, offline: Callable[[], Coroutine[Any, Any, None]]
     ) -> None:
         self._state = state
         self._offline = offline
@@ -183,8 +180,7 @@ class DailyBytes:
             async with background() as start:
                 start(health.run(Activity()), "health")
                 start(end_on_leaving(state.path), "end-on-leaving")
-                if self._offline is not None:
-                    start(self._offline(), "offline")
+                start(self._offline(), "offline")
                 while self._day.meter.is_spent:
                     await asyncio.sleep(LOOK)
                     self._day.update()

@@ -138,6 +138,7 @@ class Peer:
         self._new_beginnings = 0
         self._is_held_up = False  # whether the worker is still busy with the start before
         self._shaper = None if hooks is None else hooks.shaper
+        self._accepted_plan: Plan | None = None  # the state holds none until the model is made
         self._forget()
 
     def _forget(self) -> None:
@@ -164,9 +165,7 @@ class Peer:
             self._is_stopping: Callable[[], bool] = lambda: task.cancelling() > earlier_stops
             start = partial(self._run, state)
             if self._settings.daily_bytes is not None:
-                offline = None
-                if self._make_learner is None:
-                    offline = partial(keep_a_model, self._settings, state, self._in_worker)
+                offline = partial(self._work_offline, state)
                 start = partial(DailyBytes(state, self._settings.daily_bytes, offline).run, start)
             while True:
                 try:
@@ -192,6 +191,10 @@ class Peer:
                     raise asyncio.CancelledError
                 self._on_listening = None
                 self._forget()
+
+    async def _work_offline(self, state: StateDirectory) -> None:
+        if self._make_learner is None:
+            await keep_a_model(self._settings, state, self._accepted_plan, self._in_worker)
 
     async def _run(self, state: StateDirectory) -> Result:
         """Listen, get the plan and an index, and take part."""
@@ -236,6 +239,7 @@ class Peer:
                 begin_generation(state, plan)
                 raise ModelRetired
             check_start(plan, index, joining.settings, checkpoint)
+            self._accepted_plan = plan
             self._audit.allowed = frozenset(contents_of(plan)) if plan.by_sums else None
             transport.versions.plans = (plan.digest, *former_digests(plan))
             context = await self._prepare(

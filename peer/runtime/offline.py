@@ -12,6 +12,7 @@ from peer.data.dataset.dataset import Dataset
 from peer.errors import OtherModuleError, StateError, UserError
 from peer.export.columns import with_order_of
 from peer.export.own_code import remember_code
+from peer.joining.task_guess import awaits_task
 from peer.learning.learner import Learner, LocalState
 from peer.learning.training.budget import Budget
 from peer.plan import Plan
@@ -133,11 +134,18 @@ def build_learner(
 
 
 async def keep_a_model(
-    settings: PeerSettings, state: StateDirectory, in_worker: Callable[..., Any]
+    settings: PeerSettings,
+    state: StateDirectory,
+    accepted_plan: Plan | None,
+    in_worker: Callable[..., Any],
 ) -> None:
-    """See that a device which must stay offline can predict, by its last plan. Logs any failure."""
+    """See that a device which must stay offline can predict. Logs any failure.
+
+    It goes by the plan in its state, or else by the `accepted_plan` of a start that was cut short.
+    """
     try:
-        if (plan := stored_plan(state.path)) is None:
+        plan = stored_plan(state.path) or accepted_plan
+        if plan is None or (settings.is_invited and awaits_task(plan)):
             return
         index = Identity.load(state.path / IDENTITY).index
         settings = await in_worker(remember_data, settings, plan)

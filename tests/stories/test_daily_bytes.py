@@ -76,13 +76,14 @@ async def test_a_device_at_its_cap_predicts_with_new_code(tmp_path):
         assert c.host.moved == moved
 
 
+@pytest.mark.parametrize(("cap", "rounds"), [("100kB", range(1)), ("200kB", range(1, 40))])
 @simulated
-async def test_a_device_that_is_at_its_cap_before_its_first_model_makes_one_alone(tmp_path):
+async def test_a_device_at_its_cap_before_its_first_model_makes_one_alone(tmp_path, cap, rounds):
     async with World(tmp_path, keys=QUICK | {"rounds": 40}, min_peers=3) as world:
         *_, c = world.join(*"abc")
-        c.settings["daily_bytes"] = "300kB"
+        c.settings["daily_bytes"] = cap
         await world.until(lambda: c.logged("are used"))
-        assert 0 < c.round < 40
+        assert c.round in rounds
         await world.wait(60)
         assert c.load_model().is_made_alone
 
