@@ -69,6 +69,7 @@ class ModelAlone:
         self._in_worker = in_worker
         self._offer: tuple[Plan, Callable[[], Dataset]] | None = None
         self._is_needed = True
+        self._is_offline = False
         self._round = 0  # the federation's last finished round, at the last look
         self._idle_looks = 0
 
@@ -82,8 +83,12 @@ class ModelAlone:
         if self._is_needed:
             self._offer = (plan, rows)
 
-    async def run(self) -> None:
-        """Make a model of each offer, until the federation has given the device one."""
+    async def run(self, *, is_offline: bool = False) -> None:
+        """Make a model of each offer, until the federation has given the device one.
+
+        A device that `is_offline` does not wait for rounds first.
+        """
+        self._is_offline = is_offline
         if await self._in_worker(has_federated_model, self._state.path):
             # Not sooner, because a prediction may be reading it just as it is replaced.
             await self._in_worker(drop_models_alone, self._state.path)
@@ -113,7 +118,7 @@ class ModelAlone:
                 self._idle_looks = 0
             # A fit is usually over soon, but on a slow link it takes many minutes.
             is_fitting = Cause.FITTING in self._state.condition.notices
-            if self._idle_looks >= (4 * LOOKS if is_fitting else LOOKS):
+            if self._is_offline or self._idle_looks >= (4 * LOOKS if is_fitting else LOOKS):
                 return True
             self._idle_looks += 1
             await asyncio.sleep(PATIENCE / LOOKS)

@@ -65,7 +65,7 @@ class OfflinePreparation:
             source = self._source(self._plan)
             await self._in_worker(source.read_alone, self._index)
             source.store_size()
-            await self._alone.run()
+            await self._alone.run(is_offline=True)
 
     async def _check_code(self, checkpoint: Checkpoint | None) -> None:
         """Begin the start of a device that has data of its own."""
