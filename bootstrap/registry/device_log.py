@@ -173,6 +173,13 @@ class DeviceLog:
         told = self._told.get(index)
         return told is not None and told.condition.notice(Cause.HANGS) is not None
 
+    def ended_before_learning(self, index: int) -> bool:
+        """Tell whether a device was seen to stop, die or start again without a finished round."""
+        report = self._reports.get(index)
+        if report is None or report.round or report.was_missed:
+            return False
+        return report.state in (DeviceState.LEFT, DeviceState.DEAD, DeviceState.JOINING)
+
     def peer_of(self, index: int) -> str | None:
         """Return the id of the peer that was last heard by an index."""
         return self._peers.get(index)
@@ -209,6 +216,11 @@ def _of_module(condition: ToldCondition | None) -> object:
     return condition and (condition.module, condition.is_outside)
 
 
+def _reason_of_absence(condition: ToldCondition) -> ToldCondition:
+    spent = condition.notice(Cause.BYTES_SPENT)
+    return ToldCondition(notices=() if spent is None else (spent,), ending=condition.ending)
+
+
 @contextmanager
 def keeping_absences(state: Path) -> Iterator[None]:
     """Keep who is stopped or dead while the block clears a node's `state` for another plan.
@@ -227,7 +239,7 @@ def keeping_absences(state: Path) -> Iterator[None]:
             state=DeviceState.LEFT if report.state is DeviceState.FINISHED else report.state,
             since=report.since,
             was_missed=report.was_missed,
-            condition=report.condition and ToldCondition(ending=report.condition.ending),
+            condition=report.condition and _reason_of_absence(report.condition),
         )
         for report in saved.devices
         if report.state not in _RUNNING

@@ -197,6 +197,11 @@ class Peers:
         """Take in what a peer says of itself. Raises RefusedError."""
         record = said.record
         self._check_own(sender, said)
+        if record.schema_digest not in ("", self.registry.schema):
+            # Only a finished round stores a schema, so these could not give theirs to anybody.
+            for peer, index in self.registry.holders().items():
+                if self.devices.ended_before_learning(index):
+                    self.registry.withdraw(peer)
         self.registry.announce(record, self._clock(), is_settled=bool(self.encoding.text))
         update = said.model_copy(update={"state": State.ALIVE})
         before = self.registered.get(record.index)

@@ -39,7 +39,7 @@ class Cause(StrEnum):
     HANGS = "hangs"
     """A step of a round takes far longer than at the others, and than it did before."""
     STARTS_SLOWLY = "starts-slowly"
-    """A restarted member has been reading its data, or trying its module, for a long time."""
+    """A starting device has been reading its data, or trying its module, for a long time."""
     FITTING = "fitting"
     """A fit is running."""
     FIT_FAILED = "fit-failed"

@@ -45,7 +45,7 @@ WORDS: Final[Mapping[str, str]] = {
     "a longer pace would bring it back",
     Cause.HANGS: "training takes far longer than expected, and may hang; if that lasts, restart "
     "the device",
-    Cause.STARTS_SLOWLY: "the device has been started again, but reading its data or trying its "
+    Cause.STARTS_SLOWLY: "the device has been started, but reading its data or trying its "
     "module takes long, and may hang",
     Cause.FITTING: "a fit of the common models is running",
     Cause.FIT_FAILED: "the fit of the common models has failed, and is tried again",

@@ -37,6 +37,7 @@ from peer.runtime.former_classes import for_rollout, former_classes
 from peer.runtime.last_data import remember_sources
 from peer.runtime.offline import OfflinePreparation, build_learner
 from peer.runtime.plan_check import check_own_learner
+from peer.runtime.slow_start import watching_start
 from peer.runtime.start_checks import check_learner
 from peer.runtime.table_keeper import TableKeeper
 from peer.settings import PeerSettings
@@ -188,6 +189,8 @@ class Preparation(OfflinePreparation):
     async def _reach(self, agreement: Agreement, check: Check) -> Encoding | None:
         text = f"waiting for others, to agree on the {agreement.subject}"
         self._state.condition.note(Cause.AWAITS_START, text)
+        if self._plan.pace:
+            check = watching_start(check, self._state.condition)
         encoding = await agreement.reach(check)
         self._state.condition.clear(Cause.AWAITS_START)
         return encoding

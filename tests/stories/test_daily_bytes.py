@@ -84,8 +84,20 @@ async def test_a_device_at_its_cap_before_its_first_model_makes_one_alone(tmp_pa
         c.settings["daily_bytes"] = cap
         await world.until(lambda: c.logged("are used"))
         assert c.round in rounds
-        await world.wait(60)
+        await world.wait(10)
         assert c.load_model().is_made_alone
+
+
+@simulated
+async def test_status_remembers_a_cap_through_a_change(tmp_path):
+    async with World(tmp_path, keys=QUICK) as world:
+        a, _, c = world.join(*"abc")
+        c.settings["daily_bytes"] = "500kB"
+        await world.until(lambda: c.logged("are used"), 200)
+        world.change()
+        await world.wait(60)
+        assert a.rounds.plan.generation == 2
+        assert "c: has used its bytes for the day" in (await world.status()).text
 
 
 class Clocks:

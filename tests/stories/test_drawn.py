@@ -39,6 +39,8 @@ OF_FLEETS = (
     931359,
     931421,
     931457,
+    960074,
+    960268,
 )
 """Most of these have shown a fault."""
 SEEDS = [*WITHOUT_FLEET, *OF_FLEETS]

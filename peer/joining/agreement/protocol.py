@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import time
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
@@ -37,6 +38,7 @@ from peer.network.wire.messages import (
     GREETING,
     MAX_SHARED,
     Meet,
+    Met,
     Ping,
     PingRequest,
     Pong,
@@ -85,6 +87,8 @@ class Agreement:
         self._merged: dict[int, str] = {}
         self._present: set[int] = set()
         self._started = self._last_arrival = time.monotonic()
+        self._steps_aside_at = math.inf
+        self._has_stepped_aside = False
 
     def offer(self, summary: Summary) -> None:
         """Take part with a summary. Raises UserError for one that is too large."""
@@ -137,10 +141,30 @@ class Agreement:
         """Answer the requests of the agreement from now on. The swarm takes over the pings."""
         transport = self.contacts.transport
         transport.introduce(sender=self._own.peer, plan=self._plan.digest)
-        transport.router.add(Meet, self.contacts.meet)
+        transport.router.add(Meet, self._meet)
         transport.router.add(Share, self._share)
         transport.router.add(Ping, self._hear_ping)
         transport.router.add(PingRequest, self._confirm_greeting)
+
+    def _meet(self, request: Meet) -> Met:
+        """Answer, unless this peer's check hangs and the others are a quorum without it."""
+        if time.monotonic() >= self._steps_aside_at:
+            self._has_stepped_aside |= self.contacts.present() > self._plan.quorum
+            if self._has_stepped_aside:
+                raise RefusedError(Reason.GONE, "this device waits for the end of its training")
+        return self.contacts.meet(request)
+
+    async def _try(self, check: Check, proposal: Encoding) -> None:
+        """Check a proposal. That queues behind the training of a model alone, which may hang.
+
+        A paced peer then lets another one lead. It does so only once, because all may be as slow.
+        """
+        if self._plan.pace and not self._has_stepped_aside:
+            self._steps_aside_at = time.monotonic() + PATIENCE
+        try:
+            await check(proposal)
+        finally:
+            self._steps_aside_at = math.inf
 
     def _share(self, request: Share) -> Response:
         standing = self.contacts.standing
@@ -188,7 +212,7 @@ class Agreement:
         self.contacts.publish(leader=leader.record.peer)
         is_new = leader.standing.encoding not in ("", self.contacts.standing.encoding)
         if is_new and (proposal := await self._encoding_of(leader)) is not None:
-            await check(proposal)
+            await self._try(check, proposal)
             self._hold(proposal)
 
     async def _lead(self, check: Check) -> None:
@@ -251,7 +275,7 @@ class Agreement:
             raise UnreachableError("a summary is missing")
         valid = {i: s for i, d in sorted(digests.items()) if (s := known.get(d)) is not None}
         proposal = await self._merge(valid, peers)
-        await check(proposal)
+        await self._try(check, proposal)
         self._hold(proposal)
         self._merged = digests
 
