@@ -41,6 +41,7 @@ OF_FLEETS = (
     931457,
     960074,
     960268,
+    970266,
 )
 """Most of these have shown a fault."""
 SEEDS = [*WITHOUT_FLEET, *OF_FLEETS]

@@ -198,7 +198,9 @@ class Coordinated(LiveRounds):
         loop = asyncio.get_running_loop()
         asked = loop.time()
         wait = min(PATIENCE, self.plan.network.request_timeout / 2)
-        if self._transport.activity.is_resting and not self._lost:
+        if self._lost:
+            wait = min(wait, IDLE)  # status tells of a pause until the answer has come
+        elif self._transport.activity.is_resting:
             wait = RESTING_PATIENCE
         try:
             task = await self._report(wait)
