@@ -95,6 +95,9 @@ class DeviceLog:
             round=max(before.round, status.finished),
             score=before.score if score is None else score,
         )
+        means_to_return = before.condition and before.condition.ending is Ending.INTERRUPTED
+        if state is DeviceState.LEFT and means_to_return:
+            self._keep_outside(index)
 
     def _admit(self, index: int, peer: str) -> None:
         """Begin a report of a peer, unless the one at its index is of that peer."""

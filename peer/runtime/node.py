@@ -249,7 +249,7 @@ class Peer:
             if checkpoint is not None:
                 _resume(rounds, checkpoint)
             del checkpoint  # its model is large, and will soon be an old one
-            return await self._take_part(joining, context, rounds)
+            return await self._take_part(joining, context, rounds, teller)
 
     async def _follow_plan(self, joining: Joining, plan: Plan, index: int, teller: Teller) -> None:
         """Raise PlanChanged once a restarted node serves other values of the plan."""
@@ -397,7 +397,9 @@ class Peer:
             preparation.members, initial=initial.vector, carried=carried,
         )  # fmt: skip
 
-    async def _take_part(self, joining: Joining, context: PeerContext, rounds: Rounds) -> Result:
+    async def _take_part(
+        self, joining: Joining, context: PeerContext, rounds: Rounds, teller: Teller
+    ) -> Result:
         """Answer the others and run the rounds. Raises PlanChanged when there are more by now."""
         swarm, router = context.swarm, context.transport.router
         assert self._preparation is not None
@@ -411,7 +413,7 @@ class Peer:
         router.add(Observe, partial(self._reporter.observe, context))
         router.otherwise = refuse
         try:
-            result = await self._live(swarm, rounds, context.state)
+            result = await self._live(swarm, rounds, context.state, teller)
             if (longer := await joining.longer_plan(context.plan, context.index)) is not None:
                 self._plan = longer
                 raise PlanChanged
@@ -421,7 +423,9 @@ class Peer:
             if swarm.is_double:  # a copy of a state keeps the original's ports
                 context.state.keep_identity(joining.identity)
 
-    async def _live(self, swarm: Swarm, rounds: Rounds, state: StateDirectory) -> Result:
+    async def _live(
+        self, swarm: Swarm, rounds: Rounds, state: StateDirectory, teller: Teller
+    ) -> Result:
         """Run the rounds beside the tasks that keep the peer reachable; end them with it."""
         async with _hint_at_roles(rounds.learner), background() as start:
             start(swarm.run(), "swarm")
@@ -433,6 +437,11 @@ class Peer:
                 await swarm.rendezvous.report()
                 await self._reporter.end(result)
                 return result
+            except (asyncio.CancelledError, PlanChanged):
+                if rounds.plan.pace and not (self._is_stopping() or swarm.is_double):
+                    # A device that is lost right after its farewell would else seem stopped.
+                    await teller.end(Ending.INTERRUPTED)
+                raise
             finally:
                 # Tell the others while the sockets are still there, but not for long.
                 with suppress(TimeoutError, PanmeshError):

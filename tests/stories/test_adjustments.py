@@ -1,5 +1,7 @@
 """The operator edits keys of training and of waiting, and the federation keeps its models."""
 
+import asyncio
+
 import pytest
 
 from bootstrap.cli.status import look_without_tickets
@@ -185,3 +187,20 @@ async def test_a_node_without_tickets_has_a_status_and_names_a_fixed_key(tmp_pat
         said = said_of(await node.run(look_without_tickets(node.state)))
         assert said.code == 1
         assert "not running" in said.text
+
+
+@pytest.mark.parametrize("tickets", [True, False])
+@simulated
+async def test_a_device_that_is_lost_while_it_follows_an_edit_counts_as_dead(tmp_path, tickets):
+    async with World(tmp_path, tickets=tickets, keys=QUICK) as world:
+        *_, c = sites = world.join(*"abc")
+        await world.until(lambda: all(site.has_model for site in sites))
+        index = c.rounds.index
+        farewell = "c left" if tickets else f"peer {index} left"
+        await edit(world, FIRST)
+        async with asyncio.timeout(60):
+            while not world.node.logged(farewell):  # noqa: ASYNC110 - the very moment counts
+                await asyncio.sleep(0.0005)
+        world.cut(c)
+        await world.wait(75)
+        assert (await world.status()).blamed == {index}

@@ -42,6 +42,7 @@ OF_FLEETS = (
     960074,
     960268,
     970266,
+    972075,
 )
 """Most of these have shown a fault."""
 SEEDS = [*WITHOUT_FLEET, *OF_FLEETS]
