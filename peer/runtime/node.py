@@ -202,7 +202,7 @@ class Peer:
         state.condition.has_begun = False
         self._audit.name_of = names = Recipients(self._settings)
         joining = await joining_for(self._settings, state, self._context, self._shaper)
-        if not self._is_held_up:
+        if not self._is_held_up:  # such a start ends in `await_last_step`, before it needs floors
             check_floors = await self._in_worker(keep_floors, self._settings, state)
         names.credentials, self._recipients = joining.transport.credentials, names
         transport, checkpoint = joining.transport, state.newest()

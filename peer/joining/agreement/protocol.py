@@ -154,10 +154,11 @@ class Agreement:
                 raise RefusedError(Reason.GONE, "this device waits for the end of its training")
         return self.contacts.meet(request)
 
-    async def _try(self, check: Check, proposal: Encoding) -> None:
+    async def _check_proposal(self, check: Check, proposal: Encoding) -> None:
         """Check a proposal. That queues behind the training of a model alone, which may hang.
 
-        A paced peer then lets another one lead. It does so only once, because all may be as slow.
+        [choice] After `PATIENCE`, a paced peer lets another one lead. It does so only once, because
+        all may be as slow.
         """
         if self._plan.pace and not self._has_stepped_aside:
             self._steps_aside_at = time.monotonic() + PATIENCE
@@ -212,7 +213,7 @@ class Agreement:
         self.contacts.publish(leader=leader.record.peer)
         is_new = leader.standing.encoding not in ("", self.contacts.standing.encoding)
         if is_new and (proposal := await self._encoding_of(leader)) is not None:
-            await self._try(check, proposal)
+            await self._check_proposal(check, proposal)
             self._hold(proposal)
 
     async def _lead(self, check: Check) -> None:
@@ -275,7 +276,7 @@ class Agreement:
             raise UnreachableError("a summary is missing")
         valid = {i: s for i, d in sorted(digests.items()) if (s := known.get(d)) is not None}
         proposal = await self._merge(valid, peers)
-        await self._try(check, proposal)
+        await self._check_proposal(check, proposal)
         self._hold(proposal)
         self._merged = digests
 
