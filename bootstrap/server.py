@@ -222,7 +222,7 @@ class BootstrapNode:
             start(self._try_addresses(), "try-addresses")
             while not (self._exit_when_done and self._progress.is_concluded):
                 before = time.monotonic()
-                await asyncio.sleep(SWEEP)
+                await self._transport.activity.sleep(SWEEP)
                 if time.monotonic() > before + SWEEP + OVERSLEPT:
                     self._peers.excuse_silence()
                 self._sweep()

@@ -10,6 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from bootstrap.registry.bulletin import Bulletin
 from bootstrap.registry.device_log import DeviceLog
 from bootstrap.registry.encoding_store import EncodingStore
 from bootstrap.registry.entrance import Entrance
@@ -19,8 +20,10 @@ from bootstrap.registry.reachability import Reachability
 from bootstrap.registry.results import Results
 from peer.errors import RefusedError, UserError
 from peer.joining.agreement.requests import Roster, introduction
+from peer.network.swarm.rings import FEW
 from peer.network.transport.transport import Transport
 from peer.network.wire.messages import (
+    MAX_UPDATES,
     Announce,
     Conclusion,
     Done,
@@ -28,13 +31,13 @@ from peer.network.wire.messages import (
     Leave,
     Meet,
     Members,
+    PeerRecord,
     Reason,
     Reply,
     Share,
     Stage,
     State,
     Update,
-    fitting,
 )
 from peer.plan import Plan
 from peer.plan.history import former_digests
@@ -60,6 +63,12 @@ class RegisteredPeer:
     def present(self) -> bool:
         """Whether it is here: neither lost nor gone on purpose."""
         return self.update.state is State.ALIVE
+
+    def has_overtaken(self, record: PeerRecord, now: float) -> bool:
+        """Tell whether its last farewell has just come, ahead of an announcement of this record."""
+        own = self.update
+        is_older = record.peer == own.record.peer and record.incarnation < own.record.incarnation
+        return is_older and own.state is State.LEFT and own.status.done and now < self.seen + 1.0
 
 
 class Peers:
@@ -94,7 +103,8 @@ class Peers:
         self.devices = DeviceLog(plan, state)
         self.reachability = Reachability(transport, clock)
         self.encoding = EncodingStore(transport, state)
-        self._turn = 0
+        self._bulletin = Bulletin(self._update_if_present)
+        self._strain = transport.activity.strain
         self._lines: Counter[int] = Counter()
         transport.router.add(Announce, self._announce)
         transport.router.add(Meet, self._meet)
@@ -130,6 +140,10 @@ class Peers:
         record = entry.update.record
         return None if record.data in self.reachability.unanswered(record.peer) else record.peer
 
+    def _update_if_present(self, index: int) -> Update | None:
+        entry = self.registered.get(index)
+        return entry.update if entry is not None and entry.present else None
+
     def lose(self, index: int) -> None:
         """Count a peer as present no more, until it announces itself again."""
         entry = self.registered[index]
@@ -146,7 +160,7 @@ class Peers:
 
     def lose_the_silent(self) -> None:
         """Mark peers as absent that have not announced for long, or are no longer members."""
-        oldest = self._clock() - LOST_AFTER
+        oldest = self._clock() - LOST_AFTER - self._strain.allowance
         for index, entry in self.registered.items():
             if entry.present and (entry.seen < oldest or self._forgery(entry.update)):
                 self.lose(index)
@@ -210,6 +224,8 @@ class Peers:
         self.registered[record.index] = RegisteredPeer(update, self._clock())
         if before is None or not before.present:
             self._log("joined" if before is None else "returned", record.index)
+        if before is None or not before.present or before.update.record != record:
+            self._bulletin.post(record.index)
         self._note_result(update)
         self._save_registry()
 
@@ -225,11 +241,12 @@ class Peers:
     def _announce(self, request: Announce) -> Reply:
         record = request.update.record
         before = self.registered.get(record.index)
-        self.note(request.sender, request.update)
+        if before is None or not before.has_overtaken(record, self._clock()):
+            self.note(request.sender, request.update)
         elsewhere = None
         if before is not None and before.present and before.update.record.peer == record.peer:
             elsewhere = before.update if before.update.record.control != record.control else None
-        return self._known(to=request.sender, first=elsewhere)
+        return self._known(to=request.sender, first=elsewhere, least=FEW)
 
     def _meet(self, request: Meet) -> Reply:
         """Tell a peer that has no model yet where the others are."""
@@ -284,22 +301,14 @@ class Peers:
         """Return why a record is not what a member says of itself; empty when it is."""
         return "" if self._credentials is None else self._credentials.objection(update.record)
 
-    def _known(self, *, to: str, first: Update | None = None) -> Known:
-        """Return the present peers without the receiver; where they do not fit, the next few.
+    def _known(self, *, to: str, first: Update | None = None, least: int = MAX_UPDATES) -> Known:
+        """Return present peers other than the receiver: those new to it, and `least` at least.
 
         `first` is the receiver's own update, when it was at another address a moment ago.
         """
-        present = [
-            entry.update
-            for _, entry in sorted(self.registered.items())
-            if entry.present and entry.update.record.peer != to
-        ]
-        start = self._turn % max(1, len(present))
         own = [] if first is None else [first]
-        chosen = fitting([*own, *present[start:], *present[:start]])
-        if len(chosen) < len(own) + len(present):
-            self._turn += len(chosen) - len(own)
-        return Known(updates=chosen, unanswered=self.reachability.unanswered(to))
+        updates = self._bulletin.read(self.registry.index_of(to), own, least)
+        return Known(updates=updates, unanswered=self.reachability.unanswered(to))
 
     def _log(self, what: str, index: int) -> None:
         self._lines[index] += 1

@@ -108,7 +108,7 @@ class HealthFile:
                     report = self._report(facts)
                     await asyncio.to_thread(self._write, report, has_news=facts != written)
                     written = facts
-                await activity.pause(HEALTH_INTERVAL, RESTING_INTERVAL)
+                await activity.back_off(HEALTH_INTERVAL, RESTING_INTERVAL, RESTING_INTERVAL)
         except StateError as error:
             self.failure = error
             raise

@@ -36,6 +36,7 @@ from peer.joining.ways import joining_for
 from peer.learning.learner import Learner, local_state, restore
 from peer.learning.training.budget import spent_by
 from peer.metrics.rows import MetricRow
+from peer.network.swarm.rings import FEW
 from peer.network.swarm.swarm import Swarm
 from peer.network.transport.router import refuse, refuse_for_now
 from peer.network.wire.contents import contents_of
@@ -525,5 +526,9 @@ async def _remember(state: StateDirectory, swarm: Swarm) -> None:
         if records != written:
             state.remember(list(records.values()))
             written = records
-        await swarm.changed(60.0)
-        await asyncio.sleep(REMEMBER_INTERVAL)
+        roll = swarm.membership.roll
+        while swarm.membership.roll is roll:
+            await swarm.changed(60.0)
+            # A long list is written less often, so that a crowd's start costs each the same.
+            slowdown = swarm.transport.activity.strain.slowdown if swarm.is_crowd else 1.0
+            await asyncio.sleep(REMEMBER_INTERVAL * max(1.0, len(written) / FEW) * slowdown)

@@ -92,7 +92,7 @@ class Teller:
                     retry = LOOK
                 told = current
                 connected_at = self._transport.connected_at(address)
-            await self._transport.activity.pause(LOOK, RESTING_LOOK)
+            await self._transport.activity.back_off(LOOK, RESTING_LOOK, 2 * RESTING_LOOK)
 
     async def _tell(self, address: str, ending: Ending | None = None) -> None:
         """Tell a node the condition if it takes one and lacks it. Raises as a request does."""

@@ -42,7 +42,7 @@ from peer.data.dataset.card import ModelCard, card_fields, read_card
 from peer.data.dataset.splits import Sides
 from peer.errors import NewerReleaseError, StateError
 from peer.learning.training.budget import Spent
-from peer.network.swarm.membership import STRIDE
+from peer.network.swarm.beliefs import STRIDE
 from peer.network.wire.messages import Index, PeerId, PeerRecord
 from peer.storage.checkpoint import (
     CHECKPOINTS,

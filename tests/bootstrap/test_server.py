@@ -479,7 +479,7 @@ async def test_peer_health_tells_of_a_node_that_lives(tmp_path: Path) -> None:
 async def test_all_are_named_in_turn_where_they_do_not_fit(
     monkeypatch: pytest.MonkeyPatch, node: BootstrapNode
 ) -> None:
-    monkeypatch.setattr(peers, "fitting", lambda updates: tuple(updates)[:1])
+    monkeypatch.setattr("bootstrap.registry.bulletin.fitting", lambda updates: tuple(updates)[:1])
     async with asker(node, 1) as a, asker(node, 2) as b, asker(node, 3) as c:
         for each in (a, b, c):
             await each.enrol()

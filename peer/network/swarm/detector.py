@@ -19,6 +19,7 @@ from peer.network.swarm.view import GOSSIP, View
 from peer.network.transport.transport import RENDEZVOUS_TIMEOUT
 from peer.network.wire.address import Answer, deserted
 from peer.network.wire.messages import (
+    BARRIER_GREETING,
     GREETING,
     Done,
     Leave,
@@ -92,6 +93,8 @@ class Detector:
         """
         if request.update.record.peer != request.sender:
             raise RefusedError(Reason.BAD_REQUEST, "the update must be the sender's own")
+        if self._view.is_crowd:  # silence then confirms it, if the sender is gone too soon
+            self._view.hear([request.update], request.sender)
         for record in self._membership.living():
             if record.peer != request.sender:
                 continue
@@ -103,7 +106,7 @@ class Detector:
 
     async def _ping_for(self, request: PingRequest) -> Pong:
         """Ping a member for another. Raises RefusedError when it is unknown or does not answer."""
-        if (target := request.target) == GREETING.target:
+        if (target := request.target) in (GREETING.target, BARRIER_GREETING.target):
             return Pong(updates=())
         found = [m for m in self._view.members() if m.record.control == target]
         if not found:
@@ -131,7 +134,10 @@ class Detector:
             for peer in self._slow_members():
                 self._membership.reprieve(peer, time.monotonic())
             resting = self._transport.activity.is_resting
-            for target in self._membership.tick(time.monotonic(), resting=resting):
+            slowdown = self._transport.activity.strain.slowdown
+            for target in self._membership.tick(
+                time.monotonic(), resting=resting, slowdown=slowdown
+            ):
                 start(self._probe(target), f"probe-{target.index}")
             for address, double in self._view.duplicates.due():
                 looking = self._look_for_double(address, double.update, named=double.named)
@@ -140,7 +146,7 @@ class Detector:
             if self._transport.activity.is_resting:
                 await self._rest(start)
             else:
-                await asyncio.sleep(self._membership.tick_interval)
+                await self._transport.activity.sleep(self._membership.tick_interval)
 
     def _slow_members(self) -> list[str]:
         """Return the ids of those whose bytes arrive, although their answers are late."""
@@ -155,7 +161,7 @@ class Detector:
         await self._transport.activity.pause(0.0, seconds)
         self._membership.rested(min(due, time.monotonic()))
         # A handshake through a relay would outlast the first probe of the next round.
-        for record in self._membership.living():
+        for record in self._view.watched():
             self._transport.keep(record.control)
         successor = self._membership.successor()
         if successor is not None and self._transport.activity.is_resting:

@@ -1,7 +1,7 @@
 """How a peer finds the others, and says that it finishes or leaves.
 
 One loop for each bootstrap node announces this peer there. Another exchanges the whole membership
-with a random live peer, and with a random peer that a person named, that this peer remembers, or
+with a watched peer, and with a random peer that a person named, that this peer remembers, or
 that it declared dead: else the halves of a healed partition would never meet again.
 """
 
@@ -22,6 +22,7 @@ from peer.network.wire.address import dial_address, node_title
 from peer.network.wire.counters import Fault
 from peer.network.wire.messages import (
     DISPLACED,
+    MAX_UPDATES,
     Announce,
     Leave,
     Members,
@@ -36,6 +37,7 @@ if TYPE_CHECKING:
 
 
 from peer.network.swarm.mismatches import Mismatches
+from peer.network.swarm.rings import FEW
 from peer.network.swarm.view import View
 
 log = logging.getLogger(__name__)
@@ -52,6 +54,8 @@ STEADY = 5.0
 """Seconds between rendezvous otherwise."""
 RESTING = 14.0
 """Seconds between announcements at rest. Bootstrap nodes of all releases wait for 20."""
+STARVED = 10.0
+"""The most seconds between the announcements of a starved peer, which may be late on their way."""
 COMPARE = 600.0
 """Seconds between two exchanges with live peers at rest, when no view is likely to differ."""
 SLOWEST = 30.0
@@ -77,11 +81,11 @@ class Rendezvous:
     ) -> None:
         self._view, self._membership, self._transport = view, view.membership, view.transport
         self._mismatches, self._rng = mismatches, rng
-        self._bootstrap = [dial_address(address) for address in bootstrap]
+        self.nodes = [dial_address(address) for address in bootstrap]
         self._remembered = {record.index: record.control for record in remembered}
         self._lost: set[str] = set()
         """The bootstrap nodes that have not answered the last two announcements."""
-        self._is_back = {address: asyncio.Event() for address in self._bootstrap}
+        self._is_back = {address: asyncio.Event() for address in self.nodes}
         self._activity = view.transport.activity
         self._sought: dict[str, float] = {}
         """When each address without a live peer was last tried."""
@@ -96,6 +100,25 @@ class Rendezvous:
         """Cut short the pause before the next announcement: a lost bootstrap node is back."""
         for is_back in self._is_back.values():
             is_back.set()
+
+    async def learn_of_all(self) -> None:
+        """Ask the bootstrap nodes and watched peers whom they know, until that brings no news."""
+        while not self._membership.is_complete:
+            before = len(self._view.members())
+            watched = [record.control for record in self._view.watched()]
+            for address in [*self._draw(watched, 2), *self.nodes]:
+                if address not in self._lost:
+                    await self._ask_for_members(address)
+            if len(self._view.members()) <= before:
+                return
+
+    async def _ask_for_members(self, address: str) -> None:
+        if not self._membership.is_complete:
+            with suppress(UnreachableError, RefusedError, ProtocolError):
+                known, _ = await self._transport.request(
+                    address, Members(), timeout=RENDEZVOUS_TIMEOUT
+                )
+                self._view.hear(known.updates, address)
 
     async def report(self) -> None:
         """Announce this peer's last status until the bootstrap nodes have it, or count as lost.
@@ -113,7 +136,7 @@ class Rendezvous:
 
         with suppress(TimeoutError):
             async with asyncio.timeout(LAST_WORD):
-                await asyncio.gather(*map(tell, self._bootstrap), return_exceptions=True)
+                await asyncio.gather(*map(tell, self.nodes), return_exceptions=True)
 
     async def leave(self) -> None:
         """Tell the others that this peer leaves; takes a second at most.
@@ -124,12 +147,18 @@ class Rendezvous:
             return
         self._membership.leave()
         message = Leave(update=self._view.own)
-        living = [record.control for record in self._membership.living()]
-        addresses = self._draw(living, FAREWELLS) + self._bootstrap
+        told = self._view.dependants | {record.peer for record in self._view.watched()}
+        living = [record.control for record in self._membership.living() if record.peer in told]
+        addresses = self._draw(living, FAREWELLS) + self.nodes
         await asyncio.gather(
             *(self._transport.request(address, message, timeout=1.0) for address in addresses),
             return_exceptions=True,
         )
+
+    @property
+    def _node_timeout(self) -> float:
+        """Seconds that a bootstrap node has to answer. A whole crowd may be in its queue."""
+        return STARVED if self._view.is_crowd else RENDEZVOUS_TIMEOUT
 
     async def _announce(self, address: str) -> None:
         """Announce this peer to a bootstrap node at intervals, and take in whom the node knows."""
@@ -140,7 +169,7 @@ class Rendezvous:
             began = time.monotonic()
             try:
                 known, _ = await self._transport.request(
-                    address, Announce(update=self._view.own), timeout=RENDEZVOUS_TIMEOUT
+                    address, Announce(update=self._view.own), timeout=self._node_timeout
                 )
             except NotAdmittedError as error:
                 self._check_own_file()
@@ -170,13 +199,20 @@ class Rendezvous:
                 self._view.hear(known.updates, address, named=True)
                 if lost:
                     log.info("%s found again", node)
+                if lost and self._view.is_crowd:  # a lost answer may have had news
+                    await self._ask_for_members(address)
                 before, present = present, len(self._membership.living())
                 pause = STEADY if 0 < present == before else QUICK
+                if self._view.is_crowd and self._membership.is_complete:
+                    pause = STEADY
                 lost = refused = False
             # After one broken connection, the node must still get this peer's last status.
             (self._lost.add if lost and was_lost else self._lost.discard)(address)
             resting = 0.0 if lost else began + RESTING - time.monotonic()
-            await self._activity.pause(self._jittered(pause), resting, self._is_back[address])
+            longest = began + STARVED - time.monotonic()
+            await self._activity.back_off(
+                self._jittered(pause), resting, longest, self._is_back[address]
+            )
 
     async def _seek(self) -> None:
         """Exchange the membership with live peers, and look for those named, remembered or lost."""
@@ -192,9 +228,9 @@ class Rendezvous:
             lost -= {*living}
             is_resting = self._activity.is_resting
             chosen = self._next_sought(lost, SEEK_AT_ONCE if is_resting or not living else 1)
-            if not is_resting or time.monotonic() >= compared + COMPARE:
+            if time.monotonic() >= compared + (COMPARE if is_resting else self._between_views()):
                 compared = time.monotonic()
-                chosen += self._draw(living, 1)
+                chosen += self._draw([record.control for record in self._view.watched()], 1)
             admitted = await asyncio.gather(*(self._exchange_views(a) for a in chosen))
             if chosen and not living and not any(admitted) and not complained:
                 log.error(NOT_ADMITTED, "the known peers do")
@@ -204,7 +240,19 @@ class Rendezvous:
             else:
                 pause = QUICK if self._membership.living() else min(SLOWEST, pause * GROWTH)
             resting = self._jittered(SLOWEST if lost else COMPARE) if living else 0.0
-            await self._activity.pause(self._jittered(pause), resting)
+            await self._activity.back_off(self._jittered(pause), resting, SLOWEST)
+
+    def _between_views(self) -> float:
+        """Return the fewest seconds between two exchanges of views with live peers.
+
+        The longer a crowd's views are, the rarer they travel. Before the start they are urgent,
+        unless a bootstrap node tells who comes.
+        """
+        has_node = len(self._lost) < len(self.nodes)
+        if not self._view.is_crowd or not (has_node or self._view.own.status.reached):
+            return 0.0
+        size = min(len(self._membership.living()), MAX_UPDATES)
+        return STEADY * size / FEW * self._activity.strain.slowdown
 
     def _next_sought(self, lost: set[str], size: int) -> list[str]:
         """Return up to `size` addresses, by turns: those gone for good must not hide the others."""
@@ -238,7 +286,7 @@ class Rendezvous:
         except RefusedError as refusal:
             fatal = address in self._view.given
             # Where there is a bootstrap node, its members' weights count.
-            may_round = refusal.reason == Reason.MODEL_MISMATCH and (fatal or not self._bootstrap)
+            may_round = refusal.reason == Reason.MODEL_MISMATCH and (fatal or not self.nodes)
             if may_round and await self._mismatches.gives_way_to_peer(address):
                 return True
             await self._mismatches.judge(refusal, f"the peer at {address}", address, fatal=fatal)

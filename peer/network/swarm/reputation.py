@@ -33,6 +33,8 @@ class Reputation:
         self._scores = OffenceScores(limit)
         self._clock = clock
         transport.judge = self._offend
+        self.has_left_out = False
+        """Whether anybody has ever been left out."""
 
     def misbehaved(self, record: PeerRecord, detail: str, offence: Offence | None = None) -> None:
         """Count a peer's fault, log it once, and add the points of an `offence`."""
@@ -57,5 +59,6 @@ class Reputation:
     def _report_offence(self, culprit: str, name: str, detail: str, offence: Offence) -> None:
         seconds = self._scores.offend(culprit, offence, self._clock())
         if seconds:
+            self.has_left_out = True
             told = f"{name} is left out of exchanges for {seconds:.0f} s: {detail}"
             self._transport.blame(Fault.LEFT_OUT, ("left-out", culprit), told)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
 from peer.base.tasks import background
@@ -81,9 +81,20 @@ class Swarm(View):
         Raises UserError when this peer's plan, model or index does not fit the federation. After it
         has joined, such refusals are only counted and logged: one odd peer must not end others.
         """
-        async with background() as start:
-            self.rendezvous.begin(start)
-            await self._detector.run(start, self._formerly)
+        try:
+            async with background() as start:
+                self.rendezvous.begin(start)
+                await self._detector.run(start, self._formerly)
+        finally:
+            self._log.sum_up()
+
+    def close_spare_connections(self, partners: Iterable[int]) -> None:
+        """In a crowd, stay connected only to `partners`, the watched, the nodes and a few more."""
+        if self.is_crowd:
+            needed = {*self.rendezvous.nodes, *(record.control for record in self.watched())}
+            for partner in filter(None, map(self.member, partners)):
+                needed |= {partner.record.control, partner.record.data}
+            self.transport.close_spare(needed)
 
     def serve(self) -> None:
         """Answer the other peers from now on."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import time
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, TypeVar
@@ -12,8 +11,11 @@ from peer.base.tasks import wait_at_most
 from peer.errors import MisdirectedError, ProtocolError, UnreachableError
 from peer.network.security.offences import Offence
 from peer.network.swarm.duplicates import Duplicates
-from peer.network.swarm.membership import Change, Membership
+from peer.network.swarm.member import PRESENT, Change
+from peer.network.swarm.member_log import MemberLog
+from peer.network.swarm.membership import Membership
 from peer.network.swarm.reputation import Reputation
+from peer.network.swarm.rings import FEW
 from peer.network.transport.transport import Transport
 from peer.network.wire.address import is_key_address, place, remedy_for
 from peer.network.wire.counters import Fault
@@ -26,20 +28,11 @@ if TYPE_CHECKING:
 
 Item = TypeVar("Item")
 
-members_log = logging.getLogger("peer.network.swarm.members")
-"""Who comes and goes: n lines at each of n peers, which not everybody wants to see."""
-
 GOSSIP = 10
 """Updates that ride on a ping."""
-MEET_AT_ONCE = 64
-"""Peers that have not answered yet that are asked at a time, before the start."""
+LEAST_SAMPLE = 3
+"""With fewer peers, a single one could decide their median."""
 
-_LEVELS = {
-    Change.DEAD: logging.WARNING,
-    # A rumour of a departure is a suspicion until the peer itself is heard or asked.
-    Change.SUSPECTED: logging.DEBUG,
-    Change.REFUTED: logging.DEBUG,
-}
 _BREAKS = (
     Change.DEAD,
     Change.LEFT,
@@ -83,8 +76,12 @@ class View:
         """Whether this peer gives up its encoding for that of a bootstrap node's members."""
         self.passed_over: frozenset[int] = frozenset()
         """The peers that this one's rounds do not wait for, because they are late."""
+        self.dependants: set[str] = set()
+        """The ids of those that may wait for this peer's end, and must get its farewell."""
         self._waits: dict[asyncio.Timeout, int] = {}
         self._seen = self.membership.version
+        self._seen_roll = self.membership.roll
+        self._log = MemberLog()
         self._seen_own = self.membership.own
         self._changed = asyncio.Event()
 
@@ -98,15 +95,39 @@ class View:
         """Whether this peer's state directory is a copy of that of another, running process."""
         return self.duplicates.found
 
+    @property
+    def is_crowd(self) -> bool:
+        """Whether there are too many others to ask each, or to stay connected to each."""
+        return self.membership.is_crowd
+
+    def watched(self) -> list[PeerRecord]:
+        """Return the records of those that this peer probes by turns, by index."""
+        return [own.record for own in map(self.member, self.membership.watched()) if own]
+
+    def sample(self, indices: list[int]) -> list[int]:
+        """Return those of some members by which to judge how far they all are.
+
+        In a crowd these are the watched, because only their status is fresh.
+        """
+        if not self.is_crowd:
+            return indices
+        watched = sorted(set(self.membership.watched()).intersection(indices))
+        return watched if len(watched) >= LEAST_SAMPLE else indices[:FEW]
+
     def known(self, t: int) -> list[int]:
         """Return the sorted indices of the others in round `t`: alive or suspect, reachable."""
         return self.membership.known(t)
 
-    def met(self, t: int) -> list[int]:
-        """Return those of `known` that have answered at their addresses; some others are asked."""
+    def met(self, t: int, needed: int = 0) -> list[int]:
+        """Return those of `known` that have answered at their addresses; the others are asked.
+
+        In a crowd, only the watched must have answered. They change with every join, so they are
+        not asked before the `needed` number of peers is there.
+        """
         unreached = self.membership.unreached()
-        for index in unreached[:MEET_AT_ONCE]:
-            self.doubt(index)
+        if needed <= max(FEW, len(self.known(t))) + 1:
+            for index in unreached:
+                self.doubt(index)
         return [index for index in self.known(t) if index not in unreached]
 
     def is_unreachable(self, index: int) -> bool:
@@ -120,6 +141,8 @@ class View:
 
     def left_out(self) -> list[int]:
         """Return the sorted indices of those that are left out of exchanges now."""
+        if not self.reputation.has_left_out:
+            return []
         return [m.record.index for m in self.members() if self.reputation.left_out(m.record)]
 
     def member(self, index: int) -> Update | None:
@@ -132,11 +155,7 @@ class View:
 
     def index_of(self, who: str) -> int | None:
         """Return the index of a peer by its id or one of its addresses, None if it is unknown."""
-        for update in self.membership.members():
-            record = update.record
-            if who in (record.peer, record.control, record.data):
-                return record.index
-        return None
+        return self.membership.index_of(who)
 
     async def changed(self, timeout: float) -> None:  # noqa: ASYNC109 - a time-out is no error here
         """Wait until the membership or anyone's status changes, for at most `timeout` seconds."""
@@ -220,6 +239,10 @@ class View:
             if index in self.passed_over and wait.when() is None:
                 wait.reschedule(0)
 
+    def awaited(self) -> set[int]:
+        """Return the indices of those for which `unless_passed_over` waits at the moment."""
+        return set(self._waits.values())
+
     async def unless_passed_over(
         self, index: int, fetch: Callable[[int], Awaitable[Item]]
     ) -> Item | None:
@@ -267,7 +290,10 @@ class View:
 
     def living_at(self, address: str) -> PeerRecord | None:
         """Return the live peer that is believed to answer at an address."""
-        return next((r for r in self.membership.living() if r.control == address), None)
+        member = self.member(self.membership.roll.by_address.get(address, -1))
+        if member is None or member.state not in PRESENT or member.record.control != address:
+            return None
+        return member.record
 
     def misdirected(self, target: PeerRecord, address: str, error: MisdirectedError) -> None:
         """Count, and log once a peer, that another answers at the address of a member.
@@ -299,6 +325,7 @@ class View:
 
     def notify(self) -> None:
         """Log the membership's events, and wake the tasks that wait for a change."""
+        self._log.sum_up(time.monotonic())
         for change, record in self.membership.drain_events():
             if change is Change.UNREACHABLE:
                 where = " and ".join(map(place, self.membership.unanswered(record.peer)))
@@ -310,8 +337,7 @@ class View:
                     f"{self._title(record)} {fault}: {remedy_for(record.control)}",
                 )  # fmt: skip
             else:
-                level = _LEVELS.get(change, logging.INFO)
-                members_log.log(level, "%s %s", self._title(record), change)
+                self._log.note(self._title(record), change, time.monotonic())
             # Whoever waits for an answer from there waits in vain.
             if change in _BREAKS:
                 self._break(record)
@@ -320,7 +346,10 @@ class View:
             self._seen_own = self.own
             self.stir()
         if self.membership.version != self._seen:
-            self.stir()
+            # In a crowd there is always news of somebody's round, and nobody would come to rest.
+            if not self.is_crowd or self.membership.roll is not self._seen_roll:
+                self.stir()
+            self._seen_roll = self.membership.roll
             self._seen = self.membership.version
             self._changed.set()
             self._changed = asyncio.Event()

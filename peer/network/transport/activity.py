@@ -8,8 +8,19 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, Final
 
-from peer.base.tasks import wait_and_clear
-from peer.network.wire.messages import Await, Collect, Consult, Fetch, Lookup, Probe, Pull, Request
+from peer.base.tasks import wait_at_most
+from peer.network.transport.strain import Strain
+from peer.network.wire.messages import (
+    Await,
+    AwaitAll,
+    Collect,
+    Consult,
+    Fetch,
+    Lookup,
+    Probe,
+    Pull,
+    Request,
+)
 
 SETTLE: Final = 5.0
 """Seconds for which a node stays alert after something has happened."""
@@ -19,6 +30,8 @@ class Activity:
     """A node is *alert* while it works, and for a moment after any news. Otherwise it *rests*."""
 
     def __init__(self) -> None:
+        self.strain = Strain()
+        """How late the pauses end."""
         self._alert_until = time.monotonic() + SETTLE
         self._open_work = 0
         self._sleepers: dict[asyncio.Event, None] = {}
@@ -52,17 +65,49 @@ class Activity:
         """
         wake = wake or asyncio.Event()
         if not self.is_resting:
-            await wait_and_clear(wake, alert)
+            await self._wait(wake, alert)
             return
         self._sleepers[wake] = None
         try:
-            await wait_and_clear(wake, max(alert, resting))
+            await self._wait(wake, max(alert, resting))
         finally:
             del self._sleepers[wake]
+
+    async def back_off(
+        self, alert: float, resting: float, longest: float, wake: asyncio.Event | None = None
+    ) -> None:
+        """Do as `pause` does, but sleep on for up to `longest` seconds while this node starves."""
+        if self.is_resting:
+            await self.pause(alert, resting, wake)
+            return
+        wake = wake or asyncio.Event()
+        began = time.monotonic()
+        # The overload may end at any time, so a long pause is decided anew on the way.
+        while True:
+            seconds = min(alert * self.strain.slowdown, max(alert, longest))
+            left = began + seconds - time.monotonic()
+            if left <= 0 or not await self._wait(wake, min(left, 3 * alert)):
+                return
+
+    async def sleep(self, seconds: float) -> None:
+        """Sleep, at rest as well as otherwise."""
+        due = time.monotonic() + seconds
+        await asyncio.sleep(seconds)
+        self.strain.note(due, time.monotonic())
+
+    async def _wait(self, wake: asyncio.Event, seconds: float) -> bool:
+        """Sleep, and tell whether that was undisturbed by `wake`."""
+        due = time.monotonic() + seconds
+        await wait_at_most(wake, seconds)
+        if wake.is_set():
+            wake.clear()
+            return False
+        self.strain.note(due, time.monotonic())
+        return True
 
 
 def is_work(request: Request[Any]) -> bool:
     """Tell whether a round or a fit waits for the answer to a request."""
-    if isinstance(request, Probe | Lookup | Pull | Consult | Collect | Await):
+    if isinstance(request, Probe | Lookup | Pull | Consult | Collect | Await | AwaitAll):
         return request.wait > 0
     return isinstance(request, Fetch)

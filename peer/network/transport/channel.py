@@ -15,13 +15,17 @@ from collections.abc import Callable, Sequence
 import zmq
 
 from peer.base import traffic
+from peer.base.tasks import wait_at_most
 from peer.network.wire.messages import Buffer
 
 # As plain numbers: pyzmq's enums compute in Python.
 _EVENTS, _POLLIN, _NOBLOCK = int(zmq.EVENTS), int(zmq.POLLIN), int(zmq.NOBLOCK)
+_POLLOUT = int(zmq.POLLOUT)
 _MORE = _NOBLOCK | int(zmq.SNDMORE)
 _MESSAGES, _FRAMES = 16, 1000
 """What is received in one turn of the loop at most: a flood must not stop the other tasks."""
+_LOOK = 1.0
+"""Seconds after which a sender that waits for its connection tries again without being woken."""
 
 
 class Channel:
@@ -39,6 +43,9 @@ class Channel:
         self._frames: list[zmq.Frame] = []
         self._most = 0
         self._is_due = False
+        # A ROUTER says that it can send as long as any one of its receivers has room.
+        self._tells_of_room = socket.type == zmq.DEALER
+        self._has_room = asyncio.Event()
 
     async def serve(
         self, take: Callable[[list[zmq.Frame]], None], most_frames: Callable[[], int]
@@ -58,6 +65,10 @@ class Channel:
             await self._ended
         finally:
             self.stop()
+
+    def wake_senders(self) -> None:
+        """Let the senders that wait for a connection look at their `until` now."""
+        self._has_room.set()
 
     def stop(self) -> None:
         """Receive no more."""
@@ -83,6 +94,7 @@ class Channel:
                     self.socket.send(frame, _MORE, copy=False)
                 self.socket.send(frames[-1], _NOBLOCK, copy=False)
             except zmq.Again:
+                self._has_room.clear()
                 if self._loop.time() + pause > deadline:
                     raise TimeoutError from None
             except zmq.ZMQError:
@@ -94,13 +106,19 @@ class Channel:
             finally:
                 if self._has_input():
                     self._receive_soon()
-            await asyncio.sleep(pause)
+            if self._tells_of_room:
+                await wait_at_most(self._has_room, min(_LOOK, deadline - self._loop.time()))
+            else:
+                await asyncio.sleep(pause)
             if until():
                 return False
             pause = min(2 * pause, 0.05)
 
     def _has_input(self) -> bool:
-        return self._ended is not None and bool(int(self.socket.get(_EVENTS)) & _POLLIN)
+        events = 0 if self._ended is None else int(self.socket.get(_EVENTS))
+        if events & _POLLOUT:
+            self._has_room.set()
+        return bool(events & _POLLIN)
 
     def _receive_soon(self) -> None:
         def due() -> None:

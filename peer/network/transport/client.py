@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import math
 from collections import OrderedDict
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import ExitStack
 from functools import partial
 from typing import Any, Protocol
@@ -44,6 +45,8 @@ from peer.network.wire.messages import (
 
 MAX_LINKS = 512
 """Connections to others that are kept open; the least recently used is closed first."""
+SPARE_LINKS = 16
+"""[choice] Connections that stay open in a crowd only because they were used last."""
 IDLE_LINK = 120.0
 """Seconds after which an unused connection is closed."""
 HASTY = 3.0
@@ -69,7 +72,7 @@ class Client:
         self._retired: dict[Link, None] = {}
         """Connections that are used no more, and are closed as soon as nobody waits on them."""
         self._set_aside: dict[str, Link] = {}
-        """Tunnels that fell silent. They may be dead or slow, so an answer brings them back."""
+        """Connections that fell silent. They may be dead or slow, so an answer brings them back."""
         self._is_closing = False
 
     async def request(
@@ -88,6 +91,9 @@ class Client:
         link: Link | None = None
 
         def is_excused(overdue: float) -> bool:
+            grace = 0.0 if link is None else link.grace.at(loop.time())
+            if max(overdue, 0.0) < max(grace, self._endpoint.activity.strain.allowance):
+                return True
             if seconds < HASTY or isinstance(request, Ping | PingRequest):
                 return False
             if link is not None and link.is_delivering(pending, overdue, loop.time()):
@@ -96,7 +102,7 @@ class Client:
 
         try:
             async with time_limit(seconds, is_excused):
-                link = await self._link(address)
+                link = await self._link(address, is_member=bool(of))
                 link.pending[number] = pending
                 link.used = started
                 leaves = self._endpoint.shaper is None or await self._endpoint.shaper.leave(
@@ -104,12 +110,13 @@ class Client:
                 )
                 if leaves:
                     await self._endpoint.send(
-                        link.channel, address, request, [header], seconds, until=pending.reply.done
+                        link.channel, address, request, [header], math.inf, until=pending.reply.done
                     )
                 if link.tunnel is not None and link.tunnel.splice is not None:
                     # Not earlier: the bytes of the handshake belong to no reply.
                     link.tunnel.splice.on_bytes = partial(self._count_bytes, link)
                 reply, chunks = await pending.reply
+                link.grace.note(started + seconds, loop.time())
                 payload = sum(map(len, chunks))
                 if self._endpoint.shaper and not await self._endpoint.shaper.arrive(
                     address, payload
@@ -119,6 +126,7 @@ class Client:
             silence = f"no answer from {shown_address(address)} within {seconds:.3g} s"
             if link is None or link.heard >= started:
                 raise UnreachableError(silence) from None
+            link.missed = link.missed or started + seconds
             raise self._give_up(link, silence) from None
         finally:
             if link is not None:
@@ -146,13 +154,20 @@ class Client:
         if (link := self._links.get(address)) is not None:
             link.used = asyncio.get_running_loop().time()
 
+    def close_spare(self, needed: Collection[str]) -> None:
+        """See `Transport.close_spare`."""
+        spare = [link for link in self._links.values() if link.address not in needed]
+        for link in spare[:-SPARE_LINKS]:
+            if not link.pending:
+                self._retire(link)
+
     def close(self) -> None:
         """Fail the requests that wait, and refuse further ones."""
         for link in [*self._links.values(), *self._retired, *self._set_aside.values()]:
             link.fail(UnreachableError("the transport is closed"))
         self._is_closing = True
 
-    async def _link(self, address: str) -> Link:
+    async def _link(self, address: str, *, is_member: bool) -> Link:
         """Return the connection to `address`, made now if need be."""
         if self._is_closing:
             raise UnreachableError("the transport is closed")
@@ -171,14 +186,14 @@ class Client:
                 raise UnreachableError(error.message) from None
             # While the name was looked up another request may have made the connection.
             if address not in self._links:
-                self._add_link(address, HostPort(host, target.port).url)
+                self._add_link(address, HostPort(host, target.port).url, is_member=is_member)
         self._links.move_to_end(address)
         return self._links[address]
 
-    def _add_link(self, address: str, url: str) -> Link:
+    def _add_link(self, address: str, url: str, *, is_member: bool = False) -> Link:
         while len(self._links) >= MAX_LINKS:
             self._retire(next(iter(self._links.values())))
-        link = self._links[address] = self._connect(address, url)
+        link = self._links[address] = self._connect(address, url, is_member=is_member)
         collect = link.channel.serve(partial(self._collect, link), link.most_frames)
         self._endpoint.spawn(collect, f"collect-{address}")
         return link
@@ -224,20 +239,21 @@ class Client:
     def _give_up(self, link: Link, silence: str) -> UnreachableError:
         """Act on a connection that was silent for a whole request, and return the error."""
         why = self._complaint(link)
-        if why or link.tunnel is None:
+        now = asyncio.get_running_loop().time()
+        if why:
             self._retire(link)
-        # On a long way through a relay, a ping ends before the handshake does.
-        elif asyncio.get_running_loop().time() > link.tunnel.opened + HANDSHAKE:
-            self._doubt_tunnel(link)
+        # On a long way or a busy machine, a ping ends before the handshake does.
+        elif now > (link.opened if link.tunnel is None else link.tunnel.opened) + HANDSHAKE:
+            self._doubt(link)
         if not why:
             return SilentError(silence)
         failure = NotAdmittedError if why == NOT_ADMITTED else UnreachableError
         return failure(f"{silence}: {why}")
 
-    def _doubt_tunnel(self, link: Link) -> None:
+    def _doubt(self, link: Link) -> None:
         """Have the next request seek a new way, unless this silent one is known to be slow.
 
-        On a full link a new tunnel would only be slower, with its many round trips.
+        On a full link a new connection would only be slower, with its many round trips.
         """
         is_slow = link.address in self._endpoint.arrivals.slow(asyncio.get_running_loop().time())
         if is_slow or self._links.get(link.address) is not link:
@@ -251,12 +267,15 @@ class Client:
         now = asyncio.get_running_loop().time()
         if link.inflow.add(size, now):
             self._endpoint.arrivals.note_trickle(link.address, now)
+        self._bring_back(link)
+
+    def _bring_back(self, link: Link) -> None:
         if self._set_aside.get(link.address) is link:
             if link.address in self._links:
                 self._retire(self._links[link.address])
             self._links[link.address] = self._set_aside.pop(link.address)
 
-    def _connect(self, address: str, url: str) -> Link:
+    def _connect(self, address: str, url: str, *, is_member: bool) -> Link:
         """Return a new connection. Raises UnreachableError when too many files are open."""
         with ExitStack() as undone:
             try:
@@ -270,14 +289,19 @@ class Client:
                 key = key_of(address)
                 if self._endpoint.credentials is not None and key is not None:
                     present(self._endpoint.credentials, dealer, key)
-                monitor = observe(dealer, encrypted=self._endpoint.credentials is not None)
+                encrypted = self._endpoint.credentials is not None
+                # A monitor doubles the cost, and without keys no member's handshake can fail.
+                monitor = (
+                    observe(dealer, encrypted=encrypted) if encrypted or not is_member else None
+                )
             except zmq.ZMQError as error:
                 raise UnreachableError(f"no connection: {error.strerror}") from None
             undone.pop_all()
-        self._endpoint.adopt(monitor)
+        if monitor is not None:
+            self._endpoint.adopt(monitor)
         dealer.connect(url)
         now = asyncio.get_running_loop().time()
-        return Link(address, self._endpoint.channels[dealer], used=now, monitor=monitor)
+        return Link(address, self._endpoint.channels[dealer], used=now, monitor=monitor, opened=now)
 
     def _collect(self, link: Link, frames: list[zmq.Frame]) -> None:
         if link.monitor is not None and self._endpoint.credentials is None:
@@ -287,6 +311,7 @@ class Client:
             link.monitor = None
         link.heard = asyncio.get_running_loop().time()
         link.inflow.partial = 0
+        self._bring_back(link)
         self._deliver(link, frames[0].buffer, [chunk.buffer for chunk in frames[1:]])
 
     def _deliver(self, link: Link, header: memoryview, chunks: list[memoryview]) -> None:
@@ -315,9 +340,12 @@ class Client:
             self._retire(link)
             return
         pending = link.pending.get(reply.id)
+        missed, link.missed = link.missed, None
         if pending is None or pending.reply.done():
             self._endpoint.counters.fault(Fault.LATE)
-            if link.tunnel is not None and isinstance(reply, Pong):
+            if missed is not None:
+                link.grace.note(missed, link.heard)
+            if isinstance(reply, Pong):
                 self._endpoint.arrivals.note_slow(link.address, link.heard)
             return
         if pending.of not in (None, reply.sender):

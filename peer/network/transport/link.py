@@ -18,6 +18,9 @@ from peer.network.wire.messages import CHUNK, Reply
 
 LOOK: Final = 1.0
 """Seconds by which a time limit is put off at a time."""
+LONGEST_GRACE: Final = 10.0
+GRACE_LASTS: Final = 30.0
+"""[choice] A late answer earns the next ones so many seconds at most, and does for so long."""
 
 
 class Metered(Protocol):
@@ -48,6 +51,24 @@ class Pending:
     reply: asyncio.Future[tuple[Reply, list[memoryview]]]
 
 
+@dataclass
+class Grace:
+    """What the late answers on a connection add to its time limits. Times are monotonic seconds."""
+
+    seconds: float = 0.0
+    until: float = -math.inf
+
+    def note(self, deadline: float, now: float) -> None:
+        """Note an answer that has come `now`, and was due at a `deadline` without any grace."""
+        self.seconds = min(max(self.at(now) / 2, 2 * (now - deadline)), LONGEST_GRACE)
+        if now > deadline:
+            self.until = now + GRACE_LASTS
+
+    def at(self, now: float) -> float:
+        """Return the seconds by which an answer may be late `now`."""
+        return self.seconds if now < self.until else 0.0
+
+
 @dataclass(eq=False)
 class Link:
     """The connection to one address; `heard` and `used` are the times of its last traffic."""
@@ -56,10 +77,13 @@ class Link:
     channel: Channel
     used: float
     monitor: zmq.asyncio.Socket | None = None
+    opened: float = -math.inf
     heard: float = -math.inf
     pending: dict[int, Pending] = field(default_factory=dict)
     tunnel: Tunnel | None = None
     inflow: Inflow = field(default_factory=Inflow)
+    grace: Grace = field(default_factory=Grace)
+    missed: float | None = None  # the first deadline that has passed since anything was heard
 
     @property
     def socket(self) -> zmq.Socket[bytes]:
@@ -81,6 +105,7 @@ class Link:
         for pending in self.pending.values():
             if not pending.reply.done():
                 pending.reply.set_exception(error)
+        self.channel.wake_senders()
 
 
 def most_chunks(payload: int) -> int:

@@ -9,7 +9,8 @@ Known traps, and what is done about them:
 - A send that blocks makes all later ones of the same socket wait: all sends are non-blocking and
   tried again, each by its own task and for a bounded time.
 - A connection to a host that vanished looks open for minutes: after a request during which nothing
-  was heard, the next one to that address makes a new connection.
+  was heard, the next one to that address makes a new connection. A late answer brings the old
+  one back.
 - libzmq resolves names in its only I/O thread: names are resolved before they reach it.
 - CURVE without ZAP admits any key, and a context has one ZAP handler: a transport with credentials
   has a context and a `ZapHandler` of its own.
@@ -21,7 +22,7 @@ Known traps, and what is done about them:
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any, Self, cast
 
@@ -157,6 +158,7 @@ class Transport(Endpoint):
         RefusedError for a refusal, ProtocolError for an answer that the protocol does not allow,
         and UserError once this peer's own federation file does not admit it.
 
+        The `timeout` grows while this process is starved, and after late answers from `address`.
         Through tunnels, a `timeout` of three seconds or more is put off while replies trickle in,
         except for pings. `peer.network.transport.arrivals` has the bounds.
         """
@@ -176,12 +178,16 @@ class Transport(Endpoint):
         """Count the connection to `address` as used now, so that it is not closed as idle."""
         self._client.keep(address)
 
+    def close_spare(self, needed: Collection[str]) -> None:
+        """Close the idle connections, but for those to `needed` addresses and the few used last."""
+        self._client.close_spare(needed)
+
     async def what_answers(self, address: str, seconds: float) -> Answer:
         """Return `peer.network.wire.address.what_answers`; of a key address, whether a way led
         there."""
         if self._dialer is not None and is_key_address(address):
             return Answer.ZEROMQ if self._dialer.has_reached(address) else Answer.NOTHING
-        return await what_answers(address, seconds)
+        return await what_answers(address, seconds + self.activity.strain.allowance)
 
     def _addresses(self) -> tuple[str, str]:
         """Return the control and the data address that others are told to dial."""

@@ -464,6 +464,21 @@ class Await(Request[Reached]):
     wait: Annotated[float, Field(ge=0, le=60)]
 
 
+class AwaitAll(Request[Reached]):
+    """Answer when all peers but the `excused` have finished `round`, or refuse after `wait` s.
+
+    With `branch`, only those count that are below you in the tree of `peer.rounds.live.barrier`,
+    and you. The status of the reply has the last round that they have all finished. Earlier
+    releases do not know this kind: see `BARRIER_GREETING`.
+    """
+
+    kind: Literal["await-all"] = "await-all"
+    round: Round
+    wait: Annotated[float, Field(ge=0, le=60)]
+    branch: bool
+    excused: Indices = ()
+
+
 class _WithSummary(Message):
     # Release 5db6c07 refuses the key, even if it is empty.
     summary: Annotated[SummaryValues, Field(exclude_if=lambda values: not values)] = ()
@@ -686,6 +701,8 @@ class Refused(Reply):
 GREETING: Final = PingRequest(target="tcp://agreement.invalid:0")
 """Asks whether a node knows `Meet`, which an empty `Pong` confirms; nobody dials the target. An
 earlier release counts an unknown kind of message as an offence, but only refuses this one."""
+BARRIER_GREETING: Final = PingRequest(target="tcp://barrier.invalid:0")
+"""Asks in the same way whether a peer knows `AwaitAll`."""
 
 
 def plan_text(plan: Plan) -> str:

@@ -232,7 +232,9 @@ class Coordinated(LiveRounds):
 
     def _have_others_begun(self) -> bool:
         """Tell whether the rounds are running, so that a newcomer only waits for the next one."""
-        return any(status.reached for status in in_the_rounds(self.plan, self.swarm).values())
+        return any(
+            status.reached for status in in_the_rounds(self.plan, self.swarm, whole=True).values()
+        )
 
     async def _report(self, wait: float) -> Task | None:
         """Report to the coordinator and return its task. Raises like a request."""

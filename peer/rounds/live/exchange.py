@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -34,21 +33,17 @@ from peer.network.transport.transport import Transport
 from peer.network.wire.messages import (
     CHUNK,
     MAX_UPDATES,
-    Await,
     Consult,
     Lookup,
     Model,
-    PeerRecord,
     Probe,
     Pull,
-    Reached,
     Reason,
     ReplyT,
     Request,
     Response,
     Sketches,
     State,
-    Status,
     Summary,
     split,
 )
@@ -58,7 +53,7 @@ from peer.plan import Plan
 from peer.rounds import rules
 from peer.rounds.directory import Entry, collect, read_entries, reply_with
 from peer.rounds.finisher import PLAIN, Experience, Finisher
-from peer.rounds.live.lateness import in_the_rounds
+from peer.rounds.live.barrier import Barrier
 from peer.rounds.live.snapshots import PATIENCE, Snapshot, SnapshotStore
 
 if TYPE_CHECKING:
@@ -161,10 +156,7 @@ class SnapshotExchange:
         self._followed: _Followed | None = None
         self._pulls = asyncio.Semaphore(PULLS_AT_ONCE)
         self._deadline = 0.0
-        self._overdue: set[tuple[int, str]] = set()
-        self._shown: dict[int, tuple[PeerRecord, int]] = {}
-        """The round of each peer's last snapshot: it has finished those before, and need not be
-        asked."""
+        self.barrier = Barrier(plan, swarm, snapshots, self._ask)
         values = initial.size + (trainable if plan.matching.evidence == "exact" else 0)
         size = values * WIDTH[plan.network.precision]
         transport.allow(Allowance.of_snapshots(size, plan.network.history))
@@ -226,7 +218,7 @@ class SnapshotExchange:
     def serve(self, on_asked: Callable[[int], None]) -> None:
         """Answer others from now on; `on_asked` gets the round of every snapshot that they want."""
         self._on_asked, router = on_asked, self._transport.router
-        router.add(Await, self._answer_await)
+        self.barrier.serve(router)
         if self._plan.by_sums:
             return
         router.add(Probe, self._answer_probe)
@@ -267,12 +259,6 @@ class SnapshotExchange:
     async def _answer_consult(self, request: Consult) -> Summary:
         snapshot = await self._snapshot_for(request)
         return Summary(**self._finisher.to_wire(snapshot.summary, request))
-
-    async def _answer_await(self, request: Await) -> Reached:
-        await self._snapshots.wait_until(
-            lambda: self._snapshots.status.finished >= request.round, request.wait
-        )
-        return Reached(status=self._snapshots.status)
 
     async def gather(
         self, indices: Iterable[int], fetch: Callable[[int], Awaitable[Item | None]]
@@ -434,100 +420,6 @@ class SnapshotExchange:
         decode = partial(dequantise, chunks, self._start, self._size, network.norm_limit)
         return decode() if self._size <= INLINE else await asyncio.to_thread(decode), g
 
-    async def wait_for_all(self, round_: int, seconds: float) -> bool:
-        """Return whether all live peers of `round_` finished it in `seconds`.
-
-        Nobody waits for a peer that is overdue or gives invalid answers.
-        """
-        deaf: set[int] = set()
-
-        async def ask(index: int) -> None:
-            try:
-                status = await self._progress_of(index, round_, self._wait)
-            except ProtocolError:
-                deaf.add(index)
-            except (RefusedError, UnreachableError):
-                pass  # busy, starting or gone: membership says which of it before long
-            else:
-                if status.finished >= round_:
-                    return
-            await self._swarm.changed(0.2)
-
-        try:
-            async with asyncio.timeout(seconds):
-                while waiting := self._behind(round_) - deaf:
-                    asks = (self._swarm.unless_passed_over(j, ask) for j in sorted(waiting))
-                    await asyncio.gather(*asks)
-        except TimeoutError:
-            return False
-        return True
-
-    async def progress(self) -> list[Status]:
-        """Return each live peer's own status; nothing unless half of them answer.
-
-        [choice] When more than half have answered in the time of four pings, the rest is given up:
-        one of them may be dead and not noticed yet.
-        """
-        asked = in_the_rounds(self._plan, self._swarm)
-        heard: list[Status] = []
-
-        async def ask(index: int) -> None:
-            with suppress(ProtocolError, RefusedError, UnreachableError):
-                heard.append(await self._progress_of(index, 0, 0.0))
-
-        async with asyncio.TaskGroup() as group:
-            tasks = [group.create_task(ask(index), name=f"progress-{index}") for index in asked]
-            if tasks:
-                await asyncio.wait(tasks, timeout=4 * self._plan.network.probe_timeout)
-            if 2 * len(heard) > len(asked):
-                for task in tasks:
-                    task.cancel()
-        return heard if 2 * len(heard) >= len(asked) else []
-
-    async def _progress_of(self, index: int, round_: int, wait: float) -> Status:
-        """Return a peer's status once it has finished `round_`, or after `wait` seconds.
-
-        Raises like a request; a ProtocolError is noted as the peer's offence.
-        """
-        try:
-            reply, _ = await self._ask(index, "control", Await(round=round_, wait=wait), 0)
-            if reply.status.reached > self._plan.horizon:
-                raise ProtocolError(f"beyond round {self._plan.horizon}")
-        except ProtocolError as error:
-            self._swarm.misbehaved(index, str(error), Offence.MALFORMED)
-            raise
-        self._swarm.note_status(index, reply.status)
-        return reply.status
-
-    async def wait_for_stragglers(self, round_: int) -> None:
-        """Wait until all have finished `round_`, and for one `round_timeout` at most."""
-        if not await self.wait_for_all(round_, self._plan.network.round_timeout):
-            for index in self._behind(round_):
-                self._give_up(index, "await")
-
-    def _behind(self, round_: int) -> set[int]:
-        return {
-            index
-            for index in self._swarm.trusted(round_)
-            if (member := self._swarm.member(index))
-            and index not in self._swarm.passed_over
-            and member.status.finished < round_
-            and not self._is_beyond(member.record, round_)
-        } - {index for index, _ in self._overdue}
-
-    def _is_beyond(self, record: PeerRecord, round_: int) -> bool:
-        who, shown = self._shown.get(record.index, (None, 0))
-        return shown > round_ and who == record
-
-    def _give_up(self, index: int, kind: str) -> None:
-        """Note that a live peer delivered nothing for a whole `round_timeout`.
-
-        [choice] It takes part as before, but until it delivers again it gets `request_timeout`
-        only: else one peer that only answers pings would cost every round that time.
-        """
-        self._overdue.add((index, kind))
-        self._swarm.overdue(index, f"did not deliver in {self._plan.network.round_timeout:g} s")
-
     @property
     def _wait(self) -> float:
         return min(PATIENCE, self._plan.network.request_timeout / 2)
@@ -554,7 +446,7 @@ class SnapshotExchange:
             raise
         self._swarm.answered(index, address)
         if isinstance(reply, Sketches | Model):
-            self._shown[index] = member.record, reply.round
+            self.barrier.note_finished(member.record, reply.round - 1)
         return reply, chunks
 
     async def _persist(
@@ -566,7 +458,7 @@ class SnapshotExchange:
         snapshot, or if it is overdue, one `request_timeout`. An invalid answer ends the repetition.
         """
         end = asyncio.get_running_loop().time() + self._plan.network.request_timeout
-        patient = self._staleness == 0 and not newest and (index, kind) not in self._overdue
+        patient = self._staleness == 0 and not newest and (index, kind) not in self.barrier.overdue
         if patient:
             end = max(end, self._deadline)
         try:
@@ -574,10 +466,10 @@ class SnapshotExchange:
                 item = await self._ask_until(end, index, ask, newest=newest)
         except TimeoutError:
             if patient:
-                self._give_up(index, kind)
+                self.barrier.give_up(index, kind)
             return None
         if item is not None:
-            self._overdue -= {(index, kind), (index, "await")}
+            self.barrier.overdue -= {(index, kind), (index, "await")}
         return item
 
     async def _ask_until(

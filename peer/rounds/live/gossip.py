@@ -87,7 +87,7 @@ class GossipRounds(LiveRounds):
             finisher=finisher,
         )
         self._laggards = Laggards(
-            context, self._lateness, self.exchange.progress, self.pace.is_hurried
+            context, self._lateness, self.exchange.barrier.progress, self.pace.is_hurried
         )
         self._notes: dict[str, Any] = {}
 
@@ -185,8 +185,8 @@ class GossipRounds(LiveRounds):
         return await self._keep_up(finished + 1)
 
     def _living(self) -> list[Status]:
-        """Return the status of every live peer."""
-        return self._statuses(self.swarm.known(self.plan.horizon))
+        """Return the status of every live peer, or in a crowd of a sample."""
+        return self._statuses(self.swarm.sample(self.swarm.known(self.plan.horizon)))
 
     def _is_begun(self, t: int) -> bool:
         """Tell whether another peer has begun round t or a later one, and needs this one for it."""
@@ -215,9 +215,12 @@ class GossipRounds(LiveRounds):
         needed = 2 if restarted and not self.plan.n else self._quorum
         alone_after = 3 * self.plan.network.request_timeout if restarted else math.inf
         while True:
-            met = self._statuses(self.swarm.met(self.plan.horizon))
-            if any(status.published or status.done for status in met):
-                begun_at = min(begun_at, now())
+            met = self.swarm.met(self.plan.horizon, needed)
+            answered = self._statuses(set(met).intersection(self.swarm.membership.watched()))
+            if begun_at == math.inf and any(own.published or own.done for own in answered):
+                if self.swarm.is_crowd:  # no single message names all of its members
+                    await self.swarm.rendezvous.learn_of_all()
+                begun_at = now()
             if self._may_begin(needed, len(met) + 1, now() - started, now() - begun_at):
                 return
             if self._is_over() and self._alone:
@@ -231,7 +234,8 @@ class GossipRounds(LiveRounds):
                 log.warning("no other peer of this federation found; continuing alone")
                 return
             if now() >= told_at:
-                text = f"waiting for the start: {len(met) + 1} of {needed} present"
+                present = self.swarm.known(self.plan.horizon) if self.swarm.is_crowd else met
+                text = f"waiting for the start: {len(present) + 1} of {needed} present"
                 self.state.condition.note(Cause.AWAITS_START, text)
                 log.info("%s", text)
                 told_at = now() + 15
@@ -241,7 +245,7 @@ class GossipRounds(LiveRounds):
         """Tell whether this peer begins with the devices that it has `met`, itself included. It has
         `waited` so many seconds, and has known that others have begun for `since_begun` of them."""
         # Without n, the first to answer may be newcomers, too, while others have long begun.
-        everyone = 1 if self.plan.n else len(self._living()) + 1
+        everyone = 1 if self.plan.n else len(self.swarm.known(self.plan.horizon)) + 1
         if not Quorum(1, everyone, ACQUAINTANCE).is_met(met, waited):
             return False
         heard_of = len(self.swarm.members()) + 1
@@ -287,7 +291,7 @@ class GossipRounds(LiveRounds):
                     return first
 
     async def _reached(self) -> list[int]:
-        return [status.reached for status in await self.exchange.progress()]
+        return [status.reached for status in await self.exchange.barrier.progress()]
 
     async def _skip_to(self, t: int) -> None:
         """Declare that this peer has no snapshots of rounds before `t`: nobody waits for them."""
@@ -355,7 +359,7 @@ class GossipRounds(LiveRounds):
         is_needed = not (self._alone or self.snapshots.is_aside)
         if self.plan.lockstep and is_needed and t > self.plan.network.history:
             # The oldest snapshot must not be dropped while another peer still needs it.
-            await self.exchange.wait_for_stragglers(t - self.plan.network.history)
+            await self.exchange.barrier.wait_for_stragglers(t - self.plan.network.history)
         self.exchange.begin_round()
         snapshot, own = await self._in_worker(self._snapshot, t, encoded)
         await self.snapshots.publish(snapshot)
@@ -408,6 +412,7 @@ class GossipRounds(LiveRounds):
             self._work.reopen()
         if is_large(state.own.nbytes):
             state.own = await self._in_worker(self._set_aside, state.own)
+        self.swarm.close_spare_connections(self._matcher.bag)
         finished = max(end.t, self.status.finished)  # a made-up round is one that it has skipped
         await self._advance(self._recorder.status(finished, self._scores, published=end.t))
 
@@ -478,6 +483,6 @@ class GossipRounds(LiveRounds):
         await self._in_worker(self._recorder.write_model, self.learner, self._exported)
         self._recorder.write_account()
         linger = self.plan.network.linger
-        if not await self.exchange.wait_for_all(last, linger):
+        if not await self.exchange.barrier.wait_for_end(linger):
             log.info("other peers have not finished after %g s; leaving", linger)
         self._recorder.write_account()

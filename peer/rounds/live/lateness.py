@@ -66,9 +66,13 @@ class _Step:
     is_outpaced: bool = False
 
 
-def in_the_rounds(plan: Plan, swarm: Swarm) -> dict[int, Status]:
-    """Return the status of the other devices by index, but for those that have stepped aside."""
-    members = filter(None, map(swarm.member, swarm.trusted(max(1, plan.horizon - 1))))
+def in_the_rounds(plan: Plan, swarm: Swarm, *, whole: bool = False) -> dict[int, Status]:
+    """Return the status of the other devices by index, but for those that have stepped aside.
+
+    Of a crowd there is only a sample, unless the `whole` of it is wanted.
+    """
+    indices = swarm.trusted(max(1, plan.horizon - 1))
+    members = filter(None, map(swarm.member, indices if whole else swarm.sample(indices)))
     return {member.record.index: member.status for member in members}
 
 

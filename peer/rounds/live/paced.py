@@ -139,7 +139,7 @@ class PacedRounds(GossipRounds):
 
     async def _newest_models(self, front: int) -> dict[int, Vector]:
         """Choose whom to follow, and return the models [e] of those that it may adopt, by peer."""
-        others = in_the_rounds(self.plan, self.swarm)
+        others = in_the_rounds(self.plan, self.swarm, whole=True)
         begun = [index for index, status in others.items() if status.reached]
         # A bag from before the first usable model may be from before the groups have parted.
         bag = self._matcher.bag.intersection(begun if self.state.has_usable else ())
@@ -156,7 +156,11 @@ class PacedRounds(GossipRounds):
     def _known_in(self, t: int) -> list[int]:
         if not (self.snapshots.is_aside and self._followed):
             return super()._known_in(t)
-        return [index for index in in_the_rounds(self.plan, self.swarm) if index in self._followed]
+        return [
+            index
+            for index in in_the_rounds(self.plan, self.swarm, whole=True)
+            if index in self._followed
+        ]
 
     async def _add_up(self, request: program.AddUp) -> Mean | None:
         if not self.snapshots.is_aside:

@@ -148,6 +148,7 @@ class MessageSocket(Source):
         self._context = context
         self._pipes = {}
         self._arrived = deque()
+        self._has_just_opened = False
         self._leaving = []
         self._listener = None
         self._target = None
@@ -156,13 +157,15 @@ class MessageSocket(Source):
         self._monitored = 0
 
     def is_ready(self):
-        return bool(self._arrived)
+        return bool(self._arrived) or self._has_just_opened
 
     def set(self, option, value):
         self.options[option] = value
 
     def get(self, _):
-        return int(self.is_ready())
+        self._has_just_opened = False
+        can_send = b"" in self._pipes and self._pipes[b""].is_open
+        return bool(self._arrived) + 2 * can_send  # the bits POLLIN and POLLOUT
 
     def get_string(self, _):
         return "tcp://{}:{}".format(*self._listener.name)
@@ -236,6 +239,8 @@ class MessageSocket(Source):
             pipe.end()
         else:
             pipe.open()
+            self._has_just_opened = True
+            self.wake()
 
     def lose(self, pipe):
         self._pipes.pop(pipe.route, None)

@@ -9,7 +9,8 @@ import pytest
 
 from peer.network.security.identity import IdentityKey
 from peer.network.security.membership_file import Card, Credentials, MembershipFile, found, rewrite
-from peer.network.swarm.membership import Change, Membership
+from peer.network.swarm.member import Change
+from peer.network.swarm.membership import Membership
 from peer.network.wire.messages import (
     PeerRecord,
     Ping,

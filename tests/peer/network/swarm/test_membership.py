@@ -12,14 +12,9 @@ from hypothesis import settings as hypothesis_settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from peer.network.swarm.membership import (
-    FORGET_AFTER,
-    LEAP,
-    MAX_INCARNATION,
-    RETRANSMISSIONS,
-    Change,
-    Membership,
-)
+from peer.network.swarm.beliefs import FORGET_AFTER, LEAP, MAX_INCARNATION, RETRANSMISSIONS
+from peer.network.swarm.member import Change
+from peer.network.swarm.membership import Membership
 from peer.network.wire.messages import PeerRecord, Reason, State, Status, Update
 from peer.plan import NetworkPlan
 

@@ -18,7 +18,7 @@ from bootstrap.server import BootstrapNode
 from peer.errors import ProtocolError, RefusedError, UnreachableError, UserError
 from peer.joining import enrolment
 from peer.joining.enrolment import enrol
-from peer.network.swarm import membership, mismatches, rendezvous
+from peer.network.swarm import beliefs, mismatches, rendezvous
 from peer.network.swarm.detector import _Contact
 from peer.network.swarm.swarm import Swarm
 from peer.network.transport.transport import Transport
@@ -221,7 +221,7 @@ async def test_own_address_among_the_given_is_skipped() -> None:
 @pytest.mark.system
 async def test_partition_heals(monkeypatch: pytest.MonkeyPatch) -> None:
     """Even one that lasts for longer than the dead are kept."""
-    monkeypatch.setattr(membership, "FORGET_AFTER", 0.2)
+    monkeypatch.setattr(beliefs, "FORGET_AFTER", 0.2)
     # Gossip brings the forgotten back, so only with quick ticks have all forgotten them at once.
     quick = NetworkPlan(probe_interval=0.2, probe_timeout=0.15, suspicion=0.8)
     async with AsyncExitStack() as stack:

@@ -180,6 +180,9 @@ class Scripted:
     def trusted(self, _: int) -> list[int]:
         return [1]
 
+    def sample(self, indices):
+        return indices
+
     def is_unreachable(self, _: int) -> bool:
         return False
 
@@ -286,20 +289,24 @@ async def test_who_has_sent_a_snapshot_is_not_asked_about_earlier_rounds() -> No
     exchange = exchange_with(other, 0)
     exchange.begin_round()
     await pulled(other, exchange, sketched=4, sent=4)
-    assert (exchange._behind(3), exchange._behind(4)) == (set(), {1})
+    assert (exchange.barrier._behind(3), exchange.barrier._behind(4)) == ([], [1])
     former = other.member(1)
     successor = former.record.model_copy(update={"peer": "2" * 32})
     other.member = lambda _: former.model_copy(update={"record": successor})
-    assert exchange._behind(3) == {1}
+    assert exchange.barrier._behind(3) == [1]
 
 
 async def test_progress_beyond_the_last_round_is_a_lie() -> None:
     other = Scripted()
     exchange = exchange_with(other, 0)
     other.answer = (Reached(status=Status(published=ROUNDS, finished=ROUNDS)), [])
-    assert await exchange.progress() == other.heard == [Status(published=ROUNDS, finished=ROUNDS)]
+    assert (
+        await exchange.barrier.progress()
+        == other.heard
+        == [Status(published=ROUNDS, finished=ROUNDS)]
+    )
     other.answer = (Reached(status=Status(published=ROUNDS + 1)), [])
-    assert await exchange.progress() == []
+    assert await exchange.barrier.progress() == []
     assert other.offences == [Offence.MALFORMED]
 
 
