@@ -18,6 +18,7 @@ from simulations.cli.options import ComputeDevice, OnDevice, Precision, RayFlags
 from simulations.experiments.bench.harness import Row, announce
 
 Result = TypeVar("Result", Row, list[Row])
+SIZES, CROWDS = "20,100,1000", "20,50,100"
 
 
 @app.command()
@@ -27,8 +28,12 @@ def bench(
         str, typer.Option(help="Models to measure, separated by commas.")
     ] = "mlp,lenet,cnn",
     sizes: Annotated[
-        str, typer.Option(help="Numbers of peers, separated by commas.")
-    ] = "20,100,1000",
+        str | None,
+        typer.Option(
+            help=f"Numbers of peers, separated by commas; {SIZES} if not given, or {CROWDS} with "
+            "--crowd."
+        ),
+    ] = None,
     precisions: Annotated[
         str,
         typer.Option(help="Precision of matrix products: float32, bfloat16 or float32,bfloat16."),
@@ -92,6 +97,20 @@ def bench(
             metavar="PLAN",
         ),
     ] = None,
+    crowd: Annotated[
+        bool,
+        typer.Option(
+            "--crowd",
+            help="Instead, run as many real peers as --sizes says, and measure what they cost and "
+            "how often a living one is declared dead.",
+        ),
+    ] = False,
+    busy: Annotated[
+        bool, typer.Option("--busy", help="With --crowd: keep one core busy meanwhile.")
+    ] = False,
+    kill: Annotated[
+        int, typer.Option(min=0, help="With --crowd: kill this many peers on the way.")
+    ] = 0,
     whole: Annotated[
         bool,
         typer.Option("--whole", help="Measure only a whole run, also with one core kept busy."),
@@ -119,12 +138,12 @@ def bench(
     from simulations.experiments.bench import end_to_end, operations, peer_needs, table_speed
     from simulations.experiments.bench.ray_scaling import run_scaling, scaling_table
     from simulations.experiments.bench.relay_speed import relay_table, run_relay
-    from simulations.experiments.bench.tree_speed import run_trees, trees_table
 
     modes = {
         "--tables": tables, "--relay": relay, "--images": images, "--large": large,
         "--ray": cluster.ray, "--live": live, "--whole": whole, "--sites": sites or label or site,
         "--profile": profile, "--trees": trees, "--own-module": own_module,
+        "--crowd": crowd or busy or kill,
     }  # fmt: skip
     asked = _asked_modes(modes)
     if tables:
@@ -152,13 +171,13 @@ def bench(
         names = _built_in(models)
         shares = _measured(lambda: {name: operations.shares_of(name) for name in names}, table)
         print(operations.shares_text(shares))
-    elif own_module:
-        _bench_module(repeats, table)
-    elif trees:
-        print(trees_table(_recorded(run_trees(), table)))
+    elif own_module or trees:
+        _bench_rival(repeats, table, own_module=own_module)
+    elif "--crowd" in asked:
+        _bench_crowd(sizes or CROWDS, table, busy=busy, kill=kill)
     else:
         _bench_engine(
-            models, sizes, precisions,
+            models, SIZES if sizes is None else sizes, precisions,
             repeats=repeats, workers=workers, device=device, table=table, rules=rules,
         )  # fmt: skip
 
@@ -199,10 +218,15 @@ def _bench_images(images: int, models: list[str], table: Path | None) -> None:
         print(peer_needs.images_line(row), flush=True)
 
 
-def _bench_module(repeats: int, table: Path | None) -> None:
+def _bench_rival(repeats: int, table: Path | None, *, own_module: bool) -> None:
+    """Compare an own module with a plain loop, or else the common trees with LightGBM."""
     from simulations.experiments.bench.module_speed import module_line, run_module
+    from simulations.experiments.bench.tree_speed import run_trees, trees_table
 
-    print(module_line(_measured(partial(run_module, repeats=repeats), table)))
+    if own_module:
+        print(module_line(_measured(partial(run_module, repeats=repeats), table)))
+    else:
+        print(trees_table(_recorded(run_trees(), table)))
 
 
 def _bench_engine(
@@ -221,7 +245,7 @@ def _bench_engine(
     from simulations.experiments.bench.engine_speed import bench_data, bench_table, run_bench
     from simulations.experiments.bench.rule_speed import rules_table, run_rules
 
-    names, numbers = _built_in(models), _numbers("--sizes", sizes, "20,100,1000")
+    names, numbers = _built_in(models), _numbers("--sizes", sizes, SIZES)
     if min(numbers) < 2:
         raise UserError(f"--sizes {sizes}: a population has at least 2 peers")
     chosen = precisions.split(",")
@@ -254,6 +278,13 @@ def _bench_live(plan: str, repeats: int, table: Path | None) -> None:
         )
     NO_INPUTS.check(simulated(plan_argument(Path(plan))))
     print(live_table(_measured(partial(run_live, plan, repeats=repeats), table)))
+
+
+def _bench_crowd(sizes: str, table: Path | None, *, busy: bool, kill: int) -> None:
+    from simulations.experiments.bench.crowd import crowd_table, run_crowds
+
+    rows = run_crowds(_numbers("--sizes", sizes, CROWDS), busy=busy, kill=kill)
+    print(crowd_table(_recorded(rows, table)))
 
 
 def _bench_sites(

@@ -31,6 +31,7 @@ from peer.errors import FederationError, UserError
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.plan import Plan
 from peer.plan.catalog import ESTIMATORS, OWN
+from peer.runtime.file_limit import allow_open_files
 from peer.runtime.plan_check import check_plan
 from peer.storage.run_directory import (
     METRICS,
@@ -46,7 +47,8 @@ from simulations.engine import children
 from simulations.engine.machine import memory_of_process
 from simulations.running.fork_server import Fork, ForkServer
 
-POLL_SECONDS = 0.2
+POLL_SECONDS, POLL_SECONDS_A_PEER = 0.2, 0.004
+"""The pause between two looks at the peers grows with their number, as a look's cost does."""
 MEMORY_SECONDS, MEMORY_SHARE = 3.0, 0.02
 """Memory is sampled so often, with so much of a core at most: the kernel walks every page."""
 TAIL_LINES = 15
@@ -259,11 +261,12 @@ class FederationProcesses:
         self.address = f"{host}:{free_port()}"
         if (directory / PLAN).exists():
             raise UserError(f"{directory} holds an earlier federation", "name another directory")
+        allow_open_files()  # there is a socket for every peer
         directory.mkdir(parents=True, exist_ok=True)
         plan_file = directory / PLAN
         plan_file.write_text(plan.to_toml(), encoding="utf-8")
         # Other modules measure or emulate a device, and start as on one.
-        self._forks = ForkServer("peer", preloaded(plan), directory)
+        self.forks = ForkServer("peer", preloaded(plan), directory)
         self.bootstrap = self._worker(
             "bootstrap",
             ["bootstrap", "--plan", str(plan_file), "--listen", self.address, *bootstrap_flags],
@@ -280,12 +283,13 @@ class FederationProcesses:
         ]
         self._readers = [RowReader(worker.directory / METRICS, MetricRow) for worker in self.peers]
         self._started = self._ended = self._next_memory = 0.0
-        self._peak_total = 0
+        self.peak_memory = 0
+        """The most bytes (PSS) that all processes were seen to hold together."""
 
     def _worker(self, name: str, module: list[str]) -> ManagedProcess:
         state = self.directory / name
         command = [*children.python(module[0]), *module[1:], "--state", str(state)]
-        return ManagedProcess(name=name, command=command, directory=state, forks=self._forks)
+        return ManagedProcess(name=name, command=command, directory=state, forks=self.forks)
 
     @property
     def wall_s(self) -> float:
@@ -354,7 +358,7 @@ class FederationProcesses:
                 return
             if time.monotonic() > deadline:
                 raise FederationError(f"not done after {timeout:.0f} s\n{self._unfinished()}")
-            self.rest(POLL_SECONDS)
+            self.rest(max(POLL_SECONDS, POLL_SECONDS_A_PEER * len(self.peers)))
 
     def collect(self, target: Path, *, extra: Mapping[str, Any] | None = None) -> dict[str, Any]:
         """Merge the peers' state into the run directory `target` and return the summary.
@@ -368,7 +372,7 @@ class FederationProcesses:
         if not runs:
             raise FederationError("no peer has finished a round")
         memory = {
-            "memory_total_mb": round(self._peak_total / 1e6, 1),
+            "memory_total_mb": round(self.peak_memory / 1e6, 1),
             "memory_pss_mb": [round(worker.memory.pss / 1e6, 1) for worker in self.peers],
             "memory_uss_mb": [round(worker.memory.uss / 1e6, 1) for worker in self.peers],
         }
@@ -409,13 +413,20 @@ class FederationProcesses:
                 worker.send(signal.SIGTERM)
         deadline = time.monotonic() + grace
         for worker in workers:
-            if worker.process is None:
-                continue
-            try:
-                worker.process.wait(max(0.0, deadline - time.monotonic()))
-            except subprocess.TimeoutExpired:
-                worker.kill()
-        self._forks.close()
+            if worker.process is not None:
+                with suppress(subprocess.TimeoutExpired):
+                    worker.process.wait(max(0.0, deadline - time.monotonic()))
+        self.kill_processes()
+        self.forks.close()
+
+    def kill_processes(self) -> None:
+        """End the node and every peer at once, and wait until they are gone."""
+        living = [worker for worker in (self.bootstrap, *self.peers) if worker.running]
+        # All get the signal first: even dying takes long while the others hold the cores.
+        for worker in living:
+            worker.send(signal.SIGKILL)
+        for worker in living:
+            worker.kill()
 
     def __enter__(self) -> Self:
         try:
@@ -433,20 +444,18 @@ class FederationProcesses:
             self._kill_all()
 
     def _kill_all(self) -> None:
-        for worker in (self.bootstrap, *self.peers):
-            if worker.running:
-                worker.kill()
-        self._forks.close()
+        self.kill_processes()
+        self.forks.close()
 
     def _sample_memory(self) -> None:
-        server = self._forks.pid
+        server = self.forks.pid
         total = Memory().sample(server) if server else 0
         total += sum(
             worker.memory.sample(pid)
             for worker in (self.bootstrap, *self.peers)
             if worker.running and (pid := worker.pid) is not None
         )
-        self._peak_total = max(self._peak_total, total)
+        self.peak_memory = max(self.peak_memory, total)
 
     def _unfinished(self) -> str:
         waiting = [worker for worker in self.peers if worker.running]

@@ -34,6 +34,7 @@ from peer.storage.run_directory import (
 from peer.storage.state import IDENTITY
 from peer.views.terminal import FederationView
 from peer.wording import flag
+from simulations.engine.machine import cores
 from simulations.populations.central import CentralPopulation
 from simulations.populations.lockstep import Population, Row
 from simulations.running.launcher import NO_INPUTS, FederationProcesses, ProcessInputs
@@ -53,6 +54,8 @@ MAX_MODELS = 100
 START_SECONDS = 120.0
 ROUND_SECONDS = 60.0
 """A federation is given up after the time for its start and so much for each round."""
+PEERS_A_CORE = 10
+"""[choice] Where more peers share a core, these times grow in proportion."""
 
 OnRow = Callable[[MetricRow], None]
 Progress = Callable[[str, int], None]
@@ -145,6 +148,16 @@ def clear_run(out: Path, *, overwrite: bool = False) -> Path:
     return out
 
 
+def crowding(n: int) -> float:
+    """Return how many times the usual time n processes are given on this machine's cores."""
+    return max(1.0, n / (PEERS_A_CORE * cores()))
+
+
+def time_allowed(plan: Plan) -> float:
+    """Return the seconds after which the real processes of a plan are given up."""
+    return (START_SECONDS + ROUND_SECONDS * plan.rounds) * crowding(plan.n)
+
+
 def run_processes(
     plan: Plan,
     out: Path,
@@ -166,7 +179,6 @@ def run_processes(
     plan = simulated(plan)
     inputs.check(plan)
     clear_run(out, overwrite=overwrite)
-    timeout = START_SECONDS + ROUND_SECONDS * plan.rounds
     federation = FederationProcesses(
         plan,
         out / PROCESSES,
@@ -181,7 +193,7 @@ def run_processes(
             if on_row is not None:
                 on_row(row)
 
-        federation.wait(timeout, on_row=tell)
+        federation.wait(time_allowed(plan), on_row=tell)
     return federation.collect(out, extra=extra)
 
 

@@ -7,13 +7,8 @@ the laboratory on all cores.
 from __future__ import annotations
 
 import math
-import os
-import subprocess
-import sys
 import tempfile
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
@@ -30,7 +25,7 @@ from simulations.experiments.bench.engine_speed import (
     naive_module,
     train_naively,
 )
-from simulations.experiments.bench.harness import Row, timed
+from simulations.experiments.bench.harness import Row, busy_core, timed
 from simulations.running.maker import PopulationMaker
 from simulations.running.run import run_population
 
@@ -71,20 +66,10 @@ def run_end_to_end(plan: Plan | None = None, *, repeats: int = 3) -> Row:
         run()  # starts the engine
         for _ in range(repeats):
             here, loop = min(here, timed(run) / plan.rounds), min(loop, loop_seconds(plan))
-            with _busy_core():
+            with busy_core():
                 beside = min(beside, timed(run) / plan.rounds)
     speeds = {"client_rounds_per_s": plan.n / here, "loop_client_rounds_per_s": plan.n / loop}
     return {"n": plan.n, **speeds, "ratio": loop / here, "busy_ratio": beside / here}
-
-
-@contextmanager
-def _busy_core() -> Iterator[None]:
-    spin = f"import os\nwhile os.getppid() == {os.getpid()}: sum(range(10**6))"
-    with subprocess.Popen([sys.executable, "-I", "-S", "-c", spin], process_group=0) as other:
-        try:
-            yield
-        finally:
-            other.kill()
 
 
 def loop_seconds(plan: Plan) -> float:

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import os
+import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from typing import Any
 
 Row = dict[str, Any]
@@ -21,6 +24,17 @@ def timed(work: Callable[[], object]) -> float:
     start = time.perf_counter()
     work()
     return time.perf_counter() - start
+
+
+@contextmanager
+def busy_core() -> Iterator[None]:
+    """Let another program keep one core busy during the block."""
+    spin = f"import os\nwhile os.getppid() == {os.getpid()}: sum(range(10**6))"
+    with subprocess.Popen([sys.executable, "-I", "-S", "-c", spin], process_group=0) as other:
+        try:
+            yield
+        finally:
+            other.kill()
 
 
 def markdown_table(head: str, line: str, rows: Iterable[Row]) -> str:

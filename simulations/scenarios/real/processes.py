@@ -33,7 +33,7 @@ from simulations.running.launcher import (
     OnRow,
     ProcessInputs,
 )
-from simulations.running.run import START_SECONDS
+from simulations.running.run import START_SECONDS, crowding
 from simulations.scenarios.event_loop import EventLoop
 from simulations.scenarios.real.containers import Containers
 from simulations.scenarios.real.control_messages import (
@@ -198,7 +198,7 @@ class RealFederation(FederationProcesses):
     def play(self, on_row: OnRow | None = None) -> None:
         """Wait for the end of the scenario. Raises FederationError when a process fails, or when
         for very long no peer has begun a round and no event of the script is left."""
-        patience = START_SECONDS + self.plan.network.round_timeout
+        patience = START_SECONDS * crowding(self.plan.n) + self.plan.network.round_timeout
 
         def moved() -> bool:
             return self.over or self._heard > heard
