@@ -318,7 +318,14 @@ class PeerSettings(BaseSettings):
         Raises UserError that names the setting and its fault.
         """
         table = {} if config is None else _given(_table(config))
+        kind = cls._with_table(table) if table else cls  # a new class is slow to build
+        try:
+            return kind(**_given(flags))
+        except ValidationError as error:
+            raise UserError("settings: " + describe(error), _near(table)) from None
 
+    @classmethod
+    def _with_table(cls, table: dict[str, Any]) -> type[PeerSettings]:
         class FromFile(cls):  # type: ignore[valid-type, misc]
             @classmethod
             def settings_customise_sources(
@@ -332,11 +339,7 @@ class PeerSettings(BaseSettings):
                 """Order the sources: flags, environment, configuration file."""
                 return init_settings, env_settings, InitSettingsSource(settings_cls, table)
 
-        try:
-            settings: PeerSettings = FromFile(**_given(flags))
-        except ValidationError as error:
-            raise UserError("settings: " + describe(error), _near(table)) from None
-        return settings
+        return FromFile
 
     def shared_secret(self) -> bytes | None:
         """Return the federation's secret, None without one. Raises UserError for a file that

@@ -50,6 +50,16 @@ class Commands(typer.Typer):
 
     def __init__(self, **options: Any) -> None:
         super().__init__(**{"cls": Group, **options})
+        self._built: Any = None
+
+    def build(self) -> Any:
+        """Return the program as it is now, and keep it: later calls need not build it again."""
+        self._built = typer.main.get_command(self)
+        return self._built
+
+    def __call__(self, *arguments: Any, **options: Any) -> Any:
+        """Run the command line."""
+        return (self._built or super().__call__)(*arguments, **options)
 
     def arrange(self, outline: Outline, other_meanings: Mapping[str, str] | None = None) -> None:
         """Give a program the outline of its help.

@@ -83,6 +83,7 @@ Revision = Callable[[MetricRow, TopologyRow], tuple[MetricRow, TopologyRow]]
 """The rows of a round -> those that take their place."""
 
 
+@cache
 def panmesh_version() -> str:
     """Return the installed version of panmesh, or "unknown" in a tree that is not installed."""
     try:
@@ -156,7 +157,7 @@ class RunWriter:
         rows = [path for name in (METRICS, TOPOLOGY) if (path := self.path / name).exists()]
         if stored is not None and not is_same and any(path.stat().st_size for path in rows):
             raise StateError(f"{self.path} holds a run of another plan")
-        write_atomically(file, _provenance() + RUN.comment + self.plan.to_toml())
+        write_atomically(file, provenance() + RUN.comment + self.plan.to_toml())
 
     def append(self, metric: MetricRow, topology: TopologyRow) -> None:
         """Add a finished round of one peer. Raises StateError when the disk does not take it."""
@@ -542,7 +543,8 @@ def _replace_rows(
 
 
 @cache
-def _provenance() -> str:
+@cache
+def provenance() -> str:
     """Return the comment lines that say what a run was made with."""
     made_with = {"panmesh": panmesh_version(), "python": platform.python_version()}
     for package in ("torch", "numpy", "scikit-learn", "pyzmq"):

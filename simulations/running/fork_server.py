@@ -30,6 +30,7 @@ from pathlib import Path
 
 import psutil
 
+from peer.runtime.file_limit import allow_open_files
 from simulations.engine import children
 from simulations.engine.machine import name_process, prefer_long_turns
 
@@ -90,8 +91,8 @@ class Fork:
 class ForkServer:
     """Runs `children.python(module)` in forks of a process that has imported `preloaded`.
 
-    The server starts with the first fork, and ends with `close` or with this process. `directory`
-    is shown in its command line, which is that of the forks, too.
+    The server starts with `start` or the first fork, and ends with `close` or with this process.
+    `directory` is shown in its command line, which is that of the forks, too.
     """
 
     def __init__(self, module: str, preloaded: Sequence[str], directory: Path) -> None:
@@ -121,8 +122,7 @@ class ForkServer:
         fits = [*self._prefix, *arguments] == command and len(request) <= _LONGEST
         if sys.platform != "linux" or not fits:
             return None
-        if self._server is None:
-            self._start(variables)
+        self.start(variables)
         if self._inherited != (variables, Path.cwd()):
             return None
         status, theirs = _pair()
@@ -144,7 +144,10 @@ class ForkServer:
             self._server.wait()
             self._server = None
 
-    def _start(self, variables: Mapping[str, str]) -> None:
+    def start(self, variables: Mapping[str, str]) -> None:
+        """Let the server begin to import, unless it has already, or the system has no forks."""
+        if self._server is not None or sys.platform != "linux":
+            return
         self._inherited = dict(variables), Path.cwd()
         self._requests, theirs = _pair()
         self._end = weakref.finalize(self, self._requests.close)
@@ -219,6 +222,10 @@ def main() -> None:
     for name in preloaded:
         importlib.import_module(name)
     gc.freeze()
+    # These belong to the server. At each fork's end, torch's would unregister all its operators.
+    for finalizer in list(weakref.finalize._registry):  # type: ignore[attr-defined]
+        finalizer.atexit = False
+    allow_open_files()  # there is a socket for every fork
     prefer_long_turns()
     name, *sys.argv[1:] = _serve()
     gc.enable()
@@ -246,7 +253,8 @@ def _exit_quickly(code: int) -> None:
     gc.collect()
     with suppress(OSError, ValueError):
         made = gc.get_objects()  # since the fork: frozen objects are not among them
-        if all(own.closed for own in made if issubclass(type(own), io.IOBase)):
+        files = {kind for kind in set(map(type, made)) if issubclass(kind, io.IOBase)}
+        if all(own.closed for own in made if type(own) in files):
             sys.stdout.flush()
             sys.stderr.flush()
             os._exit(code)
