@@ -3,20 +3,41 @@
 from __future__ import annotations
 
 import resource
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
 import psutil
 
-_CGROUP = Path("/sys/fs/cgroup/memory.max")
+_CGROUPS, _OWN_CGROUPS = Path("/sys/fs/cgroup"), Path("/proc/self/cgroup")
+_LIMITS = {"": "memory.max", "memory": "memory.limit_in_bytes"}
+"""The file of a cgroup's limit by its controller, which has no name in version 2."""
 
 
 def free_memory() -> int:
     """Return the bytes that are free: of the machine, of the container, or under `ulimit -v`."""
-    used = psutil.Process().memory_info()
-    free: list[int] = [psutil.virtual_memory().available]
-    with suppress(OSError, ValueError):
-        free.append(int(_CGROUP.read_text()) - used.rss)
+    free = free_for_processes()
     if (limit := resource.getrlimit(resource.RLIMIT_AS)[0]) != resource.RLIM_INFINITY:
-        free.append(limit - used.vms)
+        free = min(free, limit - psutil.Process().memory_info().vms)
+    return max(0, free)
+
+
+def free_for_processes() -> int:
+    """Return the bytes that new processes may take together: each has its own `ulimit -v`."""
+    used = psutil.Process().memory_info().rss
+    free: list[int] = [psutil.virtual_memory().available]
+    for file in _limit_files():
+        with suppress(OSError, ValueError):
+            free.append(int(file.read_text()) - used)
     return max(0, min(free))
+
+
+def _limit_files() -> Iterator[Path]:
+    """Yield the files that may limit the memory of this process's cgroup, or of one above it."""
+    with suppress(OSError, ValueError):
+        for line in _OWN_CGROUPS.read_text().splitlines():
+            _, controller, path = line.split(":", 2)
+            if controller in _LIMITS:
+                own = Path(path.lstrip("/"))
+                for group in (own, *own.parents):
+                    yield _CGROUPS / controller / group / _LIMITS[controller]

@@ -14,7 +14,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING, Any, Self, TextIO
 
-from peer.base.progress import bars, drawn_by_view
+from peer.base.progress import bars, drawn_by_view, tell
 from peer.metrics.formatting import (
     CLUSTER_COLOURS,
     columns_of,
@@ -50,6 +50,8 @@ PAUSE_SECONDS = 3.0
 """[choice] Seconds without a finished round that count as a pause."""
 LINES = 10
 """Lines about its rounds that a peer tells at least, if it runs as many."""
+_FRAME = 8
+"""Lines of a federation's table beside those of its peers."""
 _FIGURES = ("cluster", "round", "score", "balanced", "bag", "precision", "sent", "received")
 _STYLES = {"killed": "red", "failed": "red", "finished": "green"}
 
@@ -241,6 +243,21 @@ class FederationView(LiveView):
         self._headline = headline_of(plan)
         self._rows: dict[int, MetricRow] = {}
         self._states: dict[int, str] = {}
+        self._present = 0
+        self._next_line = time.monotonic() + LINE_SECONDS
+
+    def present(self, count: int) -> None:
+        """Show how many peers have joined. Without a terminal, tell the progress now and then."""
+        self._present = count
+        if not self.live and time.monotonic() >= self._next_line:
+            self._next_line = time.monotonic() + LINE_SECONDS
+            tell(self._progress())
+
+    def _progress(self) -> str:
+        plan, done = self._plan, sum(row.t for row in list(self._rows.values()))
+        if done:
+            return f"{done:,} of {plan.n * plan.last:,} peer rounds"
+        return f"{self._present} of {plan.n} peers present"
 
     def update(self, row: MetricRow) -> None:
         """Show a finished round of one peer."""
@@ -282,7 +299,12 @@ class FederationView(LiveView):
         from rich import box
 
         plan, totals = self._plan, self._totals()
-        rows = [self._cells(index) for index in range(plan.n)]
+        shown = plan.n
+        if self._live is not None and self._live.is_started:
+            # More lines would push the totals off the screen, and drawing them slows the peers.
+            shown = min(shown, max(1, self._live.console.height - _FRAME))
+        rows = [self._cells(index) for index in range(shown)]
+        hidden = f"; the first {shown} peers are shown" if shown < plan.n else ""
         optional = ("site", "cluster", "balanced", "precision")
         titles = {"score": self._headline.title, "balanced": "balanced\naccuracy"}
         titles["bag"] = "learns\nwith"
@@ -298,6 +320,8 @@ class FederationView(LiveView):
             title_style="bold",
             title=f"{plan.method} on {plan.data}, {rounds_of(plan)}",
             title_justify="left",
+            caption=self._progress() + hidden,
+            caption_justify="left",
         )
         for key, column in zip(headings, made.columns, strict=True):
             column.footer = totals.get(key, "")

@@ -35,7 +35,6 @@ from simulations.running.jobs import on_ctrl_c, progress_bar
 from simulations.running.launcher import ProcessInputs
 from simulations.running.maker import ComputeOptions, PopulationMaker
 from simulations.running.ray_cluster import RayCluster, RayOptions
-from simulations.running.ray_shards import sharded_engine
 from simulations.running.run import kept_in, run_population, run_processes
 from simulations.scenarios.run_scenario import Isolation, refuse_threat, run_real, run_scenario
 from simulations.scenarios.spec.scenario import Scenario
@@ -111,6 +110,9 @@ def run_plan(
         if backend is Backend.PROCESSES:
             run = partial(run_processes, inputs=request.inputs)
         else:
+            # It imports torch, which a run of processes does while its fork server does the same.
+            from simulations.running.ray_shards import sharded_engine
+
             compute, sharded = replace(compute, reference=backend is Backend.ONE_PROCESS), None
             if cluster is not None:
                 ray = stack.enter_context(RayCluster(cluster))
@@ -159,17 +161,24 @@ def run_one_scenario(
     out = request.out or Path("runs") / f"{scenario.name}-{scenario.plan.method}"
     console = Console(highlight=False)
     console.print(f"{scenario.name}: {describe_graph(scenario.graph)}")
-    if isolation is None:
-        run = partial(run_scenario, compute=request.compute, models=request.models)
-    else:
-        run = partial(run_real, isolation=isolation, inputs=request.inputs)
     rows = scenario.plan.rounds * scenario.plan.n
     with on_ctrl_c(partial(kept_in, out)), progress_bar(console, rows) as update:
+        has_begun = False
+
+        def present(count: int) -> None:
+            if not has_begun:
+                update(description=f"{count} of {scenario.plan.n} peers present")
 
         def show(row: MetricRow) -> None:
+            nonlocal has_begun
+            has_begun = True
             passed = f"{row.time:.1f} virtual s" if isolation is None else f"round {row.t}"
             update(advance=1, description=passed)
 
+        if isolation is None:
+            run = partial(run_scenario, compute=request.compute, models=request.models)
+        else:
+            run = partial(run_real, isolation=isolation, inputs=request.inputs, on_present=present)
         summary = run(scenario, out, progress=show, overwrite=request.overwrite)
     where = "virtual network" if isolation is None else isolation.value
     console.print(comparison_table([(where, summary)]))

@@ -27,8 +27,8 @@ def check_memory(plan: Plan, e: int, shared: int, workers: int, here: int | None
     needed, free = shared + beside_them + _WORKER * (workers + 1), free_memory()
     if needed > free:
         raise UserError(
-            f"{plan.n} peers with models of {e} values need about {_gigabytes(needed)} of memory, "
-            f"and {_gigabytes(free)} are free; the training would take at least "
+            f"{plan.n} peers with models of {e} values need about {gigabytes(needed)} of memory, "
+            f"and {gigabytes(free)} are free; the training would take at least "
             f"{least_time(plan, e, max(1, workers))}",
             "take fewer peers or a smaller model",
         )
@@ -57,5 +57,6 @@ def least_time(plan: Plan, e: int, cores: int) -> timedelta:
     return timedelta(seconds=round(products / (PRODUCTS_PER_SECOND * cores)))
 
 
-def _gigabytes(size: float) -> str:
+def gigabytes(size: float) -> str:
+    """Return a number of bytes as a refusal words it."""
     return f"{size / 1e9:.1f} GB"

@@ -82,11 +82,15 @@ class ProcessInputs:
         """The flags of the bootstrap node."""
         return [flag for name in self.modules for flag in ("--import", name)]
 
-    def check(self, plan: Plan) -> None:
-        """Raise UserError when peers with these could not run the plan."""
+    def check(self, plan: Plan, *, peers: int | None = None, forked: bool = True) -> None:
+        """Raise UserError when peers with these could not run the plan, or not fit into memory.
+
+        `peers` run at the same time, by default all. They are `forked` where the system allows it.
+        """
         from peer.data.dataset.partition import deal
         from peer.data.pretrained.base import uses_base
         from peer.learning.build import check_sources, load_data
+        from simulations.running.process_memory import check_processes, held_by_peer
 
         check_plan(plan, central=True, data=self.data)
         sources = Sources(self.data, self.model, self.task, self.step)
@@ -100,6 +104,8 @@ class ProcessInputs:
             data = load_data(plan, sources, shared=True)
             for index in range(plan.n if plan.adapter is None else 0):
                 deal(data, plan, index, own=False)
+        peers, forked = plan.n if peers is None else peers, forked and sys.platform == "linux"
+        check_processes(plan, peers, held_by_peer(plan, sources), forked=forked)
 
 
 NO_INPUTS = ProcessInputs()
@@ -168,7 +174,7 @@ class ManagedProcess:
         and output; without one it has no input, and its output goes to the log."""
         if self.running:
             raise FederationError(f"{self.name} is running already")
-        variables = children.environment() | children.ONE_THREAD | {"PYTHONUNBUFFERED": "1"}
+        variables = _variables()
         with self.log.open("ab") as log, Path(os.devnull).open("rb") as nothing:
             stdin, stdout = (nothing.fileno(), log.fileno()) if line is None else (line, line)
             streams = stdin, stdout, log.fileno()
@@ -237,6 +243,7 @@ class FederationProcesses:
         bootstrap_flags: more flags of the bootstrap node.
         module: what is run as a peer.
         host: where the bootstrap node listens.
+        forks: the plan's `started_forks`, if the caller has them already.
 
     Peers of a plan that permutes get a secret, made for this run.
 
@@ -255,6 +262,7 @@ class FederationProcesses:
         bootstrap_flags: Sequence[str] = (),
         module: str = "peer",
         host: str = "127.0.0.1",
+        forks: ForkServer | None = None,
     ) -> None:
         self.plan = plan
         self.directory = directory
@@ -266,7 +274,7 @@ class FederationProcesses:
         plan_file = directory / PLAN
         plan_file.write_text(plan.to_toml(), encoding="utf-8")
         # Other modules measure or emulate a device, and start as on one.
-        self.forks = ForkServer("peer", preloaded(plan), directory)
+        self.forks = forks or ForkServer("peer", preloaded(plan), directory)
         self.bootstrap = self._worker(
             "bootstrap",
             ["bootstrap", "--plan", str(plan_file), "--listen", self.address, *bootstrap_flags],
@@ -285,6 +293,9 @@ class FederationProcesses:
         self._started = self._ended = self._next_memory = 0.0
         self.peak_memory = 0
         """The most bytes (PSS) that all processes were seen to hold together."""
+        self.on_present: Callable[[int], None] = lambda _: None
+        """It is told again and again how many peers have joined, and have their data and model."""
+        self._unready = [reader.path for reader in self._readers]
 
     def _worker(self, name: str, module: list[str]) -> ManagedProcess:
         state = self.directory / name
@@ -302,6 +313,12 @@ class FederationProcesses:
         self.bootstrap.start()
         for worker in self.peers:
             worker.start()
+            self._tell_present()  # on busy cores, starting them all takes a while
+
+    def _tell_present(self) -> None:
+        # A peer opens its file of metrics when it is ready for the first round.
+        self._unready = [file for file in self._unready if not file.exists()]
+        self.on_present(len(self.peers) - len(self._unready))
 
     def poll(self, on_row: OnRow | None = None) -> None:
         """Read new rows, sample memory, and check the processes.
@@ -314,6 +331,7 @@ class FederationProcesses:
                     self._next_memory = 0.0
                 if on_row is not None:
                     on_row(number, row)
+        self._tell_present()
         if time.monotonic() >= self._next_memory:
             spent = time.thread_time()
             self._sample_memory()
@@ -464,16 +482,28 @@ class FederationProcesses:
         return f"still running: {names}{tail}"
 
 
+def _variables() -> dict[str, str]:
+    return children.environment() | children.ONE_THREAD | {"PYTHONUNBUFFERED": "1"}
+
+
+def started_forks(plan: Plan, directory: Path) -> ForkServer:
+    """Return the fork server of a federation, which imports while the caller goes on. Close it."""
+    forks = ForkServer("peer", preloaded(plan), directory)
+    forks.start(_variables())
+    return forks
+
+
 def preloaded(plan: Plan) -> list[str]:
     """Return the modules that every peer of a plan imports, sooner or later."""
     modules = ["peer.cli.main", "peer.cli.last_lines", "peer.runtime.runner", "peer.learning.build"]
     modules += ["peer.views.tracking.tracker", "numpy.ma", "numpy.random", "zmq.utils.garbage"]
+    modules += ["peer.data.loading.mended_sides", "simulations.running.warm_peer"]
     if plan.traits.matcher:
         modules += [f"peer.matching.{plan.traits.matcher}"]
     if plan.model in ESTIMATORS:
         modules += ["scipy.stats"]  # scikit-learn itself may import pyarrow, which starts a thread
     else:
-        modules += ["peer.learning.training.torch_learner"]
+        modules += ["peer.learning.training.torch_learner", "peer.learning.modules.models"]
     if plan.blends or plan.has_verdict or plan.privacy.enabled:
         modules += ["scipy.special", "scipy.optimize"]
     return modules

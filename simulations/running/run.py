@@ -5,7 +5,7 @@ from __future__ import annotations
 import shutil
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import closing, contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from statistics import fmean
@@ -20,6 +20,7 @@ from peer.metrics.headline import headline_of
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.plan import Plan
 from peer.plan.mistakes import describe, meant_key
+from peer.runtime.plan_check import check_plan
 from peer.storage.run_directory import (
     COMPARISON,
     INTERRUPTED,
@@ -37,7 +38,12 @@ from peer.wording import flag
 from simulations.engine.machine import cores
 from simulations.populations.central import CentralPopulation
 from simulations.populations.lockstep import Population, Row
-from simulations.running.launcher import NO_INPUTS, FederationProcesses, ProcessInputs
+from simulations.running.launcher import (
+    NO_INPUTS,
+    FederationProcesses,
+    ProcessInputs,
+    started_forks,
+)
 from simulations.running.maker import ComputeOptions, PopulationMaker
 from simulations.running.plans import simulated
 
@@ -177,23 +183,28 @@ def run_processes(
     finished run (see `overwrite`).
     """
     plan = simulated(plan)
-    inputs.check(plan)
-    clear_run(out, overwrite=overwrite)
-    federation = FederationProcesses(
-        plan,
-        out / PROCESSES,
-        peers=peers,
-        peer_flags=inputs.peer_flags,
-        bootstrap_flags=inputs.bootstrap_flags,
-    )
-    with keeping_rounds(federation, out), federation, FederationView(plan) as view:
+    check_plan(plan, central=True, data=inputs.data)
+    view = FederationView(plan)
 
-        def tell(_: object, row: MetricRow) -> None:
-            view.update(row)
-            if on_row is not None:
-                on_row(row)
+    def tell(_: object, row: MetricRow) -> None:
+        view.update(row)
+        if on_row is not None:
+            on_row(row)
 
-        federation.wait(time_allowed(plan), on_row=tell)
+    with closing(started_forks(plan, out / PROCESSES)) as forks:
+        inputs.check(plan, peers=peers)
+        clear_run(out, overwrite=overwrite)
+        federation = FederationProcesses(
+            plan,
+            out / PROCESSES,
+            peers=peers,
+            peer_flags=inputs.peer_flags,
+            bootstrap_flags=inputs.bootstrap_flags,
+            forks=forks,
+        )
+        federation.on_present = view.present
+        with keeping_rounds(federation, out), view, federation:
+            federation.wait(time_allowed(plan), on_row=tell)
     return federation.collect(out, extra=extra)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import tempfile
 import time
 from collections.abc import Callable, Sequence
@@ -170,6 +171,7 @@ def run_real(
     isolation: Isolation = Isolation.PROCESSES,
     inputs: ProcessInputs = NO_INPUTS,
     progress: Progress | None = None,
+    on_present: Callable[[int], None] = lambda _: None,
     overwrite: bool = False,
 ) -> dict[str, Any]:
     """Run `scenario` on real processes of this machine; return the summary of the run in `out`.
@@ -179,7 +181,7 @@ def run_real(
     time. Beside the usual figures the summary has `real_s`, the end of the last round, and what
     `RealFederation.told` adds. Raises FederationError when a process fails, UserError before any
     starts when none could run the plan, or `out` holds a finished run that it was not told to
-    `overwrite`.
+    `overwrite`. `on_present` is told how many peers have joined.
     """
     from simulations.scenarios.real.containers import Containers
     from simulations.scenarios.real.namespaces import Namespaces
@@ -188,7 +190,9 @@ def run_real(
     plan = scenario.plan
     check_real(scenario)
     check_plan(plan, data=inputs.data)
-    inputs.check(plan)
+    # Elsewhere than on Linux, containers have the memory of a virtual machine.
+    are_here = isolation is not Isolation.CONTAINERS or sys.platform == "linux"
+    inputs.check(plan, peers=plan.n - len(scenario.absent) if are_here else 0, forked=False)
     if isolation is Isolation.CONTAINERS and inputs != NO_INPUTS:
         raise UserError(
             "--data, --model and --import name what is on this machine: containers do not see it",
@@ -205,6 +209,7 @@ def run_real(
     clear_run(out, overwrite=overwrite)
     with made or nullcontext():
         federation = RealFederation(scenario, out / PROCESSES, made, inputs=inputs)
+        federation.on_present = on_present
         with keeping_rounds(federation, out), federation:
             federation.play(lambda _, row: progress(row) if progress is not None else None)
     summary = federation.collect(out)
@@ -238,6 +243,7 @@ def calibrate(scenario: Scenario, *, rounds: int = 6) -> Speeds:
         unhindered["topology"] = {"kind": "complete"}
     free = scenario.changed({"plan.rounds": rounds, **unhindered})
     check_plan(free.plan)
+    NO_INPUTS.check(free.plan, forked=False)
     with tempfile.TemporaryDirectory(prefix="panmesh-") as directory:
         federation = RealFederation(free, Path(directory) / PROCESSES)
         with federation:

@@ -21,6 +21,7 @@ from peer.storage.run_directory import read_metrics
 from simulations.experiments.bench.harness import Row, announce, markdown_table
 from simulations.experiments.bench.measured_peer import MEASURED
 from simulations.running.launcher import FederationProcesses, ManagedProcess
+from simulations.running.process_memory import COPIES, check_processes
 
 ROUNDS = 3
 SIDE = 224
@@ -64,6 +65,7 @@ def run_peers(
     """
     for k in ks:
         plan = large_plan(k, method=method, rounds=rounds)
+        check_processes(plan, plan.n, COPIES * megabytes * 10**6, forked=False)
         announce(f"{method}, {megabytes} MB, n = {plan.n}, k = {k}")
         flags = ["--model", f"{_PEER}:mlp_of_{megabytes}_mb"]
         for number, seen in enumerate(_measure(plan, flags, megabytes * 1e6, timeout)):

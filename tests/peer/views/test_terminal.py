@@ -146,6 +146,30 @@ def test_a_federation_without_a_terminal_prints_its_start_and_end() -> None:
     assert end == "1 of 2 peers finished: accuracy 85.6 %, precision 1.00, 2.5 kB sent"
 
 
+def test_a_piped_federation_tells_who_is_present_and_then_its_rounds(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    lines: list[str] = []
+    monkeypatch.setattr("peer.views.terminal.tell", lines.append)
+    monkeypatch.setattr("peer.views.terminal.LINE_SECONDS", 0)
+    with FederationView(PLAN, stream=io.StringIO()) as view:
+        view.present(1)
+        view.update(ROW.model_copy(update={"t": 2}))
+        monkeypatch.setattr("peer.views.terminal.LINE_SECONDS", float("inf"))
+        view.present(2)
+        view.present(2)
+    assert lines == ["1 of 2 peers present", "2 of 6 peer rounds"]
+
+
+def test_a_crowd_fits_the_screen_until_the_end(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("LINES", "25")
+    stream = Terminal()
+    with FederationView(PLAN.model_copy(update={"n": 40}), stream=stream) as view:
+        view.present(7)
+        assert view._render().caption == "7 of 40 peers present; the first 17 peers are shown"
+    assert view._render().row_count == 40
+
+
 def test_a_terminal_gets_a_table_of_all_peers() -> None:
     stream = Terminal()
     with FederationView(PLAN, stream=stream) as view:

@@ -12,7 +12,9 @@ from peer.errors import UserError
 from peer.plan import Plan
 from simulations.cli.main import app
 from simulations.experiments.bench import module_speed, operations
+from simulations.experiments.bench.crowd import Watch, crowd_plan
 from simulations.experiments.bench.live_speed import PARTS
+from simulations.running.launcher import FederationProcesses
 
 
 def bench(folder: Path, *words: str) -> tuple[dict, str]:
@@ -34,6 +36,25 @@ def test_live_peers_beside_the_exact_laboratory(tmp_path: Path) -> None:
 
 
 @pytest.mark.system
+def test_a_small_crowd(tmp_path: Path) -> None:
+    (found,), said = bench(tmp_path, "--crowd", "--sizes", "8")
+    assert (found["rounds"], found["rounds_due"], found["false_deaths"]) == (80, 80, 0)
+    assert found["cpu_ratio"] == 1
+    assert "| losses equal the exact laboratory's | yes |" in said
+
+
+def test_an_alarm_is_false_until_its_peer_is_killed(tmp_path: Path) -> None:
+    federation = FederationProcesses(crowd_plan(4), tmp_path, peers=1)
+    before = "peer 1 dead\npeer 1 is alive, but nobody answers at a\n"
+    log, node = federation.peers[0].log, federation.bootstrap.log
+    log.write_text(2 * before + "peer 2 dead\nbootstrap node tcp://a:1 lost (late); retrying\n")
+    node.write_text("peer 1 lost in round 2\npeer 3 lost in round 2\n")
+    watch = Watch(federation, kill=0)
+    watch.killed[1] = {log: len(before), node: 0}
+    assert watch.false_alarms() == {"false_deaths": 3, "false_unreachable": 1, "node_lost": 1}
+
+
+@pytest.mark.system
 def test_sites_beside_a_loop(tmp_path: Path) -> None:
     rows = [f"{i % 7},{i % 7 / 3 + i / 100},{'a' if i < 20 else 'b'}" for i in range(70)]
     (tmp_path / "t.csv").write_text("\n".join(["x,y,place", *rows]))
@@ -48,6 +69,8 @@ def test_sites_beside_a_loop(tmp_path: Path) -> None:
     [
         ("--sites t.csv --label y", "go together"),
         ("--label y", "go together"),
+        ("--crowd --sizes 20,8 --kill 5", "4 peers that are not killed"),
+        ("--crowd --sizes many", "not a list of numbers"),
         ("--live partition-heals", "is a scenario"),
     ],
 )

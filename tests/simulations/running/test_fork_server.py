@@ -140,6 +140,9 @@ def test_the_peers_of_a_plan_are_forks(tmp_path: Path, model: str, method: str) 
     with FederationProcesses(plan, tmp_path) as federation:
         assert all(isinstance(own.process, Fork) for own in federation.peers)
         (server,) = {psutil.Process(own.pid).parent() for own in federation.peers}
+        present: list[int] = []
+        federation.on_present = present.append
         federation.wait(120)
+        assert present[-1] == 4
         assert federation.collect(tmp_path / "run")["finished"] == 4
     assert not server.is_running()
