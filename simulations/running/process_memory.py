@@ -19,7 +19,7 @@ from peer.plan import Plan
 from peer.plan.catalog import ESTIMATORS
 from simulations.engine.estimate import gigabytes
 
-FORK, WITH_TORCH, WITH_SKLEARN = 30_000_000, 150_000_000, 70_000_000
+FORK, WITH_TORCH, WITH_SKLEARN = 25_000_000, 150_000_000, 70_000_000
 """Bytes that a peer shares with nobody: as a fork, and if it imports its library itself."""
 COPIES = 4
 """How many times a peer holds its model. It was 4.7 times alone, and 6.3 or more with partners."""

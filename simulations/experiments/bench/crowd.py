@@ -220,7 +220,7 @@ def crowd_table(found: Iterable[Row]) -> str:
     return markdown_table(head, "| {title} | {cells} |", lines)
 
 
-def _cell(value: float | None, form: str) -> str:
+def _cell(value: object, form: str) -> str:
     if isinstance(value, bool):
         return "yes" if value else "NO"
     return "-" if value is None else format(value, form)
