@@ -388,6 +388,13 @@ class PeerSettings(BaseSettings):
             }
         )
 
+    def for_index(self, index: int) -> PeerSettings:
+        """Return the settings of the peer that has got an index: it replaces {index} in `data`."""
+        # An invited device looks up its spent privacy by its data's path, before it has an index.
+        if self.data is None or "{index}" not in self.data or self.is_invited:
+            return self
+        return self.model_copy(update={"data": self.data.replace("{index}", str(index))})
+
     def check(self) -> None:
         """Raise UserError when these settings do not name a federation to join, or no address."""
         if not (self.bootstrap or self.is_invited) and self.plan is None and self.mqtt is None:

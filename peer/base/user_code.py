@@ -13,6 +13,7 @@ import traceback
 from asyncio import CancelledError
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -90,6 +91,13 @@ def import_callable(path: str, what: str) -> Callable[..., Any]:
         state = "has no" if function is None else "has something that cannot be called as"
         raise UserError(f"{what}: module {module_name!r} {state} {name!r}")
     return function  # type: ignore[no-any-return]
+
+
+def import_data_function(path: str) -> Callable[[], Any]:
+    """Return what calls `module:function`, or `module:function(3)` with that whole number."""
+    if call := re.fullmatch(r"(.+)\(([0-9]{1,18})\)", path):
+        return partial(import_callable(call[1], "data"), int(call[2]))
+    return import_callable(path, "data")
 
 
 def check_importable(path: str, what: str) -> None:

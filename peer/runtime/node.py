@@ -224,6 +224,7 @@ class Peer:
             if self._on_listening is not None:
                 self._on_listening(transport.control)
             plan, index = await self._place(joining, state, checkpoint)
+            joining.settings = joining.settings.for_index(index)
             health.plan = plan
             health.index = index
             transport.plan = plan.digest  # for its own requests; others are told to come again

@@ -148,6 +148,8 @@ async def keep_a_model(
         if plan is None or (settings.is_invited and awaits_task(plan)):
             return
         index = Identity.load(state.path / IDENTITY).index
+        if index is not None:
+            settings = settings.for_index(index)
         settings = await in_worker(remember_data, settings, plan)
         if index is not None and settings.data is not None and not settings.dealt:
             await OfflinePreparation(settings, state, plan, index, in_worker).make_missing_model()

@@ -69,6 +69,7 @@ def rehearse(
         if (settings.state / PLAN).exists():
             go_on = continued if settings.plan is None else resumed
             plan = go_on(plan, Plan.load(settings.state / PLAN), checkpoint.t)
+    settings = settings.for_index(index)
     if settings.is_invited and awaits_task(plan):
         plan = with_task(plan, decided_task([guess_task(settings.sources, plan)]))
         unchecked = "the task, columns and classes, on which the first devices have yet to agree"

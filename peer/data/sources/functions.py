@@ -8,7 +8,7 @@ from typing import Any
 
 import numpy as np
 
-from peer.base.user_code import import_callable, user_code_errors
+from peer.base.user_code import import_data_function, user_code_errors
 from peer.data.dataset.classes import renumbered
 from peer.data.dataset.dataset import Array, Dataset, Samples, is_text
 from peer.data.sources.arrays import as_array, from_arrays, from_one_hot
@@ -23,7 +23,7 @@ from peer.errors import UserError
 def read_import(request: Request) -> Samples | Tables:
     """Read what a person's function returns: a Dataset, arrays or data frames. Raises UserError."""
     path = request.argument
-    function = import_callable(path, "data")
+    function = import_data_function(path)
     return from_result(called(function, request, f"data: {path} failed"), request)
 
 

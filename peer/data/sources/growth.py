@@ -16,7 +16,7 @@ import numpy as np
 
 from peer.base.rng import GLOBAL_RNG
 from peer.base.sources import Sources, is_object
-from peer.base.user_code import import_callable, user_code_errors
+from peer.base.user_code import import_data_function, user_code_errors
 from peer.data.dataset.dataset import Dataset
 from peer.data.sources.arrays import as_array
 from peer.errors import UserError
@@ -69,7 +69,7 @@ def has_other_samples(sources: Sources, path: str) -> bool:
 def _glance_now(sources: Sources, path: str) -> _Glance | None:
     # The function may seed a global generator, by which another peer of this process trains.
     with GLOBAL_RNG, suppress(UserError), user_code_errors("data"):
-        data = sources.data if is_object(sources.data) else import_callable(path, "data")
+        data = sources.data if is_object(sources.data) else import_data_function(path)
         return _glance_at(data() if callable(data) else data)
     return None
 
