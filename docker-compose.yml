@@ -3,7 +3,9 @@
 #   docker compose stop                            stops it, as Ctrl-C does
 #   docker compose start                           resumes it, with its keys and rounds
 #   docker compose down --volumes                  ends it and forgets the state
-# PLAN is any plan file; its n is the number to scale to. TORCH_INDEX is where the build of the image
+# With your own module and data, from ./mine/net.py and ./mine/site-0.npz, site-1.npz and so on:
+#   FOLDER=./mine PANMESH_MODEL=net:Net PANMESH_DATA='site-{index}.npz' docker compose up --scale peer=3
+# PLAN is any plan file; if it has an n, scale to that. TORCH_INDEX is where the build of the image
 # takes torch from: the CPU build of PyTorch's own index; empty: wherever pip looks anyway. Every
 # container has a state volume of its own: replicas that shared one would take each other for
 # themselves. What lets them trust each other is made once, in volumes: the federation file, which all
@@ -32,12 +34,32 @@ x-plan: &plan
   bind:
     propagation: rprivate
 
+# The user's code and data. A mount cannot be optional, so the default is a folder without either.
+x-folder: &folder
+  <<: *plan
+  source: ${FOLDER:-./simulations/plans}
+  target: /own
+
+# Modules and files are looked for in the working directory.
+x-own: &own
+  <<: *contained
+  working_dir: /own
+  environment:
+    PLAN:
+    FOLDER:
+    PANMESH_MODEL:
+    PANMESH_DATA:
+    PANMESH_DEALT:
+    PANMESH_TASK:
+    PANMESH_TRAIN:
+    PANMESH_IMPORTS:
+
 services:
-  # Before anything else starts: is the plan one that can be run? Then the keys, once.
+  # Before anything else starts: can the plan be run, with this code and these data? Then the keys, once.
   # Replicas can only have volumes without names, which no container mounts again after `down`. This
   # /state is lost with theirs, and so tells when the node would wait for peers that never return.
   setup:
-    <<: *contained
+    <<: *own
     build:
       context: .
       # BUILD_NETWORK=host where only the host reaches the package index. Some builders refuse it.
@@ -47,7 +69,8 @@ services:
     entrypoint: ["sh", "-euc"]
     command:
       - |
-        bootstrap check /plan.toml
+        rm -f /federation/count
+        python -P -m bootstrap.cli.compose check
         if [ -e /node/registry.json ] && [ ! -e /state/begun ]; then
           echo "error: the containers were removed, and the peers' keys and rounds with them" >&2
           echo "hint: begin anew after docker compose down --volumes; to pause, use stop and start" >&2
@@ -55,45 +78,55 @@ services:
         fi
         touch /state/begun
         peer federation new /federation/federation.toml --keys /authority --if-missing
-    mem_limit: 256m
+    mem_limit: ${MEMORY_LIMIT:-768m}
     volumes:
       - *plan
+      - *folder
       - federation:/federation
       - authority:/authority
       - node:/node:ro
       - /state
 
   bootstrap:
-    <<: *contained
+    <<: *own
     depends_on:
       setup:
         condition: service_completed_successfully
-    entrypoint: ["bootstrap"]
+    entrypoint: ["python", "-P", "-m", "bootstrap.cli.compose", "serve"]
     command:
-      - --plan=/plan.toml
+      - --plan=/tmp/plan.toml
       - --listen=0.0.0.0:7700
       - --state=/state
       - --federation=/federation/federation.toml
       - --key=/authority/bootstrap.pem
       - --exit-when-done
-    mem_limit: 512m
+    mem_limit: ${MEMORY_LIMIT:-512m}
     # What was killed goes on from its state. A person's mistake ends with an error, too, and stays one
     # however often it is tried: hence not for ever.
     restart: on-failure:3
+    # A process that has ended takes its container along, so only a frozen one is left to find. The age
+    # of its health file shows that, by the limit of `peer health` and without starting a Python.
     healthcheck: &health
-      test: ["CMD", "peer", "health", "--state", "/state"]
-      interval: 15s
-      timeout: 10s
-      retries: 3
-      start_period: 60s
+      test:
+        - CMD-SHELL
+        - |
+          if [ -d /state/replica-0 ]; then exec peer health --state /state; fi
+          [ -n "$$(find /state/health.json -newermt '75 seconds ago')" ]
+      interval: 30s
+      timeout: 30s
+      retries: 2
+      # Many peers that start at once share the cores. The first success ends this period.
+      start_period: 5m
     volumes:
       - *plan
+      - *folder
       - federation:/federation:ro
       - authority:/authority:ro
       - node:/state
+      - node:/node:ro
 
   peer:
-    <<: *contained
+    <<: *own
     depends_on:
       setup:
         condition: service_completed_successfully
@@ -108,12 +141,29 @@ services:
       - --state=/state
       - --federation=/federation/federation.toml
       - --quiet
-    mem_limit: 768m
+    mem_limit: ${MEMORY_LIMIT:-768m}
     restart: on-failure:3
     healthcheck: *health
     volumes:
+      - *folder
       - federation:/federation:ro
       - /state
+
+  # This starts when all peers run. It tells their number to the node, or says that the plan has another.
+  count:
+    <<: *own
+    depends_on:
+      setup:
+        condition: service_completed_successfully
+      peer:
+        condition: service_started
+    entrypoint: ["python", "-P", "-m", "bootstrap.cli.compose", "count"]
+    mem_limit: ${MEMORY_LIMIT:-512m}
+    volumes:
+      - *plan
+      - *folder
+      - federation:/federation
+      - node:/node:ro
 
   # docker compose --profile web up --build --scale peer=8: the federation as a page at
   # http://localhost:7780. The port is published on this machine's loopback alone, hence no token.

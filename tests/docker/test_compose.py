@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 import tomli_w
+from safetensors.numpy import load_file
 
 from peer.storage.run_directory import merge, read_metrics
 from tests.support.compose import (
@@ -23,6 +24,7 @@ from tests.support.compose import (
     inspect,
 )
 from tests.support.live_federation import wait_for
+from tests.support.own_folder import write_folder
 
 PEERS = 8
 
@@ -39,7 +41,8 @@ def said_by(service: str, output: str) -> list[str]:
 def table(output: str) -> list[list[str]]:
     """Return the rows of the results that the bootstrap node has printed, headings included."""
     row = re.compile(r" *(peer  round|\d+ |mean |worst )")
-    lines = [line for line in said_by("bootstrap", output) if row.match(line)]
+    results = output.partition("Verdict of the federation")[0]  # which has tables of its own
+    lines = [line for line in said_by("bootstrap", results) if row.match(line)]
     return [line.replace(" %", "").split() for line in lines]
 
 
@@ -89,6 +92,47 @@ def test_the_command_of_the_readme_from_no_image_to_results(
     assert table(again) == table(output)
 
 
+def test_an_own_module_learns_from_a_file_for_each_peer(
+    image: None, project: Project, tmp_path: Path
+) -> None:
+    folder = write_folder(tmp_path / "mine", 3)
+    (folder / "cfl.toml").write_text('method = "cfl"\nrounds = 3\n', encoding="utf-8")
+    project.environment |= {
+        "FOLDER": str(folder),
+        "PLAN": str(folder / "cfl.toml"),
+        "PANMESH_MODEL": "own_net:Net",
+        "PANMESH_TRAIN": "own_net:step",
+        "PANMESH_DATA": "site-{index}.npz",
+    }
+    output = project.run("up", "--scale", "peer=3", timeout=RUN_SECONDS)
+    assert "3 of 3 peers have finished 3 rounds" in output
+    assert "own step in round 2" in said_by("peer", output)
+    worst = next(row for row in table(output) if row[0] == "worst")
+    assert float(worst[1]) > 85
+    project.shell(documented("docs/guides/deployment.md", "{}:/state/models"), folder=tmp_path)
+    for index in range(3):
+        tensors = load_file(tmp_path / f"models/peer-{index:03}.safetensors")
+        assert tensors["mine.0.weight"].shape == (16, 8)
+
+
+@pytest.mark.parametrize("closed", [".", "own_sizes.py", "site-0.npz"])
+def test_a_folder_that_cannot_be_read_ends_before_anything_starts(
+    image: None, project: Project, tmp_path: Path, closed: str
+) -> None:
+    folder = tmp_path / "mine"
+    project.environment |= {
+        "FOLDER": str(folder),
+        "PANMESH_MODEL": "own_net:Net",
+        "PANMESH_DATA": "site-{index}.npz",
+    }
+    up = " ".join([*compose_command(), "up", "--scale", "peer=2"])
+    assert "does not exist" in project.shell(up, expected=1)
+    (write_folder(folder, 2) / closed).chmod(0o700)
+    output = project.shell(up, expected=1)
+    assert "chmod -R a+rX" in project.run("logs", "setup"), output
+    assert all(state["Status"] == "created" for state in project.states("peer"))
+
+
 def copied_states(project: Project, folder: Path) -> list[Path]:
     """Return copies of the peers' state directories, by the ids of their containers."""
     (folder / "states").mkdir(parents=True)
@@ -101,7 +145,9 @@ def test_a_federation_is_stopped_half_way_and_resumed(
     image: None, project: Project, tmp_path: Path, method: str
 ) -> None:
     rounds, plan = 400, tmp_path / "plan.toml"
-    keys = {"n": 2, "rounds": rounds, "method": method, "model": "mlp", "data": "digits"}
+    keys = {"rounds": rounds, "method": method, "model": "mlp", "data": "digits"}
+    if method == "fedavg":  # the other plan leaves its n to --scale
+        keys["n"] = 2
     plan.write_text(tomli_w.dumps(keys | {"partition": {"train_per_peer": 400}}))
     project.environment["PLAN"] = str(plan)
     project.run("up", "--detach", "--scale", "peer=2", timeout=RUN_SECONDS)
@@ -211,6 +257,7 @@ def test_the_page_of_a_federation_of_containers(image: None, project: Project) -
 
 def test_containers_are_contained(image: None, project: Project) -> None:
     project.run("up", "--detach", "--scale", "peer=1", timeout=RUN_SECONDS)
+    wait_for(lambda: "at least 2 peers" in project.run("logs", "count"), RUN_SECONDS)
     for service in ("bootstrap", "peer"):
         (container,) = project.containers(service)
         report = inspect(container)

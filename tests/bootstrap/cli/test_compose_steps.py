@@ -1,0 +1,129 @@
+"""The steps of docker-compose.yml, without containers; tests/docker runs them in such."""
+
+from __future__ import annotations
+
+import logging
+import shutil
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from bootstrap.cli import compose
+from bootstrap.registry.last_start import LastStart
+from peer.errors import UserError
+from peer.plan import Plan
+from peer.settings import PeerSettings
+from peer.storage.run_directory import read_metrics
+from tests.support.bootstrapped import federate
+from tests.support.compose import ROOT
+from tests.support.own_folder import write_folder
+
+DEMO = ROOT / "simulations/plans/demo.toml"
+OWN = {"model": "own_net:Net", "data": "site-{index}.npz"}
+Up = Callable[..., Plan]
+
+
+@pytest.fixture
+def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
+    """The working directory, with code and the data of three sites."""
+    monkeypatch.chdir(write_folder(tmp_path / "own", 3))
+    monkeypatch.syspath_prepend(Path.cwd())
+    yield Path.cwd()
+    for module in ("own_net", "own_sizes"):
+        sys.modules.pop(module, None)
+
+
+@pytest.fixture
+def up(folder: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Up:
+    """What checks and counts so many peers, and returns the plan that the node would serve."""
+    paths = {"PLAN": tmp_path / "plan.toml", "COUNT": tmp_path / "count", "NODE": tmp_path}
+    for name, path in (paths | {"FOLDER": folder}).items():
+        monkeypatch.setattr(compose, name, path)
+    monkeypatch.setattr(logging.getLogger("peer"), "handlers", [])
+    monkeypatch.setenv("FOLDER", "./own")
+    shutil.copy(DEMO, compose.PLAN)
+
+    def run(peers: int, plan: str = "", **variables: str) -> Plan:
+        monkeypatch.setattr(compose, "running_peers", lambda: peers)
+        monkeypatch.setenv("PLAN", plan and "./plan.toml")
+        if plan:
+            compose.PLAN.write_text(plan, encoding="utf-8")
+        for name, value in variables.items():
+            monkeypatch.setenv(f"PANMESH_{name.upper()}", value)
+        for step in ("check", "count"):
+            monkeypatch.setattr(sys, "argv", ["compose", step])
+            compose.main()
+        return compose.served_plan(PeerSettings())
+
+    return run
+
+
+@pytest.mark.parametrize("peers", [2, 8, 32])
+def test_the_demo_is_for_as_many_peers_as_run(up: Up, peers: int) -> None:
+    assert up(peers) == Plan.load(DEMO).model_copy(update={"n": peers})
+
+
+@pytest.mark.parametrize(
+    ("plan", "peers"),
+    [("n = 3", 3), ("n = 3", 0), ("n = 5\nmin_peers = 3", 4), ('data = "own"', 3)],
+)
+def test_a_complete_plan_is_served_as_it_stands(up: Up, plan: str, peers: int) -> None:
+    assert up(peers, plan) == Plan.from_toml(plan)
+
+
+def test_a_federation_that_has_begun_keeps_its_number(up: Up) -> None:
+    plan = up(3)
+    LastStart(toml=plan.to_toml(), address="", has_keys=True).keep(compose.NODE)
+    compose.COUNT.unlink()
+    assert up(3) == plan
+    with pytest.raises(UserError, match="is for 3 peers, and --scale gives 4"):
+        up(4)
+    assert compose.served_plan(PeerSettings()) == plan
+
+
+def test_variables_say_what_a_plan_leaves_out(up: Up) -> None:
+    plan = up(3, 'method = "cfl"', **OWN)
+    assert plan == Plan(n=3, method="cfl", model="custom", data="own")
+
+
+def test_own_data_are_not_rotated_like_those_of_the_demo(up: Up) -> None:
+    plan = up(3, **OWN, task="own_net:Smooth")
+    assert (plan.quorum, plan.partition.kind, plan.task.kind) == (3, "none", "custom")
+
+
+def test_the_check_takes_more_clusters_than_the_two_peers_that_it_assumes(up: Up) -> None:
+    rows = [f"{i % 7},{i % 2},{'abcd'[i // 2 % 4]}" for i in range(400)]
+    Path("all.csv").write_text("\n".join(["x,y,site", *rows]), encoding="utf-8")
+    plan = 'partition = { kind = "natural", clusters = 4 }'
+    assert up(8, plan, data="all.csv#label=y&group=site", dealt="true").n == 8
+
+
+@pytest.mark.parametrize(
+    ("peers", "given", "message", "hint"),
+    [
+        (1, {}, "at least 2 peers", "--scale peer=8"),
+        (3, {"plan": "n = 4"}, "is for 4 peers, and --scale gives 3", "--scale peer=4"),
+        (4, OWN, "FOLDER lacks site-3.npz", "--scale peer=3"),
+        (3, OWN | {"model": "own_nte:Net"}, "cannot import 'own_nte'", "which is ./own"),
+        (3, OWN | {"train": "own_net:stpe"}, "has no 'stpe'", "PANMESH_TRAIN=own_net:stpe"),
+        (3, OWN | {"data": "stie.npz"}, "stie.npz", "FOLDER=./own"),
+    ],
+)
+def test_a_mistake_is_told_with_a_hint(
+    up: Up, peers: int, given: dict[str, str], message: str, hint: str
+) -> None:
+    with pytest.raises(UserError, match=message) as raised:
+        up(peers, **given)
+    assert hint in raised.value.hint
+    assert not compose.COUNT.exists()
+
+
+@pytest.mark.parametrize("data", ["site-{{index}}.npz", "own_net:load({{index}})"])
+def test_each_peer_reads_the_data_of_its_index(folder: Path, data: str) -> None:
+    def learned(name: str, spec: str) -> list[float | None]:
+        federate(Plan(n=3, rounds=2, method="random", data="own"), folder / name, spec)
+        return [row.accuracy for i in range(3) for row in read_metrics(folder / name / f"peer-{i}")]
+
+    assert learned("by-index", data) == learned("by-name", "site-{}.npz")
