@@ -58,6 +58,8 @@ class Reachability:
 
     async def look(self, present: Iterable[PeerRecord]) -> None:
         """Ask a few of those present that have not answered yet."""
+        if self._is_starved:
+            return
         now = self._clock()
         records = {record.peer: record for record in present}
         self._trials = {peer: t for peer, t in self._trials.items() if peer in records}
@@ -75,6 +77,11 @@ class Reachability:
                 for address in sorted(trial.open):
                     tasks.create_task(self._ask(record, trial, address))
 
+    @property
+    def _is_starved(self) -> bool:
+        """Whether this node has more urgent work, and would be to blame for any silence."""
+        return self._transport.activity.strain.allowance > TIMEOUT
+
     async def _ask(self, record: PeerRecord, trial: _Trial, address: str) -> None:
         """Ask a peer at one address, and note what comes of it."""
         try:
@@ -87,7 +94,8 @@ class Reachability:
             self._absent(record, trial, address, answered_by=error.answered_by)
             return
         except UnreachableError:
-            if await self._transport.what_answers(address, TIMEOUT) is not Answer.ZEROMQ:
+            answer = await self._transport.what_answers(address, TIMEOUT)
+            if answer is not Answer.ZEROMQ and not self._is_starved:
                 self._absent(record, trial, address)
             return
         trial.open.discard(address)

@@ -68,3 +68,9 @@ def prefer_long_turns() -> None:
     if number and batch and os.sched_getscheduler(0) == os.SCHED_OTHER:
         attributes = struct.pack("IIQiIQQQ", 48, batch, 0, os.nice(0), 0, TURN, 0, 0)
         ctypes.CDLL(None).syscall(number, 0, attributes, 0)
+
+
+def give_way(group: int) -> None:
+    """Let a process group have a core a tenth as often as this process, where both want it."""
+    with suppress(OSError):
+        os.setpriority(os.PRIO_PGRP, group, os.nice(0) + 10)

@@ -44,13 +44,15 @@ from peer.storage.run_directory import (
     read_metrics,
 )
 from simulations.engine import children
-from simulations.engine.machine import memory_of_process
+from simulations.engine.machine import cores, give_way, memory_of_process
 from simulations.running.fork_server import Fork, ForkServer
 
 POLL_SECONDS, POLL_SECONDS_A_PEER = 0.2, 0.004
 """The pause between two looks at the peers grows with their number, as a look's cost does."""
 MEMORY_SECONDS, MEMORY_SHARE = 3.0, 0.02
 """Memory is sampled so often, with so much of a core at most: the kernel walks every page."""
+PEERS_A_CORE = 8
+"""[choice] More peers get a low priority, or they would starve their node and the terminal."""
 TAIL_LINES = 15
 
 OnRow = Callable[[int, MetricRow], None]
@@ -313,6 +315,8 @@ class FederationProcesses:
         self.bootstrap.start()
         for worker in self.peers:
             worker.start()
+            if len(self.peers) > PEERS_A_CORE * cores() and worker.process is not None:
+                give_way(worker.process.pid)
             self._tell_present()  # on busy cores, starting them all takes a while
 
     def _tell_present(self) -> None:

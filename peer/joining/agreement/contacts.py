@@ -116,6 +116,7 @@ class Contacts:
         """Addresses that are kept at most."""
         # A leader's queue grows with n, and a false time-out makes its followers ask each other.
         self._slack = min(10.0, max(1.0, plan.n / 16))
+        self._strain = transport.activity.strain
         self._credentials = credentials
         self._swarm: Swarm | None = None
         self._contacts: dict[str, Contact] = {}
@@ -251,7 +252,7 @@ class Contacts:
         return index == own or not any(
             other.record
             and other.record.index < min(index, own)
-            and other.is_enough(PRESENT_FOR * self._slack)
+            and other.is_enough(PRESENT_FOR * max(self._slack, self._strain.slowdown))
             for other in self._contacts.values()
         )
 
@@ -275,6 +276,8 @@ class Contacts:
                 break
             else:  # an old answer must not count when this peer leads again
                 contact.standing, contact.pending = None, True
+            # A starved peer asks less often, but stays in the others' rosters.
+            pause += min(self._strain.allowance, PRESENT_FOR / 2)
             await wait_and_clear(contact.wake, pause)
         del self._contacts[contact.address]
 
@@ -295,6 +298,8 @@ class Contacts:
         except ProtocolError as error:
             self.transport.blame(Fault.CONTENT, address, f"{place(address)}: {error}")
         except UnreachableError as error:
+            if self._strain.allowance > POLL and self.standing.stage is Stage.WAITING:
+                return None, True  # the fault may well be this peer's
             if isinstance(error, SilentError) and self.standing.stage is Stage.WAITING:
                 if await self.transport.what_answers(address, POLL * self._slack) is Answer.ZEROMQ:
                     return None, True

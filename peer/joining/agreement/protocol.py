@@ -26,7 +26,6 @@ from pydantic import BaseModel, ValidationError
 
 from peer.base.names import shown
 from peer.base.quorum import Quorum
-from peer.base.tasks import wait_and_clear
 from peer.data.encoding.summary import Summary, merge
 from peer.errors import ProtocolError, RefusedError, UnreachableError, UserError
 from peer.joining.agreement.contacts import Contact, Contacts
@@ -119,7 +118,7 @@ class Agreement:
             if time.monotonic() >= due:
                 due = time.monotonic() + REMINDER
                 self._log_waiting()
-            await wait_and_clear(self.contacts.changed, STEP)
+            await self._await_news()
 
     async def give_way(self) -> None:
         """Let peers with tables that are already waiting join before this peer, which has none.
@@ -135,7 +134,11 @@ class Agreement:
             if time.monotonic() >= due:
                 due = time.monotonic() + REMINDER
                 log.warning("waiting for the start: other peers have tables, this peer has none")
-            await wait_and_clear(self.contacts.changed, STEP)
+            await self._await_news()
+
+    async def _await_news(self) -> None:
+        activity = self.contacts.transport.activity
+        await activity.wait(self.contacts.changed, STEP * activity.strain.slowdown)
 
     def serve(self) -> None:
         """Answer the requests of the agreement from now on. The swarm takes over the pings."""

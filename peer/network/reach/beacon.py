@@ -142,7 +142,7 @@ class Beacon:
                 self._reserve()
                 is_complete = len(self._held) >= min(RESERVATIONS, len(self._relays()))
                 resting = RESTING_HEARTBEAT if is_complete else SLOWEST
-                await self._activity.pause(RETRY / 2, resting, self._look_again)
+                await self._activity.back_off(RETRY / 2, resting, SLOWEST, self._look_again)
         finally:
             await self._tasks.close()
             await self._answering.close()
@@ -280,7 +280,8 @@ class Beacon:
             with suppress(OSError):
                 while True:
                     if limit.when() is None:
-                        limit.reschedule(asyncio.get_running_loop().time() + SILENCE - HEARTBEAT)
+                        patience = SILENCE - HEARTBEAT + 2 * self._activity.strain.allowance
+                        limit.reschedule(asyncio.get_running_loop().time() + patience)
                     connection.send(b"\0")
                     traffic.count(1)
                     await self._activity.pause(HEARTBEAT, resting)

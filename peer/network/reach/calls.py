@@ -33,6 +33,7 @@ from peer.network.reach.proxy import Proxy, is_exempt, proxy_variable
 from peer.network.reach.proxy_handshake import pass_proxy
 from peer.network.reach.proxy_memory import ProxyMemory
 from peer.network.security.identity import IdentityKey, Signed, SignedPurpose
+from peer.network.transport.strain import time_limit
 from peer.network.wire.address import GATEWAY_NAME, HostPort, is_ip
 
 MAGIC: Final = GATEWAY_NAME + b" 1\n"
@@ -230,7 +231,7 @@ async def _first_greeted(addresses: Iterable[HostPort], node: str) -> Answered:
 async def _connected(address: HostPort) -> socket.socket:
     """Return a connection to an IP address. Raises UnreachableError."""
     try:
-        async with asyncio.timeout(PATIENCE):
+        async with time_limit(PATIENCE):
             return await connect(address)
     except ConnectionRefusedError:
         raise UnreachableError(f"nobody listens at {address}") from None
@@ -252,7 +253,7 @@ async def _hear_greeting(
     """
     try:
         try:
-            async with asyncio.timeout(PATIENCE):
+            async with time_limit(PATIENCE):
                 if await read(connection, 2) != MAGIC[:2]:
                     raise no_gateway or OtherNodeError(
                         f"{address} answers, but it takes no tickets"
@@ -287,7 +288,7 @@ async def _greeted_by_proxy(proxy: Proxy, address: HostPort, node: str) -> Answe
     connection = await _connect_to_proxy(proxy)
     try:
         try:
-            async with asyncio.timeout(2 * PATIENCE):  # the proxy looks the name up, and connects
+            async with time_limit(2 * PATIENCE):  # the proxy looks the name up, and connects
                 await pass_proxy(connection, proxy, address)
         except TimeoutError:
             hint = f"check {proxy.variable}, and that the node's firewall lets the proxy in"
@@ -361,7 +362,7 @@ async def call(
         texts = [nonce, node, secrets.token_hex(NONCE), verb, *arguments]
         signed = key.sign(SignedPurpose.CALL, msgpack.packb(texts))
         try:
-            async with asyncio.timeout(2 * PATIENCE):  # a relay waits for the other node first
+            async with time_limit(2 * PATIENCE):  # a relay waits for the other node first
                 await _send(connection, node, signed)
                 reply, (echo, denial, *values) = await _receive(connection, SignedPurpose.ANSWER)
         except (OSError, ProtocolError):

@@ -23,12 +23,15 @@ from peer.network.reach.calls import PATIENCE, Denial, Tasks, Verb
 from peer.network.reach.gateway import Gateway
 from peer.network.reach.relay import Notice, Relay
 from peer.network.reach.splice import Splice
+from peer.network.transport.strain import Strain, time_limit
 from peer.network.wire.address import CONTROL, DATA, HostPort, key_of, parse_address, place
 
 LEAD: Final = 0.4
 """Seconds by which a way has the lead over the next one."""
 PROVEN_LEAD: Final = 2.0
 """The lead of a member's own addresses once a call there has succeeded."""
+SEARCHES: Final = 32
+"""[choice] The most searches for a way that run at once."""
 RETRY_DIRECT: Final = 30.0
 """Seconds between two direct calls to the members that are reached through a relay."""
 
@@ -79,12 +82,16 @@ class Dialer:
         self._board, self._gateway, self._relay = board, gateway, relay
         self._credentials = board.credentials
         self._tasks = Tasks()
+        self._strain = Strain()
+        self._searches = 0
+        self._search_ended = asyncio.Event()
         self._reached: set[str] = set()
         self._proven: set[str] = set()
         board.listeners.append(self._follow)
 
-    def attach(self, ports: Sequence[int]) -> str:
-        """Take the ports of this node's ZeroMQ sockets, and return its name."""
+    def attach(self, ports: Sequence[int], strain: Strain) -> str:
+        """Take the ports and the strain of this node's transport, and return the node's name."""
+        self._strain = strain
         self._gateway.ports = ports
         return self._credentials.name
 
@@ -99,9 +106,7 @@ class Dialer:
             raise UnreachableError(f"{place(address)} is no member")
         channel = CONTROL if parse_address(address).port == CONTROL else DATA
         try:
-            found = await calls.race(
-                self._ways(peer, channel), lambda lost: lost.connection.close()
-            )
+            found = await self._search(peer, channel)
         except UnreachableError as error:
             self._reached.discard(peer)
             raise self._failure(peer, place(address), error) from None
@@ -118,6 +123,21 @@ class Dialer:
         self.tunnels[tunnel] = None
         self._tasks.start(self._join(tunnel, listener, found.connection))
         return tunnel
+
+    async def _search(self, peer: str, channel: int) -> _Found:
+        """Race the ways to a member. A starved node runs fewer races, and at longer intervals,
+        because every way that is tried in vain loads a relay. Raises UnreachableError."""
+        is_node = peer == self._credentials.node.peer
+        while not is_node and self._searches >= max(2, SEARCHES / self._strain.slowdown):
+            await self._search_ended.wait()
+        self._searches += 1
+        try:
+            ways = [(at * self._strain.slowdown, way) for at, way in self._ways(peer, channel)]
+            return await calls.race(ways, lambda lost: lost.connection.close())
+        finally:
+            self._searches -= 1
+            self._search_ended.set()
+            self._search_ended.clear()
 
     def cut(self, peer: str | None = None) -> None:
         """Break the tunnels to a member; to all without one."""
@@ -200,7 +220,9 @@ class Dialer:
                 await calls.race(attempts, lambda _: None)
             elif self._relay is not None:
                 self._relay.notify(peer, Notice(channel, key.peer, key.peer, token))
-            await asyncio.wait([arrival], timeout=PATIENCE)
+            with suppress(TimeoutError):
+                async with time_limit(PATIENCE):
+                    await asyncio.wait([arrival])
             if not arrival.done():
                 raise UnreachableError("it did not dial back")
             return _Found(Way.REVERSED, arrival.result())
@@ -218,7 +240,7 @@ class Dialer:
 
         try:
             with listener, suppress(OSError):
-                async with asyncio.timeout(PATIENCE):
+                async with time_limit(PATIENCE):
                     inner = await _first_connection(listener)
                 tunnel.splice = Splice(calls.tune(inner), outer, end)
         finally:

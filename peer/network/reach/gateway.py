@@ -24,12 +24,14 @@ from peer.network.reach.splice import Splice
 from peer.network.security.limits import Allowance, Limiter
 from peer.network.security.member_list import ListedCredentials
 from peer.network.security.zap import Blame
+from peer.network.transport.strain import time_limit
 from peer.network.wire.address import CONTROL, LAST_PORT, HostPort, resolve, unmapped
 from peer.network.wire.counters import Fault
 from peer.wording import flag
 
 log = logging.getLogger(__name__)
 
+ACCEPTED_AT_ONCE: Final = 16
 MAX_UNKNOWN: Final = 1024
 MAX_UNKNOWN_PER_HOST: Final = 128
 """Connections whose call is not verified yet; further ones are closed at once."""
@@ -138,7 +140,7 @@ class Gateway:
         """Splice a member's connection to a ZeroMQ socket; it is owned from now on."""
         try:
             # The loser of a race says nothing, and would count as a failed handshake in ZeroMQ.
-            async with asyncio.timeout(2 * PATIENCE):
+            async with time_limit(2 * PATIENCE):
                 first = await calls.read(connection, 1)
                 port = self.ports[0 if channel == CONTROL else -1]
                 inner = await calls.connect(HostPort("127.0.0.1", port))
@@ -192,7 +194,7 @@ class Gateway:
         if not self._dial_backs.admits(visit.call.caller.encode(), now):
             raise DeniedError(Denial.BUSY)
         with suppress(UnreachableError, TimeoutError):
-            async with asyncio.timeout(DIAL_BACK_PATIENCE):
+            async with time_limit(DIAL_BACK_PATIENCE):
                 target = HostPort(visit.host, int(port))
                 await calls.ask(self._credentials.key, peer, [target], Verb.ECHO, nonce[:32])
         await self.answer(visit, visit.host)
@@ -201,14 +203,18 @@ class Gateway:
         del self._splices[splice]
 
     def _arrive(self, listener: socket.socket) -> None:
-        try:
-            connection, source = listener.accept()
-        except OSError as error:
-            if error.errno in (errno.EMFILE, errno.ENFILE):  # or the loop would spin
-                asyncio.get_running_loop().remove_reader(listener)
-                self._tasks.start(self._listen_again(listener))
-            return
-        host = unmapped(source[0].partition("%")[0])
+        # With one caller in each turn of a slow loop, all would have given up before theirs.
+        for _ in range(ACCEPTED_AT_ONCE):
+            try:
+                connection, source = listener.accept()
+            except OSError as error:
+                if error.errno in (errno.EMFILE, errno.ENFILE):  # or the loop would spin
+                    asyncio.get_running_loop().remove_reader(listener)
+                    self._tasks.start(self._listen_again(listener))
+                return
+            self._let_in(connection, unmapped(source[0].partition("%")[0]))
+
+    def _let_in(self, connection: socket.socket, host: str) -> None:
         if self._unknown.total() >= MAX_UNKNOWN or self._unknown[host] >= MAX_UNKNOWN_PER_HOST:
             self._blame(Fault.LIMITED, ("gateway", host), f"{host}: too many silent connections")
             connection.close()
@@ -225,7 +231,7 @@ class Gateway:
         visit = None
         try:
             try:
-                async with asyncio.timeout(PATIENCE):
+                async with time_limit(PATIENCE):
                     call = await calls.hear_call(connection, self._credentials.key.peer)
             finally:
                 self._unknown -= Counter([host])

@@ -12,7 +12,7 @@ from typing import Final, Self
 
 from pydantic import ValidationError
 
-from peer.base.tasks import background
+from peer.base.tasks import background, wait_at_most
 from peer.errors import ProtocolError, RefusedError, UnreachableError
 from peer.network.reach.beacon import Beacon
 from peer.network.reach.board import LONGEST_WAIT, Board, News, Routes
@@ -34,6 +34,8 @@ NODE: Final = "bootstrap"
 """The name of a bootstrap node in its key address."""
 RETRY: Final = 1.0
 """Seconds between two requests to a silent bootstrap node, and to members meanwhile."""
+SYNCS: Final = 100
+"""[choice] Requests for news that a bootstrap node gets in a second, from all members together."""
 RESTING_RETRY: Final = 30.0
 """The same at rest. A new reservation at the node ends that pause."""
 
@@ -252,7 +254,15 @@ class Overlay:
                 await self.transport.activity.pause(pause, self._resting_retry)
             else:
                 self._is_node_lost.clear()
-                await asyncio.sleep(0.05 if had_news or not wait else pause)
+                await self._pause_between_syncs(0.05 if had_news or not wait else pause, began)
+
+    async def _pause_between_syncs(self, seconds: float, began: float) -> None:
+        """Sleep for `seconds`, and longer in a crowd, whose news are better fetched in bundles."""
+        await asyncio.sleep(max(seconds, self.transport.activity.strain.allowance / 2))
+        size = len(self.credentials.federation.member)
+        now = asyncio.get_running_loop().time()
+        if (left := began + min(size / SYNCS, RESTING_RETRY) - now) > 0:
+            await wait_at_most(self._own_changed, left)
 
     async def _follow_members(self) -> None:
         """While the bootstrap node is silent, exchange news with a random member."""

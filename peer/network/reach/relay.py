@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections import Counter
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Self
 
@@ -22,6 +23,7 @@ from peer.network.reach.splice import BLOCK, Splice
 from peer.network.security.limits import TokenBucket
 from peer.network.security.member_list import ListedCredentials
 from peer.network.security.zap import Blame
+from peer.network.transport.strain import time_limit
 from peer.network.wire.counters import Fault
 
 HEARTBEAT: Final = 2.0
@@ -138,7 +140,7 @@ class Relay:
         self._reservations[peer] = own
         try:
             while self._reservations.get(peer) is own:
-                async with asyncio.timeout(silence):
+                async with time_limit(silence):
                     await calls.read(visit.connection, 1)
                 if self._reservations.get(peer) is own:
                     self.notify(peer, Notice())
@@ -170,7 +172,9 @@ class Relay:
             with self._gateway.expecting(peer) as (token, arrival):
                 own = self._credentials.key.peer
                 self.notify(peer, Notice(channel_of(channel), own, caller, token))
-                await asyncio.wait([arrival], timeout=PATIENCE)
+                with suppress(TimeoutError):
+                    async with time_limit(PATIENCE):
+                        await asyncio.wait([arrival])
                 if not arrival.done():
                     raise DeniedError(Denial.ABSENT)
                 await self._gateway.answer(visit)

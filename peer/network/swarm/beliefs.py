@@ -510,6 +510,7 @@ class Beliefs:
         member = self._members.get(self._index.get(record.peer, -1))
         if member is not None and addresses_of(member.update) == (record.control, record.data):
             member.contact.spoke = now
+            member.contact.starved_since = math.inf
 
     def answered(self, peer: str, address: str) -> None:
         """Note that a peer itself answered at an address."""
@@ -520,6 +521,7 @@ class Beliefs:
         if address == record.control and not contact.reached:
             contact.reached = True
             self.version += 1
+        contact.starved_since = math.inf
         contact.doubted.discard(address)
         contact.absent.pop(address, None)
         if contact.unreachable and not contact.absent:

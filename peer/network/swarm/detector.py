@@ -17,7 +17,7 @@ from peer.errors import MisdirectedError, ProtocolError, RefusedError, Unreachab
 from peer.network.security.offences import Offence
 from peer.network.swarm.view import GOSSIP, View
 from peer.network.transport.transport import RENDEZVOUS_TIMEOUT
-from peer.network.wire.address import Answer, deserted
+from peer.network.wire.address import Answer, deserted, is_key_address
 from peer.network.wire.messages import (
     BARRIER_GREETING,
     GREETING,
@@ -198,7 +198,7 @@ class Detector:
             self._view.notify()
             return
         helpers = self._membership.ping_failed(target.peer, time.monotonic())
-        _, *heard = await asyncio.gather(
+        is_deserted, *heard = await asyncio.gather(
             self._look(target, target.control, contact),
             *(self._ask_helper(helper, target) for helper in helpers),
         )
@@ -210,6 +210,8 @@ class Detector:
         elif helpers:
             answered = any(answer is not None for answer in heard)
             self._membership.helpers_failed(target.peer, time.monotonic(), answered=answered)
+        if is_deserted and not any(heard):
+            self._membership.deserted(target.peer)
         self._view.notify()
 
     def _is_own_link_full(self, heard: Sequence[bool | None]) -> bool:
@@ -261,18 +263,26 @@ class Detector:
         else:
             await self._look(target, target.data, contact)
 
-    async def _look(self, target: PeerRecord, address: str, contact: _Contact) -> None:
-        """Find out whether a member that did not answer at an address exists there at all."""
+    async def _look(self, target: PeerRecord, address: str, contact: _Contact) -> bool:
+        """Find out whether a member that did not answer at an address exists there at all.
+
+        Returns whether its host says that it does not.
+        """
         silent = contact is _Contact.SILENCE
         patience = self._view.settings.probe_timeout
         answer = await self._transport.what_answers(address, patience) if silent else None
         arrivals = self._transport.arrivals
         now = time.monotonic()
         is_full = any(arrivals.may_be_full(own, now) for own in (target.control, target.data))
+        # Of a key address the answer may be old, and an emulated network does not hinder it.
+        runs = answer is Answer.ZEROMQ and not (is_key_address(address) or self._transport.shaper)
+        if runs and self._membership.excuses_silence(target.peer, now):
+            arrivals.note_slow(address, now)
         if answer is Answer.ZEROMQ or (silent and is_full):
             self._membership.slow(target.peer, address)
         elif silent or contact is _Contact.ANOTHER:
             self._membership.absent(target.peer, address, now)
+        return answer is Answer.REFUSED
 
     async def _ask_helper(self, helper: PeerRecord, target: PeerRecord) -> bool | None:
         """Return whether a helper heard the target; None when the helper did not answer itself."""

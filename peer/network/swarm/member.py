@@ -45,7 +45,8 @@ class Contact:
 
     `reached`: it has answered before. `doubted`: addresses where a request failed since then.
     `absent`: since when nobody, or another peer, is at an address. `spoke`: when it last gave
-    another sign of life: a request, a refutation, or news from a third peer.
+    another sign of life: a request, a refutation, or news from a third peer. `starved_since`: since
+    when ZeroMQ greets there, while the peer itself is silent.
     """
 
     reached: bool = False
@@ -53,6 +54,7 @@ class Contact:
     doubted: set[str] = field(default_factory=set)
     absent: dict[str, float] = field(default_factory=dict)
     spoke: float = -math.inf
+    starved_since: float = math.inf
 
 
 @dataclass
@@ -63,6 +65,7 @@ class Member:
     this news was passed on. `claim`: another record of it, by rumour. `restarted`: it seems to have
     restarted. `is_newcomer`: this is the first news of it. `farewell`: the rumour
     that it has left. `is_checked`: this peer has probed it since the news came.
+    `is_deserted`: its port has been found closed since then.
     """
 
     update: Update
@@ -74,6 +77,7 @@ class Member:
     is_newcomer: bool = False
     farewell: Update | None = None
     is_checked: bool = False
+    is_deserted: bool = False
 
     @property
     def present(self) -> bool:

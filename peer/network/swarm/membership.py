@@ -35,6 +35,10 @@ PROBES_A_TICK = 4
 """[choice] Probes that begin at once in a crowd. No more than `FEW` are ever under way."""
 SPREAD = 5
 """Probes after which a piece of news has spread among ten peers."""
+SLOWEST_TICKS = 5
+"""The most by which ticks slow down, since they must show when an overload is over."""
+STARVATION = 60.0
+"""[choice] Seconds for which a peer may be silent while its process is seen to run."""
 RECHECKS = 8
 """Peers that were not found at their addresses that are looked for again in a `probe_interval`."""
 
@@ -80,7 +84,7 @@ class Membership(Beliefs):
     @property
     def tick_interval(self) -> float:
         """Seconds between two calls of `tick`."""
-        return self._settings.probe_interval / 5 * min(self._slowdown, 5)
+        return self._settings.probe_interval / 5 * min(self._slowdown, SLOWEST_TICKS)
 
     @property
     def probe_timeout(self) -> float:
@@ -126,7 +130,8 @@ class Membership(Beliefs):
             for index in [*self._next_in_order(), *self._not_found()]:
                 self._urgent[self._members[index].update.record.peer] = None
         targets: list[PeerRecord] = []
-        most = min(PROBES_A_TICK if self.is_crowd else FEW, FEW - len(self._probing))
+        room = max(PROBES_A_TICK, round(FEW / slowdown)) - len(self._probing)
+        most = min(PROBES_A_TICK, room) if self.is_crowd else room
         while self._urgent and len(targets) < most:
             peer, _ = self._urgent.popitem(last=False)
             if self.is_present(peer) and peer not in self._probing:
@@ -160,10 +165,28 @@ class Membership(Beliefs):
                 member.contact.doubted.add(address)
 
     def reprieve(self, peer: str, now: float) -> None:
-        """Keep a suspect from dying at the next tick: its refutation is on a slow link."""
+        """Keep a suspect's last probe ahead of it: its refutation is slow in coming."""
         member = self._members.get(self._index.get(peer, -1))
         if member is not None and member.update.state is State.SUSPECT:
-            member.deadline = max(member.deadline, now + self.tick_interval)
+            member.deadline = max(
+                member.deadline, now + self.suspicion / 2 + 2 * self.tick_interval
+            )
+            member.is_checked = False
+
+    def excuses_silence(self, peer: str, now: float) -> bool:
+        """Note that ZeroMQ's own thread has greeted at a silent peer's address, and tell whether
+        that peer counts as starved. After `STARVATION` seconds without an answer it is stuck."""
+        if peer not in self._index:
+            return False
+        contact = self._members[self._index[peer]].contact
+        contact.starved_since = min(contact.starved_since, now)
+        return now < contact.starved_since + STARVATION * self._slowdown
+
+    def deserted(self, peer: str) -> None:
+        """Note that a peer's host refuses connections to it, which no slowness here explains."""
+        member = self._members.get(self._index.get(peer, -1))
+        if member is not None and member.update.state is State.SUSPECT:
+            member.is_deserted = True
 
     def _not_found(self) -> list[int]:
         """Return a few of those present who were not found at an address, the latest news first."""
@@ -219,11 +242,16 @@ class Membership(Beliefs):
         """Return whether a failed probe means nothing, because this peer was blocked meanwhile."""
         self._notice_blockage(now)
         started = self._probing.get(peer)
-        if started is not None and started >= self._unblocked:
+        # A starved peer is blocked all the time, and its time-outs have allowed for that.
+        if started is not None and (started >= self._unblocked or self._is_blocked_often):
             return False
         self._probing.pop(peer, None)
         self._urgent[peer] = None
         return True
+
+    @property
+    def _is_blocked_often(self) -> bool:
+        return self._slowdown > SLOWEST_TICKS
 
     def _notice_blockage(self, now: float) -> None:
         """Extend all deadlines by the time in which this process did not run."""
@@ -231,13 +259,14 @@ class Membership(Beliefs):
         if blocked <= max(self.tick_interval, self._settings.probe_timeout / 2):
             return
         self._ticked = self._unblocked = now
-        self._raise_doubt()
+        if not self._is_blocked_often:  # or the probes would slow down twice for one cause
+            self._raise_doubt()
         self._put_off(blocked)
 
     def _put_off(self, seconds: float) -> None:
         """Give all whose silence is being timed so many seconds more."""
         for member in self.roll.timed:
-            if member.update.state is State.SUSPECT:
+            if member.update.state is State.SUSPECT and not member.is_deserted:
                 member.deadline += seconds
         for member in self._absentees():
             for address in member.contact.absent:
@@ -246,8 +275,8 @@ class Membership(Beliefs):
     def _expire(self, now: float) -> None:
         soon = now + self.suspicion / 2
         for member in [own for own in self.roll.timed if own.deadline <= soon]:
-            if self.is_crowd and member.present and not member.is_checked:
-                # No refutation has come by gossip, and nobody dies of a rumour alone.
+            if member.present and not member.is_checked:
+                # No refutation has come by gossip, and nobody dies without a last probe.
                 self._urgent[member.update.record.peer] = None
             elif member.deadline > now:
                 continue

@@ -65,11 +65,11 @@ class Activity:
         """
         wake = wake or asyncio.Event()
         if not self.is_resting:
-            await self._wait(wake, alert)
+            await self.wait(wake, alert)
             return
         self._sleepers[wake] = None
         try:
-            await self._wait(wake, max(alert, resting))
+            await self.wait(wake, max(alert, resting))
         finally:
             del self._sleepers[wake]
 
@@ -86,7 +86,7 @@ class Activity:
         while True:
             seconds = min(alert * self.strain.slowdown, max(alert, longest))
             left = began + seconds - time.monotonic()
-            if left <= 0 or not await self._wait(wake, min(left, 3 * alert)):
+            if left <= 0 or not await self.wait(wake, min(left, 3 * alert)):
                 return
 
     async def sleep(self, seconds: float) -> None:
@@ -95,8 +95,8 @@ class Activity:
         await asyncio.sleep(seconds)
         self.strain.note(due, time.monotonic())
 
-    async def _wait(self, wake: asyncio.Event, seconds: float) -> bool:
-        """Sleep, and tell whether that was undisturbed by `wake`."""
+    async def wait(self, wake: asyncio.Event, seconds: float) -> bool:
+        """Sleep, and tell whether that was undisturbed by `wake`, which is cleared."""
         due = time.monotonic() + seconds
         await wait_at_most(wake, seconds)
         if wake.is_set():

@@ -48,7 +48,7 @@ class Arrivals:
         self._trickled = -math.inf
 
     def note_slow(self, address: str, now: float) -> None:
-        """Note a late answer to a ping."""
+        """Note a late answer to a ping, or another sign that a silent process runs."""
         self._slow_at[address] = now
         self._queued_at[address] = now
 

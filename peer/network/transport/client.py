@@ -27,7 +27,8 @@ from peer.errors import (
 from peer.network.security.zap import NOT_ADMITTED, complaint, level_of, observe, present
 from peer.network.transport.arrivals import LONGEST_QUEUE
 from peer.network.transport.endpoint import FRAME_MARGIN, HANDSHAKE, Endpoint
-from peer.network.transport.link import Link, Pending, Tunnel, most_chunks, time_limit
+from peer.network.transport.link import Link, Pending, Tunnel, most_chunks
+from peer.network.transport.strain import Strain, time_limit
 from peer.network.wire.address import HostPort, is_key_address, key_of, parse_address, shown_address
 from peer.network.wire.counters import Fault
 from peer.network.wire.messages import (
@@ -56,7 +57,7 @@ HASTY = 3.0
 class Dialer(Protocol):
     """What a transport needs of `peer.network.reach.dialer.Dialer`."""
 
-    def attach(self, ports: Sequence[int]) -> str: ...
+    def attach(self, ports: Sequence[int], strain: Strain) -> str: ...
     def has_reached(self, address: str) -> bool: ...
     async def open(self, address: str) -> Tunnel: ...
 

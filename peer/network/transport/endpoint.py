@@ -34,7 +34,9 @@ MAX_SOCKETS = 16_384
 """Sockets that one ZeroMQ context may hold: several transports can share it."""
 FRAME_MARGIN: Final = 1024
 HANDSHAKE: Final = 3.0
-"""Seconds that ZeroMQ's handshake may take."""
+"""Seconds that ZeroMQ's handshake takes at most, even on a long way."""
+SLOW_HANDSHAKE: Final = 15.0
+"""[choice] Seconds after which it is broken off. Either side may be starved."""
 
 
 class Shaper(Protocol):
@@ -165,7 +167,7 @@ class Endpoint:
         self._open[created] = None
         self.channels[created] = Channel(created, is_metered=not self._is_spliced)
         created.set(zmq.RCVHWM, 4)
-        created.set(zmq.HANDSHAKE_IVL, round(1000 * HANDSHAKE))
+        created.set(zmq.HANDSHAKE_IVL, round(1000 * SLOW_HANDSHAKE))
         created.set(zmq.RECONNECT_IVL, 100)
         created.set(zmq.RECONNECT_IVL_MAX, 5_000)
         created.set(zmq.TCP_KEEPALIVE, 1)

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final, Protocol
 
@@ -16,8 +15,6 @@ from peer.network.transport.arrivals import LEAST_RATE, STALL, Inflow
 from peer.network.transport.channel import Channel
 from peer.network.wire.messages import CHUNK, Reply
 
-LOOK: Final = 1.0
-"""Seconds by which a time limit is put off at a time."""
 LONGEST_GRACE: Final = 10.0
 GRACE_LASTS: Final = 30.0
 """[choice] A late answer earns the next ones so many seconds at most, and does for so long."""
@@ -111,29 +108,3 @@ class Link:
 def most_chunks(payload: int) -> int:
     """Return how many chunks may carry `payload` bytes, in two vectors."""
     return payload // CHUNK + 2 if payload else 0
-
-
-@asynccontextmanager
-async def time_limit(seconds: float, is_excused: Callable[[float], bool]) -> AsyncIterator[None]:
-    """Raise TimeoutError after `seconds`, or once `is_excused(seconds overdue)` no longer holds.
-
-    A limit that ran out while this process slept is put off once: the answer may lie there unread.
-    """
-    loop = asyncio.get_running_loop()
-    end = loop.time() + seconds
-    timer: asyncio.TimerHandle
-
-    def look(*, is_first: bool = False) -> None:
-        nonlocal timer
-        overdue = loop.time() - end
-        if (is_first and overdue > LOOK) or is_excused(overdue):
-            timer = loop.call_later(LOOK, look)
-        else:
-            limit.reschedule(loop.time())
-
-    async with asyncio.timeout(None) as limit:
-        timer = loop.call_at(end, lambda: look(is_first=True))
-        try:
-            yield
-        finally:
-            timer.cancel()

@@ -6,8 +6,11 @@ waits longer for them, and asks less often.
 
 from __future__ import annotations
 
+import asyncio
 import math
 from collections import deque
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from typing import Final
 
 HARMLESS: Final = 0.05
@@ -16,6 +19,8 @@ LONGEST: Final = 3.0
 """[choice] The most seconds of lag that count, so that every wait ends."""
 TURNS: Final = 10
 """[choice] How often the two sides of a request wait for a processor, with a new connection."""
+LOOK: Final = 1.0
+"""Seconds by which a time limit is put off at a time."""
 SAMPLES: Final = 8
 """The latest timers, which decide."""
 
@@ -46,3 +51,36 @@ class Strain:
     def allowance(self) -> float:
         """Seconds by which every answer may be late. They are 0 for a process that keeps up."""
         return TURNS * (self._lag - HARMLESS)
+
+
+@asynccontextmanager
+async def time_limit(
+    seconds: float, is_excused: Callable[[float], bool] = lambda _: False
+) -> AsyncIterator[None]:
+    """Raise TimeoutError after `seconds`, or once `is_excused(seconds overdue)` no longer holds.
+
+    A limit that ran out while this process slept is put off once: the answer may lie there unread.
+    It is also put off while its own timer comes late, by `TURNS` times `LONGEST` seconds at most.
+    """
+    loop = asyncio.get_running_loop()
+    end = loop.time() + seconds
+    timer: asyncio.TimerHandle
+
+    def look() -> None:
+        nonlocal timer
+        overdue, lag = loop.time() - end, loop.time() - timer.when()
+        has_slept = timer.when() == end and lag > LOOK
+        if has_slept or (lag > HARMLESS and overdue < TURNS * LONGEST) or is_excused(overdue):
+            # Looks cost time, too, so a starved process takes fewer.
+            timer = loop.call_later(
+                LOOK if has_slept else max(LOOK, TURNS * min(lag, LOOK / 2)), look
+            )
+        else:
+            limit.reschedule(loop.time())
+
+    async with asyncio.timeout(None) as limit:
+        timer = loop.call_at(end, look)
+        try:
+            yield
+        finally:
+            timer.cancel()

@@ -193,7 +193,8 @@ class Transport(Endpoint):
         """Return the control and the data address that others are told to dial."""
         key = None if self.credentials is None else self.credentials.key.curve.public
         if self._dialer is not None and key is not None:
-            name, last = self._dialer.attach(self.ports), DATA if len(self.ports) > 1 else CONTROL
+            name = self._dialer.attach(self.ports, self.activity.strain)
+            last = DATA if len(self.ports) > 1 else CONTROL
             return key_address(key, name, CONTROL), key_address(key, name, last)
         host, first = self._advertise
         ports = range(first, first + len(self.ports)) if first else self.ports

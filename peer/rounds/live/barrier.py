@@ -21,6 +21,7 @@ from peer.errors import ProtocolError, RefusedError, UnreachableError
 from peer.network.security.offences import Offence
 from peer.network.swarm.swarm import Swarm
 from peer.network.transport.router import Router
+from peer.network.transport.strain import time_limit
 from peer.network.wire.messages import (
     BARRIER_GREETING,
     MAX_UPDATES,
@@ -41,6 +42,8 @@ BRANCHES: Final = 8
 """[choice] Peers directly below one. A hundred thousand peers make a tree of depth six."""
 BYPASS: Final = 30.0
 """[choice] Seconds for which a peer that has failed to answer is left out of the tree."""
+DISTRUST: Final = 10
+"""[choice] The same in round time-outs, for one that has said for a whole one that others lag."""
 RETRY: Final = 0.2
 """Seconds until a question without a useful answer is put again."""
 _WAITING: Final = "others have not finished"
@@ -110,7 +113,8 @@ class Barrier:
         if self._swarm.is_crowd:  # the tree does not tell who is late, and rumours may be old
             await self.progress(self._behind(t))
             if not self._behind(t):  # so it was the tree that failed
-                self._bypassed_until |= dict.fromkeys(self._knows_tree, float("inf"))
+                until = time.monotonic() + DISTRUST * self._plan.network.round_timeout
+                self._bypassed_until |= dict.fromkeys(self._knows_tree, until)
         for index in self._behind(t):
             self.give_up(index, "await")
 
@@ -121,7 +125,7 @@ class Barrier:
         """
         has_ended = False
         with suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
+            async with time_limit(seconds):
                 await self._wait_for_all(self._plan.last)
                 has_ended = True
                 while self._swarm.is_crowd and self._is_needed_below():

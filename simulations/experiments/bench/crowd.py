@@ -81,7 +81,8 @@ def run_crowd(
         rounds, rounds_due: the rounds that the survivors have finished, and should have.
         precision: the survivors' mean in their last round.
         start_s, wall_s: the seconds until the last peer began round 1, and in all.
-        cpu_s: the CPU seconds of the peers and the node, for each round that a peer finished.
+        cpu_s: the CPU seconds of the peers' whole lives, for each round that one finished.
+        node_s: the CPU seconds of the node. Its imports would flatter the `cpu_s` of a large n.
         memory_mb: the peak PSS of the peers, the node and the fork server together.
         connections: the most TCP connections that a peer was seen to have.
         same: whether the final losses equal the exact laboratory's. Kills leave it unknown.
@@ -102,9 +103,10 @@ def run_crowd(
         federation.wait_for(is_over, math.inf, watch.take)
         federation.poll(watch.take)
         wall_s, alarms = federation.wall_s, watch.false_alarms()
+        node_s = sum(psutil.Process(federation.bootstrap.pid).cpu_times()[:2])
         federation.kill_processes()
         # The fork server and the busy program still run, so their own time is not counted.
-        spent = _cpu_of_ended(os.getpid()) - spent
+        spent = _cpu_of_ended(os.getpid()) - spent - node_s
         spent += _cpu_of_ended(server) if (server := federation.forks.pid) else 0
     rows = watch.rows.values()
     survivors = [row for row in rows if row.index not in watch.killed]
@@ -121,6 +123,7 @@ def run_crowd(
         "start_s": max(starts, default=None),
         "wall_s": wall_s,
         "cpu_s": spent / len(rows) if rows else None,
+        "node_s": node_s,
         "memory_mb": federation.peak_memory / 1e6,
         "connections": watch.connections,
         "same": None if kill else {i: row.loss for i, row in last.items()} == _exact_losses(plan),
@@ -203,6 +206,7 @@ _FIGURES = {
     "wall_s": ("seconds in all", ".1f"),
     "cpu_s": ("CPU seconds per peer and round", ".3f"),
     "cpu_ratio": ("their ratio to the first size", ".2f"),
+    "node_s": ("CPU seconds of the bootstrap node", ".1f"),
     "memory_mb": ("memory of all, MB (PSS)", ",.0f"),
     "connections": ("most TCP connections of a peer", "d"),
     "same": ("losses equal the exact laboratory's", ""),

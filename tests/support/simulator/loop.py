@@ -90,6 +90,8 @@ class VirtualLoop(asyncio.BaseEventLoop):
             process = handle._context.get(PROCESS)
             if process is not None and process.deferred is not None:
                 process.deferred.append(handle)
+            elif process is not None and process.host.processor and not process.is_killed:
+                process.host.processor.submit(process, handle)
             else:
                 handle._run()
 

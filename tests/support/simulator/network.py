@@ -16,6 +16,8 @@ from dataclasses import dataclass
 
 from tests.support.simulator.loop import PROCESS
 
+_BLOCKS = ("192.0.2", "198.51.100", "203.0.113")
+"""The addresses that are reserved for examples."""
 _SEGMENT = 1448
 _HEADERS = 2 * 52
 """Bytes of TCP/IP for a segment and for its acknowledgement."""
@@ -33,6 +35,7 @@ class Host:
     bandwidth: float | None = None  # bytes a second, in each direction
     work: float = 0.002  # mean seconds of a piece of work in a thread
     training: float = 0.0  # further seconds of a piece of work that trains a model
+    processor: object = None  # a slow `Processor`, which other hosts may share
     is_hidden: bool = False  # its firewall drops incoming connections
     island: object = None  # only hosts of the same island reach each other
     moved: int = 0  # bytes sent and received, with headers
@@ -60,7 +63,8 @@ class Network:
         self._rng = random.Random(f"network {seed}")
 
     def add_host(self, name, **properties):
-        host = Host(name, f"192.0.2.{len(self.hosts) + 1}", **properties)
+        block, number = divmod(len(self.hosts), 254)
+        host = Host(name, f"{_BLOCKS[block]}.{number + 1}", **properties)
         self.hosts[host.address] = host
         return host
 

@@ -183,6 +183,7 @@ class MessageSocket(Source):
             self._listener = create_server(_place(url))
         except OSError as error:
             raise zmq.ZMQError(error.errno) from None
+        self._listener.has_own_thread = True
         self._listener.watch(self._accept)
 
     def connect(self, url):

@@ -5,7 +5,8 @@ import asyncio
 import pytest
 
 from peer.network.transport.arrivals import LEAST_RATE, STALL, Arrivals, Inflow
-from peer.network.transport.link import Link, Pending, time_limit
+from peer.network.transport.link import Link, Pending
+from peer.network.transport.strain import time_limit
 from peer.network.wire.messages import Shared
 from tests.support.simulator.seams import simulated
 
