@@ -421,7 +421,7 @@ class Beliefs:
         before = self._members.get(record.index)
         same = before is not None and before.update.record.peer == record.peer
         old = before.update.state if before is not None and same else None
-        member = Member(update, is_newcomer=not same)
+        member = Member(update, is_newcomer=not same, needs_probe=self.is_crowd)
         if before is not None and same and addresses_of(before.update) == addresses_of(update):
             member.contact = before.contact
         if before is not None and same and addresses_of(before.update) != addresses_of(update):

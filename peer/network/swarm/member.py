@@ -64,8 +64,8 @@ class Member:
     `deadline`: end of its suspicion, or of the time for which the dead are kept. `sent`: how often
     this news was passed on. `claim`: another record of it, by rumour. `restarted`: it seems to have
     restarted. `is_newcomer`: this is the first news of it. `farewell`: the rumour
-    that it has left. `is_checked`: this peer has probed it since the news came.
-    `is_deserted`: its port has been found closed since then.
+    that it has left. `needs_probe`: it is not called dead before this peer has probed it.
+    `is_deserted`: its port has been found closed since this news.
     """
 
     update: Update
@@ -76,7 +76,7 @@ class Member:
     restarted: bool = False
     is_newcomer: bool = False
     farewell: Update | None = None
-    is_checked: bool = False
+    needs_probe: bool = False
     is_deserted: bool = False
 
     @property

@@ -171,7 +171,7 @@ class Membership(Beliefs):
             member.deadline = max(
                 member.deadline, now + self.suspicion / 2 + 2 * self.tick_interval
             )
-            member.is_checked = False
+            member.needs_probe = True
 
     def excuses_silence(self, peer: str, now: float) -> bool:
         """Note that ZeroMQ's own thread has greeted at a silent peer's address, and tell whether
@@ -275,7 +275,7 @@ class Membership(Beliefs):
     def _expire(self, now: float) -> None:
         soon = now + self.suspicion / 2
         for member in [own for own in self.roll.timed if own.deadline <= soon]:
-            if member.present and not member.is_checked:
+            if member.present and member.needs_probe:
                 # No refutation has come by gossip, and nobody dies without a last probe.
                 self._urgent[member.update.record.peer] = None
             elif member.deadline > now:
@@ -298,7 +298,7 @@ class Membership(Beliefs):
     def _end_probe(self, peer: str) -> None:
         self._probing.pop(peer, None)
         if peer in self._index:
-            self._members[self._index[peer]].is_checked = True
+            self._members[self._index[peer]].needs_probe = False
 
     def _suspect(self, peer: str, now: float) -> None:
         self._end_probe(peer)

@@ -168,7 +168,7 @@ class Client:
             link.fail(UnreachableError("the transport is closed"))
         self._is_closing = True
 
-    async def _link(self, address: str, *, is_member: bool) -> Link:
+    async def _link(self, address: str, *, is_member: bool = False) -> Link:
         """Return the connection to `address`, made now if need be."""
         if self._is_closing:
             raise UnreachableError("the transport is closed")
