@@ -120,6 +120,17 @@ async def test_nobody_drops_a_snapshot_that_a_straggler_needs(tmp_path, slow):
         check_lockstep(world, sites)
 
 
+@pytest.mark.parametrize("late", [0, 1, 5, 23])
+@simulated
+async def test_all_leave_at_once_when_the_last_has_written_its_model(tmp_path, late):
+    async with crowd(tmp_path, 24, rounds=2) as (world, sites):
+        await world.until(lambda: all(site.rounds for site in sites))
+        by_index(sites)[late].host.work = 0.5
+        await world.until(lambda: any(not own.is_running and own.host.work == 0.5 for own in sites))
+        await world.until(lambda: have_finished(sites), 2)
+        check_lockstep(world, sites)
+
+
 @pytest.mark.parametrize("hanging", [0, 19], ids=["root", "leaf"])
 @simulated
 async def test_without_a_pace_the_others_give_up_a_hanging_peer(tmp_path, hanging):

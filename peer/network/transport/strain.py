@@ -9,9 +9,8 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import deque
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
-from typing import Final
+from collections.abc import Callable
+from typing import Any, Final
 
 HARMLESS: Final = 0.05
 """[choice] Seconds by which timers may be late without any consequence."""
@@ -53,34 +52,37 @@ class Strain:
         return TURNS * (self._lag - HARMLESS)
 
 
-@asynccontextmanager
-async def time_limit(
-    seconds: float, is_excused: Callable[[float], bool] = lambda _: False
-) -> AsyncIterator[None]:
-    """Raise TimeoutError after `seconds`, or once `is_excused(seconds overdue)` no longer holds.
+class time_limit:  # noqa: N801 - it is used like `asyncio.timeout`
+    """Raises TimeoutError after `seconds`, or once `is_excused(seconds overdue)` no longer holds.
 
     A limit that ran out while this process slept is put off once: the answer may lie there unread.
-    It is also put off while its own timer comes late, by `TURNS` times `LONGEST` seconds at most.
+    It is also put off while its own timer comes late, by about `TURNS * LONGEST` seconds at most.
     """
-    loop = asyncio.get_running_loop()
-    end = loop.time() + seconds
-    timer: asyncio.TimerHandle
 
-    def look() -> None:
-        nonlocal timer
-        overdue, lag = loop.time() - end, loop.time() - timer.when()
-        has_slept = timer.when() == end and lag > LOOK
-        if has_slept or (lag > HARMLESS and overdue < TURNS * LONGEST) or is_excused(overdue):
+    def __init__(
+        self, seconds: float, is_excused: Callable[[float], bool] = lambda _: False
+    ) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._end = self._loop.time() + seconds
+        self._is_excused = is_excused
+        self._limit = asyncio.timeout(None)
+
+    async def __aenter__(self) -> None:
+        await self._limit.__aenter__()
+        self._timer = self._loop.call_at(self._end, self._look)
+
+    async def __aexit__(self, *failure: Any) -> None:
+        self._timer.cancel()
+        await self._limit.__aexit__(*failure)
+
+    def _look(self) -> None:
+        now, due = self._loop.time(), self._timer.when()
+        overdue, lag = now - self._end, now - due
+        if due == self._end and lag > LOOK:
+            self._timer = self._loop.call_later(LOOK, self._look)
+        elif (lag > HARMLESS and overdue < TURNS * LONGEST) or self._is_excused(overdue):
             # Looks cost time, too, so a starved process takes fewer.
-            timer = loop.call_later(
-                LOOK if has_slept else max(LOOK, TURNS * min(lag, LOOK / 2)), look
-            )
+            pause = max(LOOK, TURNS * min(lag, LOOK / 2))
+            self._timer = self._loop.call_later(pause, self._look)
         else:
-            limit.reschedule(loop.time())
-
-    async with asyncio.timeout(None) as limit:
-        timer = loop.call_at(end, look)
-        try:
-            yield
-        finally:
-            timer.cancel()
+            self._limit.reschedule(now)

@@ -332,9 +332,15 @@ class Barrier:
     def _is_needed_below(self) -> bool:
         """Tell whether a peer that turns to this one has yet to hear of the end."""
         in_tree = self._in_tree(self._excused())
+        # One that has left at the end has told its own branch.
+        telling = in_tree | {
+            member.record.index
+            for member in self._swarm.members()
+            if self._swarm.membership.is_expected_end(member)
+        }
         return any(
             self._record(index).peer not in self._told_of_end
             for index in in_tree
             if self._own in path_to(index)
-            and not any(j > self._own and j in in_tree for j in path_to(index)[:-1])
+            and not any(j > self._own and j in telling for j in path_to(index)[:-1])
         )
