@@ -62,6 +62,7 @@ class Entry(NamedTuple):
 
 
 _ENTRY = TypeAdapter(Entry)
+_ENCODER = json.JSONEncoder(separators=(",", ":"))
 _current: ContextVar[Audit | None] = ContextVar("audit", default=None)
 
 
@@ -104,7 +105,9 @@ class Audit:
 
     def add(self, entry: Entry) -> None:
         """Append an entry, unless an advance covers it."""
-        if not self.is_resting or entry.kind not in REPEATED:
+        if not (self.is_resting or self._advances):
+            self._append(_line(entry).encode())
+        elif not self.is_resting or entry.kind not in REPEATED:
             self._settle([entry], {})
         elif self._is_covered(entry):
             self._covered.append(entry)
@@ -252,4 +255,4 @@ def _merged(entries: Iterable[Entry]) -> list[Entry]:
 
 
 def _line(entry: Entry) -> str:
-    return json.dumps(entry, separators=(",", ":")) + "\n"
+    return _ENCODER.encode(entry) + "\n"

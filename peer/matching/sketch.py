@@ -49,6 +49,14 @@ class CountSketch:
             np.add.at(sums, self._hashes[block], signed)
         return sums.astype(np.float32)
 
+    def roughly(self, vector: npt.NDArray[np.float32]) -> npt.NDArray[np.float32]:
+        """Return the sketch [buckets] of `vector` [size] sooner, by sums in float32."""
+        sums = np.zeros(self.buckets, np.float32)
+        for start in range(0, vector.size, 2 * BLOCK):
+            block = slice(start, start + 2 * BLOCK)
+            np.add.at(sums, self._hashes[block].astype(np.intp), vector[block] * self._signs[block])
+        return sums
+
 
 def shorten(sketches: npt.NDArray[np.float32]) -> npt.NDArray[np.int8]:
     """Return sketches [..., buckets] in one byte a bucket, [..., 1 + buckets].

@@ -115,6 +115,11 @@ def is_unbound(plan: Plan, matcher: Matcher) -> bool:
     return isinstance(matcher, Local) or bool(plan.epsilon)
 
 
+def is_followed_at_once(request: object, matcher: Matcher) -> bool:
+    """Tell whether a round computes nothing between the answer to a request and its next one."""
+    return isinstance(request, Train if isinstance(matcher, Summed) else Train | Publish)
+
+
 def resume(program: Program, answer: object = None) -> Any:
     """Give a program the answer to its last request, and return the next."""
     try:

@@ -50,6 +50,8 @@ NOT_ADMITTED = (
 )
 QUICK = 1.0
 """Seconds between rendezvous while others are still turning up."""
+ANNOUNCEMENTS = 50
+"""[choice] What a node gets in a second from all peers together, while these are turning up."""
 STEADY = 5.0
 """Seconds between rendezvous otherwise."""
 RESTING = 14.0
@@ -149,9 +151,12 @@ class Rendezvous:
         message = Leave(update=self._view.own)
         told = self._view.dependants | {record.peer for record in self._view.watched()}
         living = [record.control for record in self._membership.living() if record.peer in told]
-        addresses = self._draw(living, FAREWELLS) + self.nodes
+        # At a crowd's end, those who do not answer at once have just left themselves.
+        patience = 0.2 if self._membership.is_expected_end(self._view.own) else 1.0
+        limits = dict.fromkeys(self._draw(living, FAREWELLS), patience)
+        limits |= dict.fromkeys(self.nodes, 1.0)
         await asyncio.gather(
-            *(self._transport.request(address, message, timeout=1.0) for address in addresses),
+            *(self._transport.request(to, message, timeout=limit) for to, limit in limits.items()),
             return_exceptions=True,
         )
 
@@ -202,9 +207,7 @@ class Rendezvous:
                 if lost and self._view.is_crowd:  # a lost answer may have had news
                     await self._ask_for_members(address)
                 before, present = present, len(self._membership.living())
-                pause = STEADY if 0 < present == before else QUICK
-                if self._view.is_crowd and self._membership.is_complete:
-                    pause = STEADY
+                pause = self._pause_after_answer(pause, before, present)
                 lost = refused = False
             # After one broken connection, the node must still get this peer's last status.
             (self._lost.add if lost and was_lost else self._lost.discard)(address)
@@ -213,6 +216,17 @@ class Rendezvous:
             await self._activity.back_off(
                 self._jittered(pause), resting, longest, self._is_back[address]
             )
+
+    def _pause_after_answer(self, last: float, before: int, present: int) -> float:
+        """Return the seconds until the next announcement, by the `last` pause and by how many
+        others were present `before` and after it."""
+        if self._view.is_crowd and self._membership.is_complete:
+            return STEADY
+        if present > before and not self._membership.is_complete:
+            return min(STEADY, max(QUICK / 4, present / ANNOUNCEMENTS))
+        if 0 < present == before:
+            return min(STEADY, 3 * last)
+        return QUICK
 
     async def _seek(self) -> None:
         """Exchange the membership with live peers, and look for those named, remembered or lost."""

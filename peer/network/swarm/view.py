@@ -217,6 +217,7 @@ class View:
         member = self.member(index)
         if member is not None:
             self.membership.answered(member.record.peer, address)
+        if self.membership.version != self._seen:
             self.notify()
 
     def misbehaved(self, index: int, detail: str, offence: Offence | None = None) -> None:

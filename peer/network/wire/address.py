@@ -12,6 +12,7 @@ import asyncio
 import re
 import socket
 from enum import Enum, auto
+from functools import lru_cache
 from ipaddress import IPv6Address, ip_address
 from typing import NamedTuple
 
@@ -134,6 +135,7 @@ def check_ports(option: str, first: HostPort, *, replicas: int = 1) -> None:
     )
 
 
+@lru_cache(maxsize=1024)  # the audit asks for every message
 def place(address: str) -> str:
     """Return HOST:PORT of an address, as messages show it; of a key address, the name in it."""
     found = parse_address(address)

@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
@@ -549,17 +549,26 @@ class SnapshotExchange:
         if differs:
             raise ForgedError("the model contradicts its sketch")
 
+    @cached_property
+    def _sketch_of_start(self) -> Vector:
+        return self._sketch.apply(self._start)
+
     def _differs(self, model: Vector, probed: Probed) -> bool:
         trained = model[: self._trainable]
-        h = self._sketch.apply(trained, self._start)
-        difference = norm(h, probed.sketches.h)
-        if probed.short:
-            difference -= 2 * norm(h, expand(shorten(h)))
         # The model's h carries the wire's rounding error; the sketch does not.
         rounding = {"float32": 1e-5, "float16": 1e-3, "bfloat16": 8e-3}[
             self._plan.network.precision
         ]
-        if difference <= 4 * rounding * self._initial_norm:  # as of every honest peer
+        tolerance = 4 * rounding * self._initial_norm
+        if not probed.short:  # an honest peer passes this quicker check, but it convicts nobody
+            rough = self._sketch.roughly(trained) - self._sketch_of_start
+            if norm(rough, probed.sketches.h) <= tolerance:
+                return False
+        h = self._sketch.apply(trained, self._start)
+        difference = norm(h, probed.sketches.h)
+        if probed.short:
+            difference -= 2 * norm(h, expand(shorten(h)))
+        if difference <= tolerance:
             return False
         scale = self._initial_norm + norm(trained, self._start)
         return difference > 4 * rounding * scale + 1e-6

@@ -308,15 +308,20 @@ class GossipRounds(LiveRounds):
         if left_out := self.swarm.left_out():
             self._notes["left_out"] = left_out
         answer: object = None
+        request: object = None
         while True:
-            match await self._in_worker(self._work.advance, steps, answer):
+            if program.is_followed_at_once(request, self._matcher):
+                request = self._work.advance(steps, answer)
+            else:
+                request = await self._in_worker(self._work.advance, steps, answer)
+            match request:
                 case program.Train():
                     answer, encoded = await self._train(t)
                     clock.lap("train")
                     self._lateness.begin(t, Stage.CLOSING, is_awaited=not self.snapshots.is_aside)
                 case program.Publish() if self.plan.traits.family == "sums":
                     await self._advance(self.status.model_copy(update={"published": t}))
-                case program.AddUp() as request:
+                case program.AddUp():
                     answer = await self._add_up(request)
                 case program.Publish():
                     snapshot, own = await self._publish(t, encoded)

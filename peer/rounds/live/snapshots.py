@@ -45,7 +45,6 @@ class SnapshotStore:
     """A peer's last few snapshots, and the requests that wait for the next.
 
     `first`: the first round with a snapshot; a peer that caught up or restarted has none before.
-    `progress` is notified whenever a snapshot is published or a round is finished.
     """
 
     def __init__(self, history: int) -> None:
@@ -55,8 +54,7 @@ class SnapshotStore:
         self.is_aside = False
         self._snapshots: OrderedDict[int, Snapshot] = OrderedDict()
         self.status = Status()
-        self.progress = asyncio.Condition()
-        self._waiters = 0
+        self._waiters: dict[asyncio.Future[None], Callable[[], bool]] = {}
 
     async def publish(self, snapshot: Snapshot) -> None:
         """Store a snapshot; the oldest is dropped when there are more than `history`."""
@@ -68,8 +66,9 @@ class SnapshotStore:
     async def advance(self, status: Status) -> None:
         """Say how far this peer is."""
         self.status = status
-        async with self.progress:
-            self.progress.notify_all()
+        for woken, reached in self._waiters.items():
+            if reached():
+                _wake(woken)
 
     async def step_aside(self) -> None:
         """Refuse the requests for snapshots to come, also those that are waiting."""
@@ -78,17 +77,18 @@ class SnapshotStore:
 
     async def wait_until(self, reached: Callable[[], bool], seconds: float) -> bool:
         """Return whether `reached` came true within `seconds`, or `PATIENCE` if that is shorter."""
-        if reached() or seconds <= 0 or self._waiters >= MAX_WAITERS:
+        if reached() or seconds <= 0 or len(self._waiters) >= MAX_WAITERS:
             return reached()
-        self._waiters += 1
+        loop = asyncio.get_running_loop()
+        woken = loop.create_future()
+        self._waiters[woken] = reached
+        timer = loop.call_later(min(seconds, PATIENCE), _wake, woken)
         try:
-            async with asyncio.timeout(min(seconds, PATIENCE)), self.progress:
-                await self.progress.wait_for(reached)
-        except TimeoutError:
-            return False
+            await woken
         finally:
-            self._waiters -= 1
-        return True
+            timer.cancel()
+            del self._waiters[woken]
+        return reached()
 
     async def get(self, t: int, staleness: int | None, wait: float) -> Snapshot:
         """Return the snapshot that satisfies a request for round `t`.
@@ -119,3 +119,8 @@ class SnapshotStore:
     def newest(self) -> Snapshot | None:
         """The newest snapshot, None before the first."""
         return next(reversed(self._snapshots.values()), None)
+
+
+def _wake(woken: asyncio.Future[None]) -> None:
+    if not woken.done():
+        woken.set_result(None)
