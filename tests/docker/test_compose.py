@@ -247,7 +247,7 @@ def test_the_page_of_a_federation_of_containers(image: None, project: Project) -
 
     def shows_the_plan() -> bool:
         with suppress(OSError), urllib.request.urlopen("http://localhost:7780/", timeout=5) as page:
-            return f"of {PEERS} peers here" in page.read().decode()
+            return f"{PEERS} peers (" in page.read().decode()
         return False
 
     wait_for(shows_the_plan, RUN_SECONDS)

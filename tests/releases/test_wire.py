@@ -8,6 +8,7 @@ import os
 import subprocess
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from functools import cache
 from pathlib import Path
@@ -422,3 +423,30 @@ def test_a_paced_fleet_of_a03253c9_takes_in_new_devices(node, start, tmp_path, m
     monkeypatch.setenv("ATEN_CPU_CAPABILITY", "default")
     join(None, 2)
     await_partners(0, 2)
+
+
+@pytest.mark.system
+@pytest.mark.timeout(400)
+@pytest.mark.parametrize(
+    ("node", "commits"),
+    [(None, ["a03253c9", None, None, "a03253c9"]), ("a03253c9", [None, "a03253c9", None, None])],
+    ids=["old root", "old node"],
+)
+def test_in_a_crowd_with_a03253c9_nobody_is_declared_dead(node, commits, start, tmp_path):
+    plan = "n = 20\nrounds = 12\nmatching = {l = 4, k = 2}\npartition.train_per_peer = 50\n"
+    (tmp_path / "plan.toml").write_text(plan)
+    address = f"127.0.0.1:{free_port()}"
+    start(node, f"bootstrap --plan plan.toml --listen {address} --state node")
+    hosts = [
+        start(commit, f"peer --bootstrap {address} --replicas 5 --index {5 * i} --state s{i}")
+        for i, commit in enumerate(commits)
+    ]
+    with ThreadPoolExecutor() as readers:  # a full pipe would stop its writer
+        lines = "".join(readers.map(output_of, hosts)).splitlines()
+    assert [line for line in lines if line.endswith(" dead") or "unknown kind" in line] == []
+    states = list(tmp_path.glob("s*/replica-*"))
+    assert len(states) == 20
+    for state in states:
+        assert [(row.t, row.missing) for row in read_metrics(state)] == [
+            (t + 1, 0) for t in range(12)
+        ]

@@ -17,6 +17,8 @@ from tests.support.simulator.seams import simulate, simulated
 
 OPEN = {"rounds": 2, "until": "open"}
 
+pytestmark = pytest.mark.timeout(400)
+
 
 def by_index(sites):
     return sorted(sites, key=lambda site: site.rounds.index)
@@ -92,6 +94,22 @@ async def test_all_hear_of_a_departure_and_of_the_return(tmp_path):
         sites[0].start()
         await world.until(lambda: all_count(sites, 29), 10)
         assert alarms(world) == []
+
+
+@simulated
+async def test_a_peer_of_an_earlier_release_gets_its_own_farewell(tmp_path):
+    async with crowd(tmp_path, 20, pace=3600, **OPEN) as (world, (leaving, *others)):
+        await all_reach(world, [leaving, *others], 2)
+        swarm = leaving.rounds.swarm
+        watched = swarm.membership.watched()
+        far = next(site for site in others if site.rounds.index not in watched)
+        with world.patch.context() as patch:
+            patch.setattr("peer.network.transport.client.KNOWS_CROWDS", 0)
+            await far.run(far.rounds.swarm.ping(swarm.own.record.control, (), 1, of=None))
+        sent = count_messages(world)
+        await leaving.stop()
+        assert sent["leave"] == len(watched) + 2  # one of the two is for the node
+        assert all_count([far], 18)
 
 
 @simulated

@@ -9,6 +9,8 @@ from tests.support.simulator.crowd import alarms, crowd, have_finished
 from tests.support.simulator.processor import Processor
 from tests.support.simulator.seams import simulated
 
+pytestmark = pytest.mark.timeout(400)
+
 
 def slow_processor(slowdown):
     return Processor(asyncio.get_running_loop(), slowdown)
@@ -33,7 +35,7 @@ async def test_peers_that_share_a_slow_processor_finish(tmp_path, size, slowdown
         check_lockstep(world, sites)
 
 
-@pytest.mark.parametrize("size", [4, 20])
+@pytest.mark.parametrize("size", [4, pytest.param(20, marks=pytest.mark.slow)])
 @simulated
 async def test_a_starved_peer_blames_nobody_and_is_waited_for(tmp_path, size):
     async with crowd(tmp_path, size, network={"linger": 600}) as (world, sites):

@@ -21,6 +21,7 @@ from peer.network.wire.address import Answer, deserted, is_key_address
 from peer.network.wire.messages import (
     BARRIER_GREETING,
     GREETING,
+    KNOWS_CROWDS,
     Done,
     Leave,
     PeerRecord,
@@ -58,6 +59,8 @@ class Detector:
 
     def _answer_ping(self, request: Ping) -> Pong:
         self._admit(request.sender, request.updates)
+        if not request.id & KNOWS_CROWDS and self._membership.is_present(request.sender):
+            self._view.of_earlier_releases.add(request.sender)
         return Pong(
             updates=self._membership.gossip(GOSSIP, to=request.sender),
             unanswered=self._membership.unanswered(request.sender),

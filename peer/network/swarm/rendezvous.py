@@ -150,11 +150,13 @@ class Rendezvous:
         self._membership.leave()
         message = Leave(update=self._view.own)
         told = self._view.dependants | {record.peer for record in self._view.watched()}
-        living = [record.control for record in self._membership.living() if record.peer in told]
+        living = self._membership.living()
+        near = [record.control for record in living if record.peer in told]
+        earlier = [own.control for own in living if own.peer in self._view.of_earlier_releases]
         # At a crowd's end, those who do not answer at once have just left themselves.
         patience = 0.2 if self._membership.is_expected_end(self._view.own) else 1.0
-        limits = dict.fromkeys(self._draw(living, FAREWELLS), patience)
-        limits |= dict.fromkeys(self.nodes, 1.0)
+        limits = dict.fromkeys(self._draw(near, FAREWELLS), patience)
+        limits |= dict.fromkeys(self._draw(earlier, FAREWELLS) + self.nodes, 1.0)
         await asyncio.gather(
             *(self._transport.request(to, message, timeout=limit) for to, limit in limits.items()),
             return_exceptions=True,

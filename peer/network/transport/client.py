@@ -33,6 +33,7 @@ from peer.network.wire.address import HostPort, is_key_address, key_of, parse_ad
 from peer.network.wire.counters import Fault
 from peer.network.wire.messages import (
     CHUNK,
+    KNOWS_CROWDS,
     Ping,
     PingRequest,
     Pong,
@@ -84,7 +85,7 @@ class Client:
             self._endpoint.credentials.check()
         loop = asyncio.get_running_loop()
         started = loop.time()
-        number = next(self._ids)
+        number = next(self._ids) | (KNOWS_CROWDS if isinstance(request, Ping) else 0)
         header = encode(request, id=number, sender=self._endpoint.sender, plan=self._endpoint.plan)
         pending = Pending(request.reply, max_payload, of, loop.create_future())
         # A request that is cancelled when its reply fails leaves an error that nobody looks at.

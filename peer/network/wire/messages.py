@@ -51,6 +51,10 @@ MAX_SHARED = 16 * 1024 * 1024
 CHUNK = 1024 * 1024
 """Bytes of a chunk at most, so that no single frame is large."""
 
+KNOWS_CROWDS: Final = 2**31
+"""A bit in the `id` of a `Ping`: its sender learns of a departure by gossip. Releases up to 0.5.0
+count their ids from 0, and would refuse a new field."""
+
 DISPLACED = "another peer took its place"
 """How a bootstrap node's refusal begins when it has given an absent peer's index away."""
 
