@@ -40,10 +40,8 @@ x-folder: &folder
   source: ${FOLDER:-./simulations/plans}
   target: /own
 
-# Modules and files are looked for in the working directory.
 x-own: &own
   <<: *contained
-  working_dir: /own
   environment:
     PLAN:
     FOLDER:
@@ -132,6 +130,8 @@ services:
         condition: service_completed_successfully
       bootstrap:
         condition: service_started
+    # Modules and files are looked for in the working directory, which without FOLDER is /state.
+    entrypoint: ["sh", "-ec", '[ -z "$$FOLDER" ] || cd /own; exec peer "$$@"', "peer"]
     # Others dial the container's own address on the network of the project, hence advertise auto. How
     # far all are, the bootstrap node tells.
     command:

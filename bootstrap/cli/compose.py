@@ -35,6 +35,8 @@ FOLDER: Final = Path("/own")
 NODE: Final = Path("/node")
 COUNT: Final = Path("/federation/count")
 SERVED: Final = Path("/tmp/plan.toml")  # noqa: S108 - each container has its own /tmp
+WITHOUT_COUNT: Final = 10.0
+"""Seconds between the node's own looks at the number of peers, while `count` says nothing."""
 _OF_SOURCES: Final = ("FOLDER", "PANMESH_DATA", "PANMESH_MODEL", "PANMESH_TASK", "PANMESH_TRAIN")
 _READABLE: Final = 'the containers run as user 10001: chmod -R a+rX "$FOLDER" lets them read it'
 
@@ -161,8 +163,14 @@ def served_plan(settings: PeerSettings) -> Plan:
     if (last := LastStart.of(NODE)) is not None:
         return plan_for(settings, last.plan.n)
     print("waiting for the service count to tell the number of peers")
+    running, since = 0, time.monotonic()
     while not (COUNT.exists() and (peers := COUNT.read_text(encoding="utf-8"))):
         time.sleep(0.2)
+        if time.monotonic() >= since + WITHOUT_COUNT:
+            before, running, since = running, running_peers(), time.monotonic()
+            # `up bootstrap peer` starts no `count`, and has always worked with the demo's number.
+            if before == running == _written_keys().get("n"):
+                return plan_for(settings, running)
     return plan_for(settings, int(peers))
 
 
@@ -180,6 +188,8 @@ def main() -> None:
     logging.getLogger("peer").addHandler(logging.NullHandler())
     if not os.access(FOLDER, os.R_OK | os.X_OK):
         raise UserError("FOLDER cannot be read", _READABLE)
+    if os.getenv("FOLDER"):
+        os.chdir(FOLDER)
     settings = PeerSettings.gather(config=None)
     try:
         for module in settings.imports:

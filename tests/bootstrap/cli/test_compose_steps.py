@@ -127,3 +127,10 @@ def test_each_peer_reads_the_data_of_its_index(folder: Path, data: str) -> None:
         return [row.accuracy for i in range(3) for row in read_metrics(folder / name / f"peer-{i}")]
 
     assert learned("by-index", data) == learned("by-name", "site-{}.npz")
+
+
+@pytest.mark.usefixtures("up")
+def test_the_demo_also_begins_without_the_service_count(monkeypatch):
+    monkeypatch.setattr(compose, "WITHOUT_COUNT", 0)
+    monkeypatch.setattr(compose, "running_peers", iter([3, 3, 8, 8]).__next__)
+    assert compose.served_plan(PeerSettings()) == Plan.load(DEMO)
