@@ -89,6 +89,7 @@ async def test_all_hear_of_a_departure_and_of_the_return(tmp_path):
     async with crowd(tmp_path, 30, pace=3600, **OPEN) as (world, sites):
         await all_reach(world, sites, 2)
         await world.wait(40)
+        world.patch.setattr("peer.network.swarm.rendezvous.WITNESSES", 0)  # as if among hundreds
         await sites[0].stop()
         await world.until(lambda: all_count(sites[1:], 28), 10)
         sites[0].start()
@@ -107,6 +108,7 @@ async def test_a_peer_of_an_earlier_release_gets_its_own_farewell(tmp_path):
             patch.setattr("peer.network.transport.client.KNOWS_CROWDS", 0)
             await far.run(far.rounds.swarm.ping(swarm.own.record.control, (), 1, of=None))
         sent = count_messages(world)
+        world.patch.setattr("peer.network.swarm.rendezvous.WITNESSES", 0)
         await leaving.stop()
         assert sent["leave"] == len(watched) + 2  # one of the two is for the node
         assert all_count([far], 18)
@@ -149,6 +151,27 @@ async def test_all_leave_at_once_when_the_last_has_written_its_model(tmp_path, l
         check_lockstep(world, sites)
 
 
+@pytest.mark.parametrize("seed", range(3))
+@simulated
+async def test_a_farewell_may_overtake_the_last_answer(tmp_path, seed):
+    rng = random.Random(seed)
+    async with crowd(tmp_path, 24, rounds=2, tickets=not seed) as (world, sites):
+        for site in sites:
+            site.host.latency = rng.uniform(0.005, 0.08)
+        await all_reach(world, sites, 2)
+        await world.until(lambda: have_finished(sites), 6)
+        check_lockstep(world, sites)
+
+
+@simulated
+async def test_peers_that_stop_together_are_not_taken_for_dead(tmp_path):
+    async with crowd(tmp_path, 24, pace=3600, **OPEN) as (world, sites):
+        await all_reach(world, sites, 2)
+        await asyncio.gather(*(site.stop() for site in sites[3:]))
+        await world.until(lambda: all_count(sites[:3], 2), 5)
+        assert alarms(world) == []
+
+
 @pytest.mark.parametrize("hanging", [0, 19], ids=["root", "leaf"])
 @simulated
 async def test_without_a_pace_the_others_give_up_a_hanging_peer(tmp_path, hanging):
@@ -164,6 +187,31 @@ async def test_without_a_pace_the_others_give_up_a_hanging_peer(tmp_path, hangin
         assert not any(site.logged(" dead") for site in sites)
         for site in sites:
             site.recover()
+
+
+@simulated
+async def test_a_crowd_does_not_wait_anew_for_each_that_meets_a_laggard(tmp_path):
+    async with crowd(tmp_path, 30, rounds=12, until="open", pace=600) as (world, sites):
+        for site in sites:
+            site.slow_down(0.3)
+        await all_reach(world, sites, 1)
+        others = by_index(sites)
+        laggard = others.pop(20)
+        laggard.rounds._lateness.should_step_aside = lambda **_: False  # as an earlier release
+        laggard.hang()
+        await world.until(lambda: all(site.round == 12 for site in others), 50)
+        laggard.recover()
+
+
+@simulated
+async def test_newcomers_that_come_together_begin_in_the_round_of_the_others(tmp_path):
+    async with crowd(tmp_path, 14, n=None, min_peers=14, rounds=20) as (world, sites):
+        for site in sites:
+            site.slow_down(2)
+        await all_reach(world, sites, 6)
+        newcomers = world.join(*(f"n{number}" for number in range(12)), rows=40)
+        await all_reach(world, newcomers, 1)
+        assert min(read_metrics(site.state)[0].t for site in newcomers) >= 7
 
 
 @pytest.mark.parametrize(("seconds", "cause"), [(30, "too-slow"), (math.inf, "hangs")])

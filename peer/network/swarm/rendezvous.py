@@ -66,6 +66,8 @@ SEEK_AT_ONCE = 4
 """Addresses tried at a time at rest, or while nobody is known."""
 LAST_WORD = 5.0
 """Seconds for which a peer tries to tell a bootstrap node that it has finished."""
+WITNESSES = 24
+"""[choice] Peers that get a farewell beside the watched, who may be leaving at the same time."""
 FAREWELLS = 64
 """Peers that are told of a departure at most; gossip tells the others."""
 
@@ -153,8 +155,12 @@ class Rendezvous:
         living = self._membership.living()
         near = [record.control for record in living if record.peer in told]
         earlier = [own.control for own in living if own.peer in self._view.of_earlier_releases]
-        # At a crowd's end, those who do not answer at once have just left themselves.
-        patience = 0.2 if self._membership.is_expected_end(self._view.own) else 1.0
+        if self._membership.is_expected_end(self._view.own):
+            patience = 0.2  # those who do not answer at once have just left themselves
+        else:
+            patience = 1.0
+            further = [record.control for record in living if record.peer not in told]
+            near += self._draw(further, round(WITNESSES / self._activity.strain.slowdown))
         limits = dict.fromkeys(self._draw(near, FAREWELLS), patience)
         limits |= dict.fromkeys(self._draw(earlier, FAREWELLS) + self.nodes, 1.0)
         await asyncio.gather(

@@ -30,6 +30,8 @@ Item = TypeVar("Item")
 
 GOSSIP = 10
 """Updates that ride on a ping."""
+LAST_ANSWER = 1.0
+"""Seconds for which the connections stay open to a member of a crowd that has left at the end."""
 LEAST_SAMPLE = 3
 """With fewer peers, a single one could decide their median."""
 
@@ -342,8 +344,10 @@ class View:
             else:
                 self._log.note(self._title(record), change, time.monotonic())
             # Whoever waits for an answer from there waits in vain.
-            if change in _BREAKS:
+            if change in _BREAKS and not self._has_ended(record.index):
                 self._break(record)
+            elif change in _BREAKS:
+                self.transport.spawn(self._break_after_last_answer(record), "last-answer")
         is_doubtful = self.transport.activity.is_resting and not self.membership.is_settled
         if is_doubtful or self.own != self._seen_own:
             self._seen_own = self.own
@@ -366,6 +370,16 @@ class View:
     def _note_lies(self, lies: Sequence[str], teller: str) -> None:
         for lie in lies:
             self.transport.blame(Fault.CONTENT, ("teller", teller), f"{teller}: {lie}")
+
+    def _has_ended(self, index: int) -> bool:
+        member = self.member(index)
+        return member is not None and self.membership.is_expected_end(member)
+
+    async def _break_after_last_answer(self, record: PeerRecord) -> None:
+        """Its farewell may have overtaken the answer that all have finished."""
+        await asyncio.sleep(LAST_ANSWER + self.transport.activity.strain.allowance)
+        if self._has_ended(record.index):
+            self._break(record)
 
     def _break(self, record: PeerRecord) -> None:
         """Close the connections to a peer, but for those to an address that another has as well."""

@@ -21,7 +21,7 @@ MASKED = "masked-sum"
 _WIRE = {
     "presence": "enrol announce members known ping pong ping-request leave done await reached meet "
     "met sync shared refused probe lookup pull consult collect fetch fetch-start describe share "
-    "tell-condition await-all",
+    "tell-condition await-all all-reached",
     "columns": "description guess",
     "progress": "observed conclusion",
     "model": "model parcel",

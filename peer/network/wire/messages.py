@@ -468,12 +468,20 @@ class Await(Request[Reached]):
     wait: Annotated[float, Field(ge=0, le=60)]
 
 
-class AwaitAll(Request[Reached]):
+class AllReached(Reply):
+    """Reply to `AwaitAll`. The `status` has the last round that all have finished, except those
+    that nobody waits for. Some peer has already `passed_over` these for being late."""
+
+    kind: Literal["all-reached"] = "all-reached"
+    status: Status
+    passed_over: Indices = ()
+
+
+class AwaitAll(Request[AllReached]):
     """Answer when all peers but the `excused` have finished `round`, or refuse after `wait` s.
 
     With `branch`, only those count that are below you in the tree of `peer.rounds.live.barrier`,
-    and you. The status of the reply has the last round that they have all finished. Earlier
-    releases do not know this kind: see `BARRIER_GREETING`.
+    and you. Earlier releases do not know this kind: see `BARRIER_GREETING`.
     """
 
     kind: Literal["await-all"] = "await-all"

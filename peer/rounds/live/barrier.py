@@ -15,7 +15,7 @@ import time
 from collections.abc import Collection
 from contextlib import suppress
 from functools import cache, partial
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 from peer.errors import ProtocolError, RefusedError, UnreachableError
 from peer.network.security.offences import Offence
@@ -25,6 +25,7 @@ from peer.network.transport.strain import time_limit
 from peer.network.wire.messages import (
     BARRIER_GREETING,
     MAX_UPDATES,
+    AllReached,
     Await,
     AwaitAll,
     PeerRecord,
@@ -35,7 +36,6 @@ from peer.network.wire.messages import (
     Status,
 )
 from peer.plan import Plan
-from peer.rounds.live.lateness import in_the_rounds
 from peer.rounds.live.snapshots import PATIENCE, SnapshotStore
 
 BRANCHES: Final = 8
@@ -82,6 +82,8 @@ class Barrier:
         self._knows_tree: dict[int, tuple[PeerRecord, bool]] = {}
         self._bypassed_until: dict[int, float] = {}
         self._questions: dict[tuple[int, Await | AwaitAll], asyncio.Future[bool]] = {}
+        self._late_below: dict[int, tuple[int, ...]] = {}  # by the top of each branch
+        self._late_above: tuple[int, ...] = ()
         self._told_of_end: set[str] = set()
 
     def serve(self, router: Router) -> None:
@@ -94,6 +96,11 @@ class Barrier:
         who, known = self._finished.get(record.index, (None, 0))
         if t > known or who is not record:
             self._finished[record.index] = record, t
+
+    def passed_over_by_any(self, *, branch: bool = False) -> set[int]:
+        """Return whom any peer has passed over lately, or any peer of this one's `branch`."""
+        below = set(self._swarm.passed_over).union(*self._late_below.values())
+        return below if branch else below.union(self._late_above)
 
     def give_up(self, index: int, kind: str) -> None:
         """Note that a live peer delivered nothing for a whole `round_timeout`.
@@ -134,16 +141,12 @@ class Barrier:
             self._swarm.dependants.add(self._record(above).peer)
         return has_ended
 
-    async def progress(self, asked: Collection[int] | None = None) -> list[Status]:
+    async def progress(self, asked: Collection[int]) -> list[Status]:
         """Return the own status of each of the `asked`; nothing unless half of them answer.
-
-        By default they are the live peers, or in a crowd the watched ones, which are a sample.
 
         [choice] When more than half have answered in the time of four pings, the rest is given up:
         one of them may be dead and not noticed yet.
         """
-        if asked is None:
-            asked = list(in_the_rounds(self._plan, self._swarm))
         heard: list[Status] = []
 
         async def ask(index: int) -> None:
@@ -169,7 +172,7 @@ class Barrier:
         )
         return Reached(status=self._snapshots.status)
 
-    async def _answer_for_all(self, request: AwaitAll) -> Reached:
+    async def _answer_for_all(self, request: AwaitAll) -> AllReached:
         top = self._own if request.branch else 0
         excused = set(request.excused)
         with suppress(TimeoutError):
@@ -180,7 +183,9 @@ class Barrier:
                 if request.round == self._plan.last and not request.branch:
                     self._told_of_end |= {request.sender} & self._swarm.dependants
                 rounds = self._rounds(self._plan.horizon - 1, top, excused).values()
-                return Reached(status=Status(finished=max(request.round, min([own, *rounds]))))
+                status = Status(finished=max(request.round, min([own, *rounds])))
+                late = sorted(self.passed_over_by_any(branch=request.branch))
+                return AllReached(status=status, passed_over=tuple(late[:MAX_UPDATES]))
         raise RefusedError(Reason.NOT_YET, _WAITING)
 
     # Questions.
@@ -268,19 +273,23 @@ class Barrier:
         Raises like a request; a ProtocolError is noted as the peer's offence.
         """
         try:
-            reply, _ = await self._ask(index, "control", question, 0)
+            request: Request[Any] = question
+            reply: Reached | AllReached = (await self._ask(index, "control", request, 0))[0]
             if reply.status.reached > self._plan.horizon:
                 raise ProtocolError(f"beyond round {self._plan.horizon}")
         except ProtocolError as error:
             self._swarm.misbehaved(index, str(error), Offence.MALFORMED)
             raise
-        if isinstance(question, Await):
-            self._swarm.note_status(index, reply.status)
-        else:
-            for j in self._rounds(
-                question.round, index if question.branch else 0, question.excused
-            ):
+        if isinstance(question, AwaitAll) and isinstance(reply, AllReached):
+            top = index if question.branch else 0
+            for j in self._rounds(question.round, top, question.excused):
                 self.note_finished(self._record(j), reply.status.finished)
+            if question.branch:
+                self._late_below[index] = reply.passed_over
+            else:
+                self._late_above = reply.passed_over
+        else:
+            self._swarm.note_status(index, reply.status)
         return reply.status
 
     # What is known.

@@ -26,6 +26,7 @@ from peer.learning.learner import Vector
 from peer.matching.base import Evidence, MatcherSettings, PulledModels
 from peer.matching.registry import create_matcher
 from peer.matching.similarity import GradientEvidence
+from peer.network.swarm.rings import FEW
 from peer.network.wire.messages import Status
 from peer.rounds import program, rules
 from peer.rounds.addends import Mean
@@ -35,7 +36,7 @@ from peer.rounds.live.attendance import ACQUAINTANCE, has_company, watch_attenda
 from peer.rounds.live.context import LOOK, LiveRounds, PeerContext
 from peer.rounds.live.exchange import Probed, Received, SnapshotExchange
 from peer.rounds.live.laggards import Laggards
-from peer.rounds.live.lateness import Stage
+from peer.rounds.live.lateness import Stage, in_the_rounds
 from peer.rounds.live.pace import Pace
 from peer.rounds.live.snapshots import Snapshot, SnapshotStore
 from peer.rounds.local_work import LocalWork
@@ -87,7 +88,7 @@ class GossipRounds(LiveRounds):
             finisher=finisher,
         )
         self._laggards = Laggards(
-            context, self._lateness, self.exchange.barrier.progress, self.pace.is_hurried
+            context, self._lateness, self.exchange.barrier, self.pace.is_hurried
         )
         self._notes: dict[str, Any] = {}
 
@@ -186,7 +187,15 @@ class GossipRounds(LiveRounds):
 
     def _living(self) -> list[Status]:
         """Return the status of every live peer, or in a crowd of a sample."""
-        return self._statuses(self.swarm.sample(self.swarm.known(self.plan.horizon)))
+        return self._statuses(self._sample(self.swarm.known(self.plan.horizon)))
+
+    def _sample(self, indices: list[int]) -> list[int]:
+        if self.status.published or not self.swarm.is_crowd:
+            return self.swarm.sample(indices)
+        # Newcomers that came together watch each other. They have just heard how far all are.
+        by_round = sorted(indices, key=lambda j: self._statuses([j])[0].reached)
+        step = 1 + len(indices) // FEW
+        return by_round[step // 2 :: step]
 
     def _is_begun(self, t: int) -> bool:
         """Tell whether another peer has begun round t or a later one, and needs this one for it."""
@@ -291,7 +300,8 @@ class GossipRounds(LiveRounds):
                     return first
 
     async def _reached(self) -> list[int]:
-        return [status.reached for status in await self.exchange.barrier.progress()]
+        asked = self._sample(list(in_the_rounds(self.plan, self.swarm, whole=True)))
+        return [status.reached for status in await self.exchange.barrier.progress(asked)]
 
     async def _skip_to(self, t: int) -> None:
         """Declare that this peer has no snapshots of rounds before `t`: nobody waits for them."""

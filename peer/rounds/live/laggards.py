@@ -10,13 +10,14 @@ import asyncio
 import logging
 import math
 import time
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Callable, Collection
 
 from peer.base.condition import Cause
 from peer.base.tasks import background, wait_at_most
 from peer.metrics.formatting import peer_names
 from peer.network.swarm.rings import FEW
 from peer.rounds import waiting
+from peer.rounds.live.barrier import Barrier
 from peer.rounds.live.context import PeerContext
 from peer.rounds.live.lateness import LONG_WAIT, Lateness, in_the_rounds
 
@@ -36,7 +37,7 @@ class Laggards:
 
     Args:
         lateness: tells when the peer waits, and how long it has computed itself.
-        ask_progress: brings some peers' status up to date, since rumours of it can be old.
+        barrier: brings some peers' status up to date, since rumours of it can be old.
         is_hurried: tells whether a round begins without a rest.
     """
 
@@ -44,14 +45,14 @@ class Laggards:
         self,
         context: PeerContext,
         lateness: Lateness,
-        ask_progress: Callable[[Collection[int]], Awaitable[object]],
+        barrier: Barrier,
         is_hurried: Callable[[int], bool],
     ) -> None:
         self._context = context
         self._plan = context.plan
         self._swarm = context.swarm
         self._lateness = lateness
-        self._ask_progress = ask_progress
+        self._barrier = barrier
         self._is_hurried = is_hurried
         self._passed_over_at: dict[int, float] = {}
         self._named_at = -math.inf
@@ -73,7 +74,7 @@ class Laggards:
 
     async def _ask_the_passed_over(self) -> None:
         await asyncio.sleep(min(self._plan.pace / 2, RESTING_TICK))
-        await self._ask_progress(list(self._passed_over_at)[:FEW])
+        await self._barrier.progress(list(self._passed_over_at)[:FEW])
         self.take_back()
 
     def take_back(self) -> None:
@@ -109,6 +110,8 @@ class Laggards:
                 break
             if not self._lateness.is_busy:
                 waited += TICK
+            if self._plan.pace and waited == TICK:
+                await self._pass_over_as_others_do(status.published)
             if waited >= LONG_WAIT:
                 await self._name_the_awaited()
             if self._plan.pace and waited >= due:
@@ -116,10 +119,17 @@ class Laggards:
                 asked = set(in_the_rounds(self._plan, self._swarm, whole=True))
                 if self._swarm.is_crowd:
                     asked &= {*self._swarm.awaited(), *self._swarm.membership.watched()}
-                await self._ask_progress(asked)
+                await self._barrier.progress(asked)
                 if self._swarm.own.status == status:
                     self._pass_over(self._hindmost(asked if self._swarm.is_crowd else None))
         self._context.state.condition.clear(Cause.AWAITS_PEERS)
+
+    async def _pass_over_as_others_do(self, t: int) -> None:
+        """Do not wait in round t for a peer that has cost another its patience, and still lags.
+        Otherwise a crowd would stall anew for each member that meets it."""
+        if late := self._swarm.awaited() & self._barrier.passed_over_by_any():
+            await self._barrier.progress(late)
+            self._pass_over([j for j, own in self._company().items() if j in late and own < t - 1])
 
     def _present(self) -> set[int]:
         """Return the indices of `_company`, at less cost."""
@@ -131,7 +141,7 @@ class Laggards:
             if time.monotonic() < self._named_at + RESTING_TICK:
                 return
             asked = hindmost[:FEW]
-            await self._ask_progress(asked)
+            await self._barrier.progress(asked)
             self._named_at = time.monotonic()
             hindmost = [index for index in self._hindmost() if index in asked]
         self._note(Cause.AWAITS_PEERS, "the round waits for", hindmost)

@@ -180,9 +180,6 @@ class Scripted:
     def trusted(self, _: int) -> list[int]:
         return [1]
 
-    def sample(self, indices):
-        return indices
-
     def is_unreachable(self, _: int) -> bool:
         return False
 
@@ -301,12 +298,12 @@ async def test_progress_beyond_the_last_round_is_a_lie() -> None:
     exchange = exchange_with(other, 0)
     other.answer = (Reached(status=Status(published=ROUNDS, finished=ROUNDS)), [])
     assert (
-        await exchange.barrier.progress()
+        await exchange.barrier.progress([1])
         == other.heard
         == [Status(published=ROUNDS, finished=ROUNDS)]
     )
     other.answer = (Reached(status=Status(published=ROUNDS + 1)), [])
-    assert await exchange.barrier.progress() == []
+    assert await exchange.barrier.progress([1]) == []
     assert other.offences == [Offence.MALFORMED]
 
 
