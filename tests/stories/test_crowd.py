@@ -17,7 +17,7 @@ from tests.support.simulator.seams import simulate, simulated
 
 OPEN = {"rounds": 2, "until": "open"}
 
-pytestmark = pytest.mark.timeout(400)
+pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
 
 
 def by_index(sites):

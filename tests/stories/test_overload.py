@@ -9,7 +9,7 @@ from tests.support.simulator.crowd import alarms, crowd, have_finished
 from tests.support.simulator.processor import Processor
 from tests.support.simulator.seams import simulated
 
-pytestmark = pytest.mark.timeout(400)
+pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
 
 
 def slow_processor(slowdown):

@@ -76,7 +76,7 @@ def test_data_frames_go_by_their_names(monkeypatch):
     x, y = frame[["ward", "age"]], frame.state
 
     def given(result, options=""):
-        monkeypatch.setattr(functions, "import_callable", lambda *_: lambda: result)
+        monkeypatch.setattr(functions, "import_data_function", lambda *_: lambda: result)
         return read_data(f"mine:data{options}", Plan(n=2))
 
     first = given((x, y)).dataset()
