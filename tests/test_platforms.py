@@ -8,9 +8,11 @@ import resource
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
+from peer.base.memory import free_for_processes
 from peer.errors import UserError
 from peer.runtime.file_limit import allow_open_files
 from simulations.engine.children import ROOT
@@ -96,12 +98,19 @@ def test_a_node_finds_its_addresses_on_macos(tmp_path: Path) -> None:
     assert on_macos(tmp_path, "-c", program) == "0 7700\n"
 
 
+def test_without_cgroups_the_memory_of_the_machine_counts(monkeypatch, tmp_path):
+    monkeypatch.setattr("peer.base.memory._OWN_CGROUPS", tmp_path / "absent")
+    monkeypatch.setattr("psutil.virtual_memory", lambda: SimpleNamespace(available=10**15))
+    assert free_for_processes() == 10**15
+
+
 def test_no_other_module_calls_what_only_linux_has() -> None:
     words = ("sched_", "/proc/", "/dev/shm", "memory_full_info", "cpu_affinity", "fdatasync")
     files = [f for top in ("peer", "bootstrap", "simulations") for f in (ROOT / top).rglob("*.py")]
     using = [file for file in files if any(map(file.read_text().__contains__, words))]
-    # Each of the two has a test above of what it does on macOS.
+    # Each of the three has a test above of what it does on macOS.
     assert using == [
+        ROOT / "peer/base/memory.py",
         ROOT / "bootstrap/tickets/directory.py",
         ROOT / "simulations/engine/machine.py",
     ]

@@ -13,6 +13,7 @@ from tests.stories.test_overload import check_lockstep
 from tests.stories.test_rest import all_count
 from tests.stories.test_slow_devices import named
 from tests.support.simulator.crowd import alarms, count_messages, crowd, have_finished
+from tests.support.simulator.processor import Processor
 from tests.support.simulator.seams import simulate, simulated
 
 OPEN = {"rounds": 2, "until": "open"}
@@ -82,6 +83,19 @@ async def test_all_notice_a_silent_death_as_soon_as_a_few_do(tmp_path, is_workin
         await world.until(lambda: all_count(others, 38), seconds)
         world.heal(victim)
         await world.until(lambda: all_count(sites, 39), 60)
+
+
+@simulated
+async def test_a_frozen_loop_is_noticed_although_its_zeromq_greets(tmp_path):
+    async with crowd(tmp_path, 20) as (world, (frozen, *others)):
+        await world.until(lambda: frozen.round)
+        held = frozen.host.processor = Processor(world.loop, 1)
+        held._step_after = lambda _: None
+        try:
+            await world.until(lambda: all(site.round == 10 for site in others), 120)
+        finally:
+            del held._step_after
+            held._step_after(0)
 
 
 @simulated

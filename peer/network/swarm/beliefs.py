@@ -510,7 +510,6 @@ class Beliefs:
         member = self._members.get(self._index.get(record.peer, -1))
         if member is not None and addresses_of(member.update) == (record.control, record.data):
             member.contact.spoke = now
-            member.contact.starved_since = math.inf
 
     def answered(self, peer: str, address: str) -> None:
         """Note that a peer itself answered at an address."""

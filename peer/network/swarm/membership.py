@@ -175,8 +175,11 @@ class Membership(Beliefs):
 
     def excuses_silence(self, peer: str, now: float) -> bool:
         """Note that ZeroMQ's own thread has greeted at a silent peer's address, and tell whether
-        that peer counts as starved. After `STARVATION` seconds without an answer it is stuck."""
-        if peer not in self._index:
+        that peer counts as starved. After `STARVATION` seconds without an answer it is stuck.
+
+        Among a few this counts for nothing, because each of them sees a slow peer's late answers.
+        """
+        if peer not in self._index or not self.is_crowd:
             return False
         contact = self._members[self._index[peer]].contact
         contact.starved_since = min(contact.starved_since, now)
