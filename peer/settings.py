@@ -19,6 +19,7 @@ from pydantic import (
     SecretStr,
     TypeAdapter,
     ValidationError,
+    ValidationInfo,
     field_serializer,
     field_validator,
     model_validator,
@@ -41,6 +42,7 @@ from peer.base.files.user_files import (
     text_of,
     user_text,
 )
+from peer.base.flower_app import FlowerApp, config_pairs
 from peer.base.sources import Sources, is_object
 from peer.errors import UserError
 from peer.network.security.ticket import Ticket, is_ticket, ticket_text
@@ -163,6 +165,15 @@ class PeerSettings(BaseSettings):
     train: str | None = Field(
         default=None, description="module:function of a training step of your own"
     )
+    flower: UserPath | None = Field(
+        default=None, description="folder of a Flower app, in place of data and model"
+    )
+    run_config: Annotated[list[str], NoDecode] = Field(
+        default=[], description="values for the app's run config: KEY=VALUE, a TOML file or a dict"
+    )
+    node_config: Annotated[list[str], NoDecode] = Field(
+        default=[], description="the app's node config at this peer, in the same forms"
+    )
     imports: Annotated[list[str], NoDecode] = Field(
         default=[], description="modules with methods or metrics of your own; separated by commas"
     )
@@ -235,7 +246,10 @@ class PeerSettings(BaseSettings):
     def sources(self) -> Sources:
         """The data, model, task and training step, as objects where they were given so."""
         texts = {part: getattr(self, name) for name, part in _SOURCES.items()}
-        return self._objects.changed(**texts)
+        sources = self._objects.changed(**texts)
+        if self.flower is None:  # a config alone is for the app that the state remembers
+            return sources
+        return sources.with_flower(FlowerApp.of(self.flower, self.run_config, self.node_config))
 
     @model_validator(mode="before")
     @classmethod
@@ -265,6 +279,11 @@ class PeerSettings(BaseSettings):
             return value
         return [part.strip() for item in value for part in item.split(",") if part.strip()]
 
+    @field_validator("run_config", "node_config", mode="before")
+    @classmethod
+    def _pairs(cls, given: Any, info: ValidationInfo) -> list[str]:
+        return [*config_pairs(given, str(info.field_name))]
+
     @field_validator("daily_bytes", mode="before")
     @classmethod
     def _size(cls, given: Any) -> Any:
@@ -293,7 +312,7 @@ class PeerSettings(BaseSettings):
 
     @model_validator(mode="after")
     def _deals_something(self) -> Self:
-        if self.dealt and self.data is None:
+        if self.dealt and self.data is None and self.flower is None:
             raise ValueError(
                 flag("dealt", True)
                 + " needs "
@@ -429,6 +448,8 @@ class PeerSettings(BaseSettings):
                 flag("data", self.data) + " is a folder, not a specification of data",
                 f"write images:FOLDER, for example; the folder of data sets is set by {DATASETS}",
             )
+        if (app := self.sources.flower) is not None:
+            app.whole_run_config()
         self.shared_secret()
         self.check_addresses()
 

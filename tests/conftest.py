@@ -31,6 +31,7 @@ settings.load_profile("panmesh")
 
 # Only the tests of the examples download a model, and say so.
 os.environ |= {"HF_HUB_OFFLINE": "1", "HF_HUB_DISABLE_TELEMETRY": "1"}
+os.environ["FLWR_TELEMETRY_ENABLED"] = "0"
 
 # No test's traffic goes to this machine's proxy. The tests of proxies start their own.
 for variable in [name for name in os.environ if name.lower().endswith("_proxy")]:

@@ -16,7 +16,7 @@ from peer.base.files.user_files import text_of, write_output
 from peer.cli import table_options as table
 from peer.errors import UserError
 from peer.plan import Plan
-from peer.plan.catalog import CUSTOM, HUB, OWN
+from peer.plan.catalog import CUSTOM, FLOWER, HUB, OWN
 from peer.plan.methods import AUTO, traits_of
 from peer.plan.periods import OPEN, seconds_of
 from peer.plan.safety import GROUPS_REVEAL
@@ -68,7 +68,10 @@ def init(
     ] = None,
     model: Annotated[
         str | None,
-        typer.Option(help="hf:NAME for texts or photographs, or custom for the sites' own module."),
+        typer.Option(
+            help="hf:NAME for texts or photographs, custom for the sites' own module, or flower "
+            "for a Flower app."
+        ),
     ] = None,
     method: Annotated[
         str, typer.Option(help="How devices choose whom to learn with, such as panm-grad or cfl.")
@@ -210,6 +213,8 @@ def tell_of_founding(made: FederationDirectory) -> None:
     warn_of_choice(plan)
     if plan.model == CUSTOM:
         print("each device names its module: peer --model MODULE:FUNCTION")
+    elif plan.model == FLOWER:
+        print("each device names its app: peer --flower DIR")
     elif plan.data == OWN and not plan.table.labels:
         print("for tables, name the column to predict there: label, under [table]")
     if plan.task.infer:

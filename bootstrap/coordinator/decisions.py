@@ -87,6 +87,7 @@ class Decisions:
         self._is_barred = is_barred
         self.method: Method | None = None
         self.clients: dict[int, Client] = {}
+        self._samples: dict[int, int] = {}
         self.present: set[int] = set()
         self.owners: dict[int, str] = {}
         self.waited_for: set[int] = set()
@@ -107,6 +108,7 @@ class Decisions:
     def report(self, index: int, client: Client) -> None:
         """Note a peer's report."""
         self.clients[index] = client
+        self._samples[index] = client.samples
         self._reckon(index)
 
     def arrive(self, index: int) -> None:
@@ -300,7 +302,7 @@ class Decisions:
     def _weights(self) -> Weights:
         if self.plan.matching.weighting == "uniform":
             return None
-        return {index: client.samples for index, client in self.clients.items()}
+        return self._samples  # not a copy: the report of a training says on how many it was
 
     def _is_asked(self, index: int) -> bool:
         """Tell whether the peer that reports under an index is one of those that were asked."""

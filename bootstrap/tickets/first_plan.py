@@ -13,7 +13,7 @@ from peer.base.names import name_key, shown
 from peer.errors import UserError
 from peer.learning.task_check import TASK_METRICS, task_kind
 from peer.plan import MatchingPlan, Plan
-from peer.plan.catalog import CUSTOM, OWN
+from peer.plan.catalog import CUSTOM, FLOWER, OWN
 from peer.plan.methods import AUTO, TABLE_TRAINING, traits_of
 from peer.plan.module_settings import BATCH, CAUTIOUS, ROUNDS, module_training, module_weighting
 from peer.plan.module_settings import STEPS as MODULE_STEPS
@@ -65,12 +65,33 @@ adaptive = true  # suit the models to a table's long tails, large offsets and id
 {matching}[final]
 {blend}sums = {sums}  # from three devices on, also fit trees and a linear model from masked sums
 {groups}
-{base}[network]
+{base}{network}{encoding}"""
+_APP_TEXT: Final = """\
+{header}
+{name}
+{method}  # it takes the place of the app's strategy
+{data}
+{model}  # every device names its app: peer --flower DIR
+{share}
+
+# Devices join and leave at any time. n = 4 would fix their number, and wait for all four.
+{min_peers}  # learning begins when so many are present
+
+{rounds}
+{pace}  # the time between two rounds
+# With open rounds, the first {first} have no pauses. A later device catches up by itself.
+
+[task]
+{metric}  # the score to show first: accuracy, loss, or any that the app reports
+
+{matching}{network}"""
+_NETWORK: Final = """\
+[network]
 # Patient enough for relays and mobile links: a silent device counts as dead after about 12 s.
 probe_timeout = 2.0
 suspicion = 6.0
 request_timeout = 30.0
-{encoding}"""
+"""
 _TAILOR: Final = """\
 # Each device fits the keys under tailor to its module, loader and samples. To have a value exactly
 # as it stands here, take its name out of that list.
@@ -121,8 +142,12 @@ def plan_text(wishes: Wishes) -> str:
     is_module = keys["model"] == CUSTOM and not is_table
     # As in a trial, a method without a blend of its own runs as its paper has it.
     has_sums = bool(traits_of(wishes.method).blend or wishes.epsilon)
-    return _TEXT.format(
+    # With a table's options, the usual text lets the plan's check say what does not fit.
+    is_app = keys["model"] == FLOWER and not (is_table or card)
+    return (_APP_TEXT if is_app else _TEXT).format(
         header=HEADER,
+        network=_NETWORK,
+        metric=tomli_w.dumps({"metric": wishes.metric or "accuracy"}).strip(),
         blend="" if has_sums else _BLEND,
         sums=str(has_sums).lower(),
         **(_module_lines(wishes) if is_module else _table_lines(wishes)),

@@ -11,8 +11,10 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, NamedTuple
 
+from peer.base.flower_app import FlowerApp
 from peer.base.user_code import BARE, HELD, import_callable, takes, user_code_errors
 from peer.errors import UserError
+from peer.wording import flag
 
 
 class Texts(NamedTuple):
@@ -39,6 +41,7 @@ class Sources:
         options: those of data that are an object, as they follow the # of a spec.
         scans: what readers have found in the data, so that a call reads them once. A pickle leaves
             it out, so its keys may hold the ids of objects.
+        flower: a Flower app, which takes the place of all four.
         texts: an object's text is its import path, or else a name that no other object ever gets.
             Sources are equal if their texts are.
     """
@@ -49,9 +52,17 @@ class Sources:
     step: Any = field(default=None, compare=False, repr=False)
     options: str = field(default="", compare=False, repr=False)
     scans: dict[Any, Any] = field(default_factory=dict, compare=False, repr=False)
+    flower: FlowerApp | None = None
     texts: Texts = field(init=False)
 
     def __post_init__(self) -> None:
+        parts = {"data": self.data, "model": self.model, "task": self.task, "train": self.step}
+        given = [name for name, part in parts.items() if part is not None]
+        if self.flower is not None and given:
+            raise UserError(
+                "a Flower app has its own data, model and training",
+                "leave out " + flag(given[0]) + "; " + flag("node_config") + " can give it a path",
+            )
         if is_object(self.model):
             object.__setattr__(self, "model", _checked_factory(self.model))
         if is_object(self.step):
@@ -89,6 +100,10 @@ class Sources:
             if is_object(given) or given != getattr(self.texts, part)
         }
         return self._replaced(new) if new else self
+
+    def with_flower(self, app: FlowerApp | None) -> Sources:
+        """Return these sources with a Flower app, if there is one. Raises UserError."""
+        return self if app is None else replace(self, flower=app)
 
     def without_data(self) -> Sources:
         """Return the sources for a worker that is sent the data as they were read."""

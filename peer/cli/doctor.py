@@ -112,6 +112,8 @@ def check_data(
     """Rehearse the peer's start, by what is known of the federation; each note is a warning."""
     from peer.runtime.rehearsal import rehearse
 
+    if settings.flower is not None:
+        return _check_app(settings, preview)
     if settings.data is None:
         return [Finding("data", Level.SKIPPED, "no data are given", "give --data FILE")]
     with _unprinted_notes() as notes:
@@ -126,6 +128,19 @@ def check_data(
         except (UserError, StateError) as error:
             found = Finding.of("consent" if isinstance(error, ConsentError) else "data", error)
     return [found, *map(_noted, notes)]
+
+
+def _check_app(settings: PeerSettings, preview: Preview) -> list[Finding]:
+    from peer.runtime.flower_start import rehearse_app
+
+    with _unprinted_notes() as notes:
+        try:
+            index = preview.index or settings.index or 0
+            text = rehearse_app(settings, known_plan(settings, preview), index)
+            found = Finding("app", Level.OK, text)
+        except (UserError, StateError) as error:
+            found = Finding.of("app", error)
+    return [found, *(Finding("app", Level.WARNING, note) for note in notes)]
 
 
 @contextmanager

@@ -53,6 +53,12 @@ _HELP = {
         "--share-frozen": "Send untrained weights too; only for federations that an earlier "
         "release began.",
     },
+    "Flower apps": {
+        "--flower DIR": "Folder of a Flower app, in place of --data and --model. A restart "
+        "remembers it.",
+        "--run-config KEY=VALUE": "Values for the app's run config, or a TOML file; repeatable.",
+        "--node-config KEY=VALUE": "This device's node config, or a TOML file; repeatable.",
+    },
     _WITHOUT_TICKET: {
         "--plan": "Plan file, to run without a bootstrap node.",
         "--index": "This peer's number, from 0, with --plan.",

@@ -34,6 +34,7 @@ from peer.data.tables.rules import FORMS
 from peer.data.tables.table import Dialect
 from peer.errors import PanmeshWarning, UserError
 from peer.export import programs
+from peer.export.app_arrays import app_arrays, write_arrays
 from peer.export.columns import cell_columns, named_rows, warn_of_order
 from peer.export.intervals import LEVEL, bounds
 from peer.export.own_code import remember_code, with_code
@@ -45,6 +46,7 @@ from peer.export.threshold import checked_threshold
 from peer.learning.blend.blend import SINGLE, own_encoding_in, single_in
 from peer.learning.blend.finishing import Finishing
 from peer.learning.blend.network_cost import NetworkCost
+from peer.learning.flower.arrays import LAYOUT
 from peer.learning.learner import (
     Learner,
     LocalState,
@@ -550,6 +552,13 @@ def model_in(
             "if its peer is running, it has a model within about a minute; else give its state "
             "directory, or an exported .safetensors file",
         )
+    if LAYOUT in checkpoint.local:
+        raise UserError(
+            f"{state} has the arrays of a Flower app, and only the app's code can use them",
+            either(
+                "write them by peer export --out model.npz", python="write them by export_model"
+            ),
+        )
     try:
         card = read_card((state / MODEL_CARD).read_bytes(), state / MODEL_CARD)
     except OSError as error:
@@ -731,13 +740,16 @@ def export_model(
 ) -> str:
     """Write the model of a state directory to `out`; return the format, by the ending if not given.
 
-    The network is built on `device`. Raises UserError.
+    The network is built on `device`. A Flower app's arrays go to safetensors or npz.
+    Raises UserError.
 
     Examples:
         >>> from panmesh import export_model
         >>> export_model("state", "model.safetensors")
         'safetensors'
     """
+    if (arrays := app_arrays(user_path(state))) is not None:
+        return write_arrays(arrays, user_path(out), form)
     return write_export(state, user_path(out), form, device=device)[1]
 
 

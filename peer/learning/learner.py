@@ -9,6 +9,7 @@ from __future__ import annotations
 import hashlib
 import json
 import math
+from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import cached_property
@@ -20,7 +21,7 @@ import numpy.typing as npt
 
 from peer.base.user_code import user_code_errors
 from peer.errors import UserError
-from peer.metrics.rows import METRICS
+from peer.metrics.rows import METRICS, ByApp
 from peer.metrics.verdict import Verdict
 
 Vector = npt.NDArray[np.float32]
@@ -141,10 +142,12 @@ class Scores(_ScoreFields):
 
     `named` are the task's other metrics. Without test samples, accuracy is None and loss is NaN.
     `verdict` compares a peer's final model with its best one alone, if it has trained alone, too.
+    `by_app` is as in `MetricRow`.
     """
 
     named: Mapping[str, float | None] = MappingProxyType({})
     verdict: Verdict | None = None
+    by_app: ByApp | None = None
 
     def __new__(
         cls,
@@ -193,6 +196,9 @@ def columns_of(scores: Scores | None) -> dict[str, Any]:
     accuracy = metrics.pop("accuracy", None)
     untested = accuracy is None and math.isnan(scores.loss)
     columns = {"accuracy": accuracy, "loss": None if untested else scores.loss, "metrics": metrics}
+    if scores.by_app is not None:
+        loss = scores.loss if math.isfinite(scores.loss) else None
+        return columns | {"loss": loss, "by_app": scores.by_app}
     return columns if scores.verdict is None else columns | {"verdict": scores.verdict}
 
 
@@ -287,6 +293,31 @@ class Proximal(Protocol):
         ...
 
 
+class AppLearner(ABC):
+    """A learner that runs an app of another framework, which has its own rounds and types."""
+
+    @abstractmethod
+    def enter_round(self, t: int) -> None:
+        """Let the next evaluation be that of round t, in which it may not have trained."""
+
+    @abstractmethod
+    def exported(self, model: Vector, state: LocalState) -> LocalState:
+        """Return the tensors of a `model` [e] and a local `state`, as the app has them."""
+
+
+def app_in(learner: object) -> AppLearner | None:
+    """Return the `AppLearner` that a learner is or wraps, if any."""
+    while isinstance(learner, Wrapper):
+        learner = learner.whole
+    return learner if isinstance(learner, AppLearner) else None
+
+
+def enter_round(learner: Learner, t: int) -> None:
+    """Tell a learner that needs to know it which round it is about to evaluate."""
+    if (app := app_in(learner)) is not None:
+        app.enter_round(t)
+
+
 def proximal(learner: Learner) -> Proximal:
     """Return the learner. Raises UserError when it cannot train with a proximal term."""
     if not isinstance(learner, Proximal):
@@ -317,6 +348,8 @@ def frozen_tensors(learner: Learner) -> LocalState:
 
 def tensors_of(learner: Learner, model: Vector) -> LocalState:
     """Return all tensors of a peer's model by name: those of `model` [e], and what it keeps."""
+    if (app := app_in(learner)) is not None:
+        return app.exported(model, local_state(learner))
     return learner.manifest.named(model, local_state(learner)) | frozen_tensors(learner)
 
 

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from peer.errors import UserError
 from peer.metrics.rows import METRICS
 from peer.plan import Plan
-from peer.plan.catalog import CUSTOM, ESTIMATORS, HUB, LANGUAGE_MODEL
+from peer.plan.catalog import CUSTOM, ESTIMATORS, FLOWER, HUB, LANGUAGE_MODEL, OWN
 from peer.plan.tables.pretrained import LoraPlan
 from peer.wording import either, flag
 
@@ -21,6 +21,8 @@ TASK_METRICS = {
 
 def check_task(plan: Plan, task: object) -> None:
     """Raise UserError unless `task`, as in `Sources`, fits the plan, and the plan its own task."""
+    if plan.model == FLOWER:
+        raise UserError("the plan is for a Flower app", "name its folder: " + flag("flower", "DIR"))
     kind = plan.task.kind
     if task is None and kind == CUSTOM:
         raise UserError("the plan's task is custom", "name it: " + flag("task", "module:name"))
@@ -92,9 +94,36 @@ def check_without_base(plan: Plan) -> None:
         raise UserError(f"{key} needs a pretrained model", f'name one: model = "{HUB}OWNER/NAME"')
 
 
+def check_app_plan(plan: Plan) -> None:
+    """Raise UserError if a plan asks for more than a Flower app's training and evaluation."""
+    if plan.data != OWN:
+        raise UserError(
+            f"the plan's data are {plan.data}, and a Flower app has its own",
+            f'give the plan model = "{FLOWER}" and data = "{OWN}"',
+        )
+    asked = {
+        "epsilon": plan.epsilon,
+        "privacy.noise": plan.privacy.enabled,
+        "start": plan.start,
+        "table.label": plan.table.labels,
+        "training.prior": plan.training.prior,
+        "final.blend": plan.final.blend,
+        "final.single_network": plan.final.single_network,
+        "final.verdict": plan.final.verdict,
+        f"the proximal term of {plan.method}": plan.proximal,
+    }
+    if key := next((key for key, is_on in asked.items() if is_on), None):
+        raise UserError(
+            f"a Flower app trains and evaluates by its own code, so it cannot have {key}",
+            "take a plan without that",
+        )
+
+
 def check_learning(plan: Plan) -> None:
     """Raise UserError where task, optimiser, model and privacy do not go together."""
-    if plan.task.kind != CUSTOM:
+    if plan.model == FLOWER:
+        check_app_plan(plan)
+    elif plan.task.kind != CUSTOM:
         check_metric(plan, TASK_METRICS[plan.task.kind])
     elif plan.model in ESTIMATORS:
         raise UserError(f"model: {plan.model} cannot train by a custom loss", "take mlp or custom")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import cached_property
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 
 from pydantic import BaseModel, ConfigDict, Field
 
@@ -41,6 +41,8 @@ def metric(name: str) -> Callable[[OwnMetric], OwnMetric]:
 
     return register
 
+
+ByApp = Literal["fair", "optimistic"]
 
 WENT_BACK = "went_back"
 """The note of a round whose training diverged, and was done from the peer's own model instead."""
@@ -108,10 +110,15 @@ class MetricRow(_Row):
     overall: Annotated[Overall | None, OMITTED_IF_NONE] = Field(
         default=None, description="the verdict over all sites, where a masked sum has given one"
     )
+    by_app: Annotated[ByApp | None, OMITTED_IF_NONE] = Field(
+        default=None,
+        description="set if a Flower app has scored; optimistic once its evaluation data have "
+        "chosen among models",
+    )
 
     def impersonal(self) -> MetricRow:
         """Return the row without what tells of the peer's samples, for those who may not know."""
-        hidden = dict.fromkeys(("accuracy", "loss", "verdict"))
+        hidden = dict.fromkeys(("accuracy", "loss", "verdict", "by_app"))
         return self.model_copy(update={**hidden, "metrics": {}})
 
     def for_others(self, plan: Plan) -> MetricRow:

@@ -9,7 +9,7 @@ from collections import Counter
 from dataclasses import replace
 
 from peer.base.condition import Cause
-from peer.metrics import group_text, verdict_text
+from peer.metrics import app_text, group_text, verdict_text
 from peer.metrics.formatting import (
     clock_time,
     duration,
@@ -116,6 +116,7 @@ def health_cells(log: FederationLog, index: int) -> dict[str, str]:
     """Return a peer's line of a table; a dash where there is nothing."""
     seen, cells = log.sighting(index), row_cells(log.plan, log.last(index))
     is_usable = shows_score(log, index)
+    mark = app_text.mark(row.by_app) if (row := log.last(index)) and seen.score is not None else ""
     return {
         "peer": site_name(log.plan, index),
         "state": seen.word,
@@ -124,7 +125,7 @@ def health_cells(log: FederationLog, index: int) -> dict[str, str]:
         "cluster": "-" if log.plan.partition.names else cells["cluster"],
         # Others may have reported a later round than that of the last row.
         "round": str(seen.round or "-"),
-        "score": log.headline.format(seen.score if is_usable else None),
+        "score": log.headline.format(seen.score if is_usable else None) + mark,
         "balanced": cells["balanced"] if is_usable else "-",
         "path": "-" if seen.presence in GONE else seen.path or "-",
         "wrong": log.wrong(index),
@@ -135,6 +136,8 @@ def shows_score(log: FederationLog, index: int) -> bool:
     """Tell whether the score of a peer's last round is worth showing beside that round. With a
     blend it is the bare network's between renewals, and the verdict has the usable model's."""
     plan = log.plan
+    if (row := log.last(index)) is not None and row.by_app:
+        return True
     return not plan.blends or (
         not plan.has_verdict and plan.periods.ends(log.sighting(index).round)
     )
@@ -158,6 +161,8 @@ def gain_lines(log: FederationLog) -> list[str]:
     plan, summed = log.plan, [verdict_text.summed_line(log.overall)] if log.overall else []
     if verdicts := log.verdicts():
         return summed or verdict_text.overall_lines(verdicts)
+    if of_app := app_text.row_lines(map(log.last, log.members)):
+        return of_app
     if not plan.has_verdict:
         return []
     due = []

@@ -30,6 +30,8 @@ momentum. `sklearn-mlp`: as mlp, momentum SGD in the plan's batches; biases do n
 ESTIMATORS = tuple(name for name, own in MODELS.items() if own.library == "sklearn")
 CUSTOM = "custom"
 """The model of a plan whose peers name a factory themselves."""
+FLOWER = "flower"
+"""The model of a plan whose peers run a Flower app."""
 HUB = "hf:"
 """Comes before the name of a pretrained model on Hugging Face's hub, or in --model its folder."""
 HUB_NAME = r"(?:[A-Za-z0-9][A-Za-z0-9._-]{0,95}/)?[A-Za-z0-9_][A-Za-z0-9._-]{0,95}"

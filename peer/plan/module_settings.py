@@ -42,3 +42,10 @@ def module_weighting(given: Mapping[str, Any], *, by_sums: bool) -> str:
     site's network would hardly be hidden."""
     is_protected = by_sums or any(key.startswith(("defence.", "privacy.")) for key in given)
     return "uniform" if is_protected else "samples"
+
+
+def app_weighting(given: Mapping[str, Any]) -> str:
+    """Return matching.weighting for a Flower app, whose plan has these dotted keys. It is by
+    `num-examples`, as in Flower, except for the reasons of `module_weighting`."""
+    is_protected = given.get("share") == "sums" or given.get("defence.rule", "mean") != "mean"
+    return str(given.get("matching.weighting", "uniform" if is_protected else "samples"))

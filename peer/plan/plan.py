@@ -15,13 +15,15 @@ from pydantic import Field, ValidationError, field_validator, model_validator
 
 from peer.base.files.formats import RUN
 from peer.base.files.user_files import parse_toml, text_of
+from peer.base.flower_app import dotted
 from peer.errors import UserError
 from peer.plan.adjusted_text import FOUNDED, read_comment, with_comment
 from peer.plan.adjustment import changed_keys, obstacle, values_of, with_values
-from peer.plan.catalog import LANGUAGE_MODEL, OWN, model_of
+from peer.plan.catalog import FLOWER, LANGUAGE_MODEL, OWN, model_of
 from peer.plan.digests import digest_of, without_new_defaults
 from peer.plan.methods import AUTO, BY_SUMS, USUAL_GATE, MethodTraits, traits_of
 from peer.plan.mistakes import DIGEST, MODEL, NAME, TITLE, describe, meant_key
+from peer.plan.module_settings import app_weighting
 from peer.plan.periods import ENDLESS, OPEN, Periods, seconds_of
 from peer.plan.tables.common import LEAST_MEMBERS, MAX_PEERS, MODULE, ClassName, PlanTable
 from peer.plan.tables.data import Encoding, TablePlan, TaskPlan
@@ -154,8 +156,8 @@ class Plan(PlanTable):
     model: str = Field(
         default="mlp",
         pattern=MODEL,
-        description="a built-in model; hf:NAME, a pretrained one; or custom: every peer names its "
-        "own with --model",
+        description="a built-in model; hf:NAME, a pretrained one; custom: every peer names its "
+        "own with --model; or flower: every peer runs an app with --flower",
     )
     model_digest: str | None = Field(
         default=None, pattern=DIGEST, description="hash of the model's layers and initial weights"
@@ -224,6 +226,10 @@ class Plan(PlanTable):
             given = {"share": "sums"} | given
         if isinstance(given, dict) and given.get("share") == "sums":
             given = {"method": AUTO} | given
+        if isinstance(given, dict) and given.get("model") == FLOWER:
+            given = {"data": OWN} | given
+            if isinstance(matching := given.get("matching", {}), dict):
+                given["matching"] = {"weighting": app_weighting(dotted(given))} | matching
         return given
 
     @field_validator("n")
@@ -531,6 +537,8 @@ class Plan(PlanTable):
     def blends(self) -> bool:
         """Whether peers choose their final model among candidates. A method's own blend is off
         where none can be."""
+        if self.model == FLOWER:  # an app gives no predictions
+            return False
         if self.final.blend is not None:
             return self.final.blend or self.final.single_network
         can = self.task.kind != "custom" and not (self.privacy.enabled or self.adapter)

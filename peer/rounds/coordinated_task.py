@@ -24,7 +24,7 @@ from peer.learning.learner import Manifest, Vector
 from peer.network.wire.messages import Task
 from peer.network.wire.vectors import decode_vector, encode_vector
 from peer.plan import Plan
-from peer.plan.catalog import CUSTOM
+from peer.plan.catalog import CUSTOM, FLOWER
 from peer.rounds.permutation import Permutation
 from peer.rounds.rules import has_diverged
 
@@ -60,7 +60,7 @@ class Translation:
         """Return an initial model [e] of a draw, rounded as if the coordinator had sent it."""
         precision = self.plan.network.precision
         model = initial_model(self.initial, self.manifest, self.plan.seed, number, draw)
-        if self.plan.start or (self.plan.model == CUSTOM and self._may_be_trained()):
+        if self.plan.start or (self.plan.model in (CUSTOM, FLOWER) and self._may_be_trained()):
             trained = slice(self.manifest.trainable)
             shuffled = model
             model = self.initial.copy()

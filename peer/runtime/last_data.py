@@ -6,6 +6,7 @@ import logging
 from contextlib import suppress
 from pathlib import Path
 
+from peer.base.flower_app import FlowerApp
 from peer.base.logs import warn_once
 from peer.base.names import name_key, shown
 from peer.base.user_code import HELD
@@ -33,12 +34,31 @@ def with_last_data(settings: PeerSettings, plan: Plan | None) -> PeerSettings:
 
     A state without a model goes back to a built-in data set of the plan. Raises StateError.
     """
+    settings = _with_last_app(settings)
+    if settings.flower is not None:
+        return settings
     settings = _with_last_code(settings, plan)
     has_model = any(settings.state.glob(CHECKPOINTS))
     if settings.data is not None or not (has_model or plan is None or plan.data == OWN):
         return settings
     last = Remembered.of(settings.state)
     return settings.model_copy(update={"data": last.data, "dealt": last.dealt})
+
+
+def _with_last_app(settings: PeerSettings) -> PeerSettings:
+    """Return the settings with the last Flower app, if they name nothing to learn with. A config
+    that they give replaces the last one. Raises UserError for a config without an app."""
+    last = _last_code(settings.state)
+    if last.flower is None or settings.flower or any(settings.sources.texts):
+        FlowerApp.of(settings.flower, settings.run_config, settings.node_config)
+        return settings
+    recalled = {
+        "flower": Path(last.flower.folder),
+        "run_config": settings.run_config or [*last.flower.run_config],
+        "node_config": settings.node_config or [*last.flower.node_config],
+        "dealt": last.dealt,
+    }
+    return settings.model_copy(update=recalled)
 
 
 def _with_last_code(settings: PeerSettings, plan: Plan | None) -> PeerSettings:
@@ -86,7 +106,7 @@ def remember_data(settings: PeerSettings, plan: Plan) -> PeerSettings:
     warn_of_columns_let_in(used, plan)
     if used.data != settings.data:
         log.info("reading the data of the last start, %s", used.data)
-    for part in ("model", "task", "train"):
+    for part in ("model", "task", "train", "flower"):
         if getattr(used, part) != getattr(settings, part):
             log.info("%s is that of the last start, %s", flag(part), getattr(used, part))
     if used.data is not None or (used.state / REMEMBERED).exists():
@@ -104,6 +124,7 @@ def remember_sources(used: PeerSettings) -> None:
         model=_import_path(used.model or last.model),
         task=_import_path(used.task or last.task),
         train=_import_path(used.train),
+        flower=used.sources.flower,
     )
     now.keep(used.state)
 

@@ -10,7 +10,7 @@ from peer.errors import UserError
 from peer.learning.task_check import check_learning, check_without_base
 from peer.matching.registry import check_method
 from peer.plan import MatchingPlan, Plan, PrivacyPlan
-from peer.plan.catalog import CUSTOM, DATA_SETS, HUB, LANGUAGE_MODEL, MODELS, OWN, model_of
+from peer.plan.catalog import CUSTOM, DATA_SETS, FLOWER, HUB, LANGUAGE_MODEL, MODELS, OWN, model_of
 from peer.plan.choice import lack_of_choice
 from peer.plan.safety import dependent_draw
 from peer.plan.tables.common import LEAST_MEMBERS
@@ -43,7 +43,7 @@ def check_plan(plan: Plan, *, central: bool = False, data: str | None = None) ->
     # NSMC adds the last neighbours to its l candidates; PENS has the l alone to choose k of.
     if plan.traits.search == "pens" and k > l:
         raise UserError(f"matching: {plan.method} cannot choose k = {k} of l = {l} candidates")
-    if plan.model not in (*MODELS, CUSTOM) and not plan.model.startswith(HUB):
+    if plan.model not in (*MODELS, CUSTOM, FLOWER) and not plan.model.startswith(HUB):
         known = ", ".join((*MODELS, CUSTOM, f"{HUB}NAME"))
         raise UserError(f"model: there is no built-in model {plan.model!r}", f"there are {known}")
     check_learning(plan)

@@ -33,6 +33,7 @@ from peer.plan.tables.data import Encoding
 from peer.rounds.live.scales import MaskedAgreement
 from peer.runtime.data_source import DataSource, UnusableDataError, blaming_data
 from peer.runtime.floors import Floors
+from peer.runtime.flower_start import app_learner
 from peer.runtime.former_classes import for_rollout, former_classes
 from peer.runtime.last_data import remember_sources
 from peer.runtime.offline import OfflinePreparation, build_learner
@@ -77,6 +78,9 @@ class Preparation(OfflinePreparation):
         super().__init__(joining.settings, state, plan, own.index, in_worker)
         self._joining = joining
         self._make_learner = make_learner
+        self._runs_app = make_learner is None and self._settings.flower is not None
+        if self._runs_app:
+            self._make_learner = partial(app_learner, self._settings)
         self.budget: Budget | SharedBudget | None = None
         if plan.privacy.enabled:
             self.budget = Budget(plan.privacy, state.spent())
@@ -110,7 +114,7 @@ class Preparation(OfflinePreparation):
             if self._keeper is not None:
                 await self._check_code(checkpoint)
             prepared = await self._prepare(checkpoint, start)
-        if self._settings.data is None and self._make_learner is None:
+        if self._runs_app or (self._settings.data is None and self._make_learner is None):
             remember_sources(self._settings)
         self._state.keep_notes(notes)
         await self.module.give_precedence()
@@ -290,6 +294,9 @@ class Preparation(OfflinePreparation):
     def _learner(self, dataset: Dataset | None) -> tuple[Learner, ModelCard | None]:
         """Return the learner and, unless it is a person's own, how to build its model again."""
         plan, index, budget = self._plan, self._index, self.budget
+        if self._make_learner is not None and self._settings.flower is not None:
+            # A trial would be a training that the app's own code does not expect.
+            return self._make_learner(plan, index), None
         if self._make_learner is not None:
             if budget is not None:
                 raise UserError(

@@ -139,6 +139,7 @@ def run(
 
     `settings` are those of `PeerSettings`. `data`, `model`, `task` and `train` may be objects, with
     `label`, `site` and the other options, as in `simulate_sites`; notes are a `PanmeshWarning`.
+    `flower` is the folder of a Flower app, with dicts as `run_config` and `node_config`.
     Without `state` a temporary directory holds the state, until no result is used any more.
 
     Ctrl-C ends the peers cleanly and frees their ports and locks before KeyboardInterrupt is
@@ -151,6 +152,8 @@ def run(
         >>> [result.index for result in results]
         [0, 1]
     """
+    if make_learner is not None and settings.get("flower") is not None:
+        raise UserError("flower and make_learner exclude each other", "leave one out")
     scratch = None
     if "state" not in settings:
         scratch = _Scratch()

@@ -11,6 +11,7 @@ from peer.data.dataset.schema import Schema
 from peer.errors import StateError, UserError
 from peer.learning.learner import FINAL, MAKING, STEP, Learner, local_state
 from peer.learning.personal import PartlyPersonal
+from peer.learning.task_check import check_app_plan
 from peer.plan import Plan
 from peer.plan.history import is_digest_of
 from peer.runtime.data_source import AS_BEFORE, check_schema
@@ -42,6 +43,8 @@ def check_start(
 ) -> None:
     """Raise UserError or StateError when the plan, whoever sent it, is not for this peer."""
     warn_of_few_files(plan.n)
+    if settings.flower is not None:
+        check_app_plan(plan)
     _check_central(plan, settings)
     check_clusters(plan, data=settings.data)
     check_sums(plan)

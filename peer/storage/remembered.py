@@ -9,6 +9,7 @@ from typing import Annotated, Self
 from pydantic import Field
 
 from peer.base.files.checksummed import Checksummed
+from peer.base.flower_app import FlowerApp
 from peer.errors import StateError
 from peer.wording import flag
 
@@ -19,7 +20,8 @@ _IfGiven = Annotated[str | None, Field(exclude_if=operator.not_)]
 class Remembered(Checksummed):
     """The last `--data`, with absolute paths and all its options, and the last `--dealt`.
 
-    `model`, `task` and `train` are the import paths that the owner last gave on this machine.
+    `model`, `task` and `train` are the import paths that the owner last gave on this machine, and
+    `flower` is the app with its configs.
     """
 
     data: str | None = None
@@ -27,6 +29,7 @@ class Remembered(Checksummed):
     model: _IfGiven = None
     task: _IfGiven = None
     train: _IfGiven = None
+    flower: Annotated[FlowerApp | None, Field(exclude_if=operator.not_)] = None
 
     @classmethod
     def of(cls, state: Path) -> Self:
@@ -42,7 +45,7 @@ class Remembered(Checksummed):
     def keep(self, state: Path) -> None:
         """Store it; without data or code, remove the file. Raises StateError."""
         try:
-            if not (self.data or self.model or self.task or self.train):
+            if not (self.data or self.model or self.task or self.train or self.flower):
                 (state / REMEMBERED).unlink(missing_ok=True)
             else:
                 self.write(state / REMEMBERED)

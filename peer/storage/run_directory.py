@@ -32,6 +32,7 @@ from pydantic import ValidationError
 from peer.base.files.atomic import OWNER_ONLY, mode_in, write_atomically
 from peer.base.files.formats import RUN, Format
 from peer.errors import StateError, UserError
+from peer.metrics.app_text import app_summary
 from peer.metrics.headline import headline_of
 from peer.metrics.rows import MetricRow, TopologyRow, clusters_found, is_untrained
 from peer.metrics.verdict_figures import count_verdicts, verdict_in
@@ -380,6 +381,7 @@ class RunTally:
             "loss_mean": loss,
             "perplexity": perplexity(plan, loss),
             **_own_metrics(honest),
+            **app_summary(honest),
             **count_verdicts(told.verdict for told in verdicts if told),
             "epsilon_most": max(_present(row.epsilon for row in honest), default=None),
             "peers": len(last),

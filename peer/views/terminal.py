@@ -15,6 +15,7 @@ from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING, Any, Self, TextIO
 
 from peer.base.progress import bars, drawn_by_view, tell
+from peer.metrics import app_text
 from peer.metrics.formatting import (
     CLUSTER_COLOURS,
     columns_of,
@@ -145,7 +146,9 @@ def round_line(plan: Plan, row: MetricRow) -> str:
     """Return a line about a finished round of one peer."""
     parts = [plan.name, peer_title(plan, row.index), f"round {round_of(plan, row.t, '/')}"]
     headline = headline_of(plan).for_class(positive_of(plan))
-    if plan.blends and not plan.periods.ends(row.t):  # the row's score is the bare network's
+    if row.by_app:
+        parts.append(app_text.round_text(headline, row))
+    elif plan.blends and not plan.periods.ends(row.t):  # the row's score is the bare network's
         parts.append(f"next model after round {plan.periods.end_of(row.t)}")
     else:
         parts.append(headline.text(headline.of(row)))
@@ -230,8 +233,9 @@ class PeerView(LiveView):
 
         # Nothing until then: what the peer waits for is in the log.
         line = round_line(*self._latest) if self._latest else ""
-        # A last line with balanced accuracy is long, and must show all of it.
-        return Text(line, no_wrap=BALANCED_ACCURACY.title not in line, overflow="ellipsis")
+        # A line with balanced accuracy or an app's metrics is long, and must show all of it.
+        is_long = BALANCED_ACCURACY.title in line or (self._latest and self._latest[1].by_app)
+        return Text(line, no_wrap=not is_long, overflow="ellipsis")
 
 
 class FederationView(LiveView):
@@ -288,7 +292,8 @@ class FederationView(LiveView):
         return {
             "peer": "all",
             "round": str(min((row.t for row in rows), default=0)),
-            "score": headline.format(headline.mean(map(headline.of, rows))),
+            "score": headline.format(headline.mean(map(headline.of, rows)))
+            + app_text.mark(app_text.app_summary(rows).get("by_app")),
             "balanced": percent(headline.mean(balanced_beside(self._plan, row) for row in rows)),
             "precision": ratio(sum(precision) / len(precision) if precision else None),
             "sent": human_bytes(sum(row.wire_sent for row in rows)),
@@ -337,5 +342,6 @@ class FederationView(LiveView):
             return {**cells, **dict.fromkeys(_FIGURES, ""), "state": Text(state, "dim")}
         figures = row_cells(self._plan, row)
         cells |= {key: figures[key] for key in _FIGURES}
+        cells["score"] = figures["score"] + app_text.mark(row.by_app)
         cells["cluster"] = cluster_mark(figures["cluster"])
         return cells | {"state": Text(state, _STYLES.get(state, ""))}

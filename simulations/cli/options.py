@@ -11,8 +11,10 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from peer.base.flower_app import FlowerApp
 from peer.base.user_code import import_module
 from peer.cli.parsing import Commands
+from peer.errors import UserError
 from peer.plan.catalog import OWN
 
 if TYPE_CHECKING:
@@ -65,6 +67,7 @@ class Precision(StrEnum):
 
 
 _attack = partial(typer.Option, rich_help_panel="Attacks")
+_flower = partial(typer.Option, rich_help_panel="Flower apps")
 _ray = partial(typer.Option, rich_help_panel="Several machines")
 PlanFile = Annotated[
     Path, typer.Argument(help="Plan file, or the name of one that simulate list shows.")
@@ -120,7 +123,10 @@ Modules = Annotated[
     ),
 ]
 PlanOrScenario = Annotated[
-    Path, typer.Argument(help="Plan or scenario file, or a name that simulate list shows.")
+    Path | None,
+    typer.Argument(
+        help="Plan or scenario file, or a name that simulate list shows; optional with --flower."
+    ),
 ]
 Rounds = Annotated[int | None, typer.Option(help="Rounds, instead of the plan's.")]
 Peers = Annotated[int | None, typer.Option(help="Peers, instead of the plan's n.")]
@@ -180,6 +186,18 @@ class ComputeFlags:
     attack: Annotated[
         str | None, _attack(help="Laboratory: an attack by some peers, such as sign-flip.")
     ] = None
+    flower: Annotated[
+        Path | None,
+        _flower(help="Folder of a Flower app, in place of --data and --model.", metavar="DIR"),
+    ] = None
+    run_config: Annotated[
+        list[str] | None,
+        _flower(help="Values for its run config, or a TOML file; repeatable.", metavar="KEY=VALUE"),
+    ] = None
+    node_config: Annotated[
+        list[str] | None,
+        _flower(help="Every peer's node config; {index} is its number.", metavar="KEY=VALUE"),
+    ] = None
 
     def resolve(self, attackers: AttackFlags) -> tuple[ComputeOptions, dict[str, Any]]:
         """Import the modules; return the options, and the changes to the plan. Raises UserError."""
@@ -192,6 +210,7 @@ class ComputeFlags:
         compute = ComputeOptions(
             False, self.exact, self.device.resolved, self.data, self.model, threat,
             self.precision.value, self.task if kind == "custom" else None, self.train,
+            flower=FlowerApp.of(self.flower, self.run_config, self.node_config),
         )  # fmt: skip
         data = None if self.data is None else OWN  # no run says that it had the plan's
         return compute, {"task.kind": kind, "model": model_option(self.model), "data": data}
@@ -227,6 +246,8 @@ class RayFlags:
 
         if self.ray is None:
             return None
+        if compute is not None and compute.flower is not None:
+            raise UserError("a Flower app runs on this machine only", "leave out --ray")
         imports, gpus = [*(modules or [])], 0
         if compute is not None:
             paths = (

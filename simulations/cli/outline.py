@@ -32,8 +32,8 @@ OUTLINE = Outline(
     },
     everyday={
         "sites": "--label --site --out --omit --positive --subject --methods --seeds --overwrite",
-        "run": "--method --seed --rounds --peers --data --out --overwrite",
-        "compare": "--methods --seeds --set --data --import --out",
+        "run": "--method --seed --rounds --peers --data --flower --out --overwrite",
+        "compare": "--methods --seeds --set --data --flower --import --out",
         "sweep": "--grid --rounds --processes --out",
         "attacks": "--attacks --methods --defence --attackers --seeds --out",
         "paper": "--list --paper-rules --full --seeds --only --out",

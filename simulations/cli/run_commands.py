@@ -55,7 +55,7 @@ def demo(
 
 @app.command()
 def run(
-    plan: PlanOrScenario,
+    plan: PlanOrScenario = None,
     *,
     method: Annotated[str | None, typer.Option(help="Method, instead of the plan's.")] = None,
     seed: Annotated[int | None, typer.Option(help="Seed, instead of the plan's.")] = None,
@@ -106,6 +106,7 @@ def run(
 ) -> None:
     """Run a plan or a scenario, and write its report."""
     from simulations.cli import runs
+    from simulations.cli.flower_plans import default_plan, with_app
     from simulations.running.plans import simulated
     from simulations.running.run import changed
     from simulations.scenarios.spec.scenario import find, is_scenario, load
@@ -115,7 +116,7 @@ def run(
     targets = [Target.parse(text) for text in track or []]
     request = runs.RunRequest(backend, compute, flags.modules or [], out, models, overwrite)
     ray = cluster.options(compute, flags.modules)
-    if is_scenario(found := find(plan)):
+    if plan is not None and is_scenario(found := find(plan)):
         if ray is not None:
             raise UserError("--ray is for plans", "simulate sweep runs many scenarios on Ray")
         if targets:
@@ -123,15 +124,18 @@ def run(
         if evaluate_every != 1:
             raise UserError("--evaluate-every is for plans, not for scenarios")
         isolation = runs.isolation_of(request, netns=netns)
-        scenario = load(found).changed({f"plan.{key}": value for key, value in changes.items()})
+        scenario = load(found)
+        changes = with_app(scenario.plan, changes, compute, method or scenario.plan.method)
+        scenario = scenario.changed({f"plan.{key}": value for key, value in changes.items()})
         runs.run_one_scenario(scenario, request, isolation, animate=animate)
         return
-    chosen = plan_argument(plan)
+    chosen = default_plan(compute) if plan is None else plan_argument(plan)
     if backend in (Backend.VIRTUAL, Backend.DOCKER) or animate or netns:
         raise UserError(
-            f"{plan} is a plan, not a scenario: there is no network to simulate",
+            f"{plan or chosen.name} is a plan, not a scenario: there is no network to simulate",
             'the manual\'s "Scenarios" says how to make one of it',
         )
+    changes = with_app(chosen, changes, compute, method or chosen.method)
     runs.run_plan(
         simulated(changed(chosen, changes), "--peers 8"), request,
         cluster=ray, shards=ray_shards, targets=targets, evaluate_every=evaluate_every,

@@ -16,6 +16,7 @@ from rich.console import Console
 
 from peer.base.files.atomic import write_atomically
 from peer.errors import UserError
+from peer.metrics import app_text
 from peer.metrics.formatting import human_bytes
 from peer.metrics.headline import Headline, headline_in, headline_of
 from peer.metrics.rows import MetricRow
@@ -62,7 +63,9 @@ class RunRequest:
     def inputs(self) -> ProcessInputs:
         """What live peers get beside the plan."""
         own = self.compute
-        return ProcessInputs(own.data, own.model, tuple(self.modules), own.task, own.step)
+        return ProcessInputs(
+            own.data, own.model, tuple(self.modules), own.task, own.step, own.flower
+        )
 
     @property
     def suits_live_peers(self) -> bool:
@@ -110,11 +113,10 @@ def run_plan(
         if backend is Backend.PROCESSES:
             run = partial(run_processes, inputs=request.inputs)
         else:
-            # It imports torch, which a run of processes does while its fork server does the same.
-            from simulations.running.ray_shards import sharded_engine
-
             compute, sharded = replace(compute, reference=backend is Backend.ONE_PROCESS), None
             if cluster is not None:
+                from simulations.running.ray_shards import sharded_engine  # it imports torch
+
                 ray = stack.enter_context(RayCluster(cluster))
                 sharded = partial(sharded_engine, ray, compute=compute, shards=shards)
             maker = stack.enter_context(PopulationMaker(compute, sharded=sharded))
@@ -192,6 +194,8 @@ def _conclude(
     """Print a run's verdict and its files, and write its report."""
     if "verdicts" in summary:
         print(*summary_lines(headline, summary["verdicts"]), sep="\n")
+    for line in app_text.summary_lines(summary):
+        print(line)
     print(f"Summary:  {out / SUMMARY}")
     with on_ctrl_c(partial(kept_in, out)):
         print(f"Report:   {write_report(out, animate=animate)[0]}")

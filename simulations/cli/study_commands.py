@@ -35,7 +35,7 @@ from simulations.cli.options import (
 
 @app.command()
 def compare(
-    plan: PlanOrScenario,
+    plan: PlanOrScenario = None,
     *,
     methods: Annotated[
         str | None,
@@ -69,6 +69,7 @@ def compare(
     """Compare methods over several seeds and settings, in one table. Repeat it to resume."""
     from peer.views.tracking.exports import track_run
     from simulations.cli import runs
+    from simulations.cli.flower_plans import default_plan, fixed_keys, with_app
     from simulations.experiments.compare import compare as run_comparison
     from simulations.experiments.compare import usual_methods
     from simulations.experiments.grid import parse_list, parse_seeds
@@ -79,11 +80,14 @@ def compare(
 
     compute, changes = flags.resolve(attack)
     targets = [Target.parse(text) for text in track or []]
-    if is_scenario(found := find(plan)):
+    if plan is not None and is_scenario(found := find(plan)):
         if targets:
             raise UserError("--track is for plans", "simulate export puts a run into a tracker")
         listed = ",".join(map(str, parse_seeds(seeds)))
-        scenario = load(found).changed({f"plan.{key}": value for key, value in changes.items()})
+        scenario = load(found)
+        changes |= fixed_keys(variations, compute, "plan.")
+        changes = with_app(scenario.plan, changes, compute, "each method")
+        scenario = scenario.changed({f"plan.{key}": value for key, value in changes.items()})
         names = parse_list(methods) if methods else usual_methods(scenario.plan)
         check_methods(names)
         if baseline and ALONE not in names:
@@ -99,7 +103,9 @@ def compare(
             ray=cluster.options(compute, flags.modules),
         )
         return
-    chosen = changed(plan_argument(plan), changes)
+    chosen = default_plan(compute) if plan is None else plan_argument(plan)
+    changes |= fixed_keys(variations, compute)
+    chosen = changed(chosen, with_app(chosen, changes, compute, "each method"))
     run_comparison(
         chosen,
         usual_methods(chosen) if methods is None else parse_list(methods),

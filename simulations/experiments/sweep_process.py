@@ -7,6 +7,7 @@ import sys
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
+from peer.base.flower_app import FlowerApp
 from peer.base.logs import collected_warnings, warn_once
 from peer.base.user_code import import_module
 from peer.errors import UserError
@@ -36,7 +37,8 @@ class CellOptions:
     def from_json(cls, text: str) -> CellOptions:
         """Return the options that `to_json` has written."""
         given = json.loads(text)
-        compute = ComputeOptions(**given["compute"])
+        app = given["compute"].pop("flower", None)
+        compute = ComputeOptions(**given["compute"], flower=app and FlowerApp.of(**app))
         return cls(compute, tuple(given["modules"]), given["evaluate_every"])
 
 

@@ -12,11 +12,19 @@ from typing import TYPE_CHECKING
 
 from bootstrap.methods import fedavg
 from bootstrap.methods.cfl import Attempt
-from bootstrap.methods.exchanges import Answers, Exchange, Weights, drive, new_method
+from bootstrap.methods.exchanges import Answers, Exchange, drive, new_method
 from peer.errors import UserError
 from peer.learning.blend.access import summary_of
 from peer.learning.blend.summary import ErrorSummary, pool
-from peer.learning.learner import Learner, LocalState, Scores, Vector, columns_of, tensors_of
+from peer.learning.learner import (
+    Learner,
+    LocalState,
+    Scores,
+    Vector,
+    columns_of,
+    enter_round,
+    tensors_of,
+)
 from peer.learning.training.budget import spent_by
 from peer.metrics.rows import TrueClusters, precision_and_recall_of_counts
 from peer.network.wire.messages import Task, Work
@@ -154,7 +162,7 @@ class CentralPopulation(Population):
         self._translation = Translation(self.plan, manifest, clients.initial)
         self.method = new_method(self.plan, manifest.size, manifest.trainable)
         self._clusters = TrueClusters(map(plan.cluster_of, range(plan.n)))
-        self._weights: Weights = None
+        self._weights: dict[int, int] | None = None
         if plan.matching.weighting == "samples":
             self._weights = dict(enumerate(clients.samples))
         self._trainings: Counter[int] = Counter()
@@ -203,6 +211,8 @@ class CentralPopulation(Population):
         pooled = self._pooled() if pools(plan, self.t) else None
         own = zip(self.clients.learners, self.models, strict=True)
         self._exported = [BLENDING.final_model(plan, self.t, *pair, pooled) for pair in own]
+        for learner in self.clients.learners:
+            enter_round(learner, self.t)
         scores = self.clients.evaluate(self.exported) if evaluate else [None] * plan.n
         assignment = ClusterAssignment(dict(self.method.places), outcome.trained)
         attempts = {attempt.members[0]: attempt for attempt in outcome.attempts}
@@ -234,6 +244,8 @@ class CentralPopulation(Population):
         before = self.models
         trained = self.clients.fit(before, list(tasks), self.t)
         self._trainings.update(tasks.keys())
+        if self._weights is not None:  # a Flower app tells its samples with each training
+            self._weights.update({i: self.clients.learners[i].samples for i in tasks})
         return {i: self._arriving(i, before[i], trained[i]) for i in tasks}
 
     def _arriving(self, i: int, before: Vector, trained: Vector) -> Vector | None:

@@ -12,7 +12,16 @@ from typing import TYPE_CHECKING, Any
 from peer.base.sources import Sources
 from peer.data.dataset.dataset import Dataset
 from peer.learning.blend.access import summary_of
-from peer.learning.learner import Learner, LocalState, Scores, Vector, digest, tensors_of
+from peer.learning.flower.build import app_learners
+from peer.learning.learner import (
+    Learner,
+    LocalState,
+    Scores,
+    Vector,
+    digest,
+    enter_round,
+    tensors_of,
+)
 from peer.learning.sums.rows import in_one_place
 from peer.learning.training.budget import spent_by
 from peer.learning.trial import check_same_model
@@ -50,6 +59,8 @@ def make_learners(
     """
     from peer.learning.build import prepare
 
+    if sources is not None and sources.flower is not None:
+        return app_learners(sources, plan)
     poisons = {} if threat is None else threat.poisons(plan)
     learners = [
         prepare(
@@ -184,6 +195,8 @@ class ReferencePopulation(Lockstep):
         return peer.pulled(request.t, models, {j: self.learners[j].samples for j in models})
 
     def _evaluate(self) -> list[Scores]:
+        for learner in self.learners:
+            enter_round(learner, self.t)
         return [peer.learner.evaluate(peer.state.exported) for peer in self.peers]
 
     def _epsilon(self, i: int) -> float | None:

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from statistics import fmean, stdev
 from typing import Literal, NamedTuple
 
+from peer.metrics import app_text
 from peer.metrics.formatting import human_bytes, site_name
 from peer.metrics.headline import (
     BALANCED_ACCURACY,
@@ -24,7 +25,7 @@ from peer.metrics.rows import MetricRow
 from peer.plan import Plan
 from peer.storage.run_directory import final_rows, perplexity
 from simulations.reports.collection import Collection, Group, short_key
-from simulations.reports.tables import variants_note
+from simulations.reports.tables import optimism_note, variants_note
 
 NO_CONTESTANT = "oracle"
 """Is told the clusters, so that no column's best is among its figures."""
@@ -162,10 +163,11 @@ def study_sheet(collection: Collection) -> Sheet:
         Column("payload", [Value(own.bytes_moved) for own in lines], human_bytes),
         Column("seconds", [Value(own.seconds) for own in lines], _one),
     ]  # fmt: skip
+    notes = variants_note(lines), optimism_note(lines)
     over = f"means of {seeds} seeds ± standard deviation" if seeds > 1 else "one seed"
     return Sheet(
-        f"{collection.name}: {over}. {variants_note(lines)}".strip(),
-        {**labels, "method": [group.name for group in groups]},
+        " ".join(filter(None, [f"{collection.name}: {over}.", *notes])),
+        {**labels, "method": [group.name + app_text.mark(group.line.by_app) for group in groups]},
         _present(columns[0 if text else 1 :]),
         _contests(groups),
     )

@@ -15,7 +15,7 @@ from typing import Any
 
 from peer.base.files.atomic import write_atomically
 from peer.errors import UserError
-from peer.metrics import group_text
+from peer.metrics import app_text, group_text
 from peer.metrics.bag_groups import shows_bag_groups
 from peer.metrics.formatting import human_bytes, ratio
 from peer.metrics.found_groups import has_planted_groups
@@ -126,6 +126,7 @@ def _report_run(run: Path, animate: bool) -> list[Path]:
         notes.append(f"The run was not finished: round {last} of {stated.last} is its last so far.")
     if not summary:
         summary = summarise(stated, rows, topology, wall_s=rows[-1].time - rows[0].time)
+    notes += app_text.summary_lines(summary)
     if attackers := sorted({row.index for row in rows if row.attacker}):
         names = ", ".join(map(str, attackers))
         notes.append(f"Peers {names} attack ({summary.get('attack', '')}); figures are of others.")
@@ -259,9 +260,10 @@ def _lead(plan: Plan, *, several: bool = False) -> str:
 def _facts(plan: Plan, summary: Mapping[str, Any]) -> list[tuple[str, str]]:
     """Return what matters most of a summary, as texts; what it does not have is left out."""
     headline, (mean, worst) = headline_in(summary), scores_in(summary)
+    mark = app_text.mark(summary.get("by_app"))
     clusters = summary["clusters_found"] if has_planted_groups(plan) else None
     told = [
-        (f"{headline.title}, mean over peers", headline.format(mean)),
+        (f"{headline.title}, mean over peers", headline.format(mean) + mark),
         (f"{headline.title}, worst peer", headline.format(worst)),
         ("precision of the bags", ratio(summary["precision"])),
         ("recall of the bags", ratio(summary["recall"])),

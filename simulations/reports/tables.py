@@ -14,6 +14,7 @@ from rich.table import Table
 from rich.text import Text
 
 from peer.base.files.atomic import write_atomically
+from peer.metrics import app_text
 from peer.metrics.formatting import columns_of, human_bytes, ratio
 from peer.metrics.headline import common_headline, headline_in, scores_in
 from peer.plan.methods import VARIANTS
@@ -71,7 +72,7 @@ def comparison_table(runs: Sequence[tuple[str, Mapping[str, Any]]]) -> Table:
     labels = [{"method": summary["method"], "run by": engine} for engine, summary in runs]
     figures = [
         {
-            "score": headline.format(scores_in(summary)[0]),
+            "score": headline.format(scores_in(summary)[0]) + app_text.mark(summary.get("by_app")),
             "worst": headline.format(scores_in(summary)[1]),
             "precision": ratio(summary["precision"]),
             "recall": ratio(summary["recall"]),
@@ -89,6 +90,12 @@ def variants_note(lines: Sequence[Line]) -> str:
     return names and f'Variants of the published methods (see "Plans" in the manual): {names}.'
 
 
+def optimism_note(lines: Sequence[Line]) -> str:
+    """Return the meaning of the mark on a Flower app's scores; "" if no line has it."""
+    names = ", ".join(dict.fromkeys(line.variant for line in lines if app_text.mark(line.by_app)))
+    return names and f"{app_text.OPTIMISTIC} That holds for {names}."
+
+
 def study_table(lines: Sequence[Line], title: str = "") -> Table:
     """Return the lines of a study as a table for a terminal, a gap between its settings."""
     headline = common_headline(line.headline for line in lines)
@@ -96,7 +103,7 @@ def study_table(lines: Sequence[Line], title: str = "") -> Table:
     figures = [
         {
             "perplexity": "-" if line.perplexity is None else f"{line.perplexity:.1f}",
-            "score": headline.spread(line.score_mean, line.score_sd),
+            "score": headline.spread(line.score_mean, line.score_sd) + app_text.mark(line.by_app),
             "worst": headline.number(line.score_worst),
             worse: "-" if line.below_local is None else f"{line.below_local:.3g}",
             "prec.": ratio(line.precision),
@@ -112,7 +119,9 @@ def study_table(lines: Sequence[Line], title: str = "") -> Table:
     for row, line, following in zip(table.rows, lines, lines[1:], strict=False):
         row.end_section = line.labels != following.labels
     options = dict.fromkeys(f"{line.variant}: {line.options}" for line in lines if line.options)
-    table.caption = "\n".join([*options, variants_note(lines)]).strip() or None
+    table.caption = (
+        "\n".join(filter(None, [*options, variants_note(lines), optimism_note(lines)])) or None
+    )
     table.caption_justify = "left"
     return table
 
@@ -125,5 +134,7 @@ def write_csv(lines: Sequence[Line], path: Path) -> Path:
         row: dict[str, object] = {**line.labels, "method": line.variant}
         if scored:
             row |= {"metric": line.headline.name, **{key: getattr(line, key) for key in SCORES}}
+        if any(own.by_app for own in lines):
+            row["by_app"] = line.by_app
         rows.append({**row, **line.figures, "options": line.options})
     return write_rows(rows, path)

@@ -25,12 +25,14 @@ import psutil
 
 from bootstrap.methods.tree_store import TREE
 from peer.base.files.atomic import write_atomically
+from peer.base.flower_app import FlowerApp
 from peer.base.sources import Sources
 from peer.cli.process import ERROR, HINT, USER_ERROR
 from peer.errors import FederationError, UserError
+from peer.learning.task_check import check_app_plan
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.plan import Plan
-from peer.plan.catalog import ESTIMATORS, OWN
+from peer.plan.catalog import ESTIMATORS, FLOWER, OWN
 from peer.runtime.file_limit import allow_open_files
 from peer.runtime.plan_check import check_plan
 from peer.storage.run_directory import (
@@ -54,6 +56,8 @@ MEMORY_SECONDS, MEMORY_SHARE = 3.0, 0.02
 PEERS_A_CORE = 8
 """[choice] More peers get a low priority, or they would starve their node and the terminal."""
 TAIL_LINES = 15
+_OF_APPS = ("peer.learning.flower.learner", "torch", "scipy.stats")
+"""What the peers of a Flower app may share. These imports start no thread."""
 
 OnRow = Callable[[int, MetricRow], None]
 
@@ -62,13 +66,14 @@ OnRow = Callable[[int, MetricRow], None]
 class ProcessInputs:
     """What processes get beside the plan: `data`, a data set instead of the plan's, `model`, the
     factory of a custom model, and `modules` to import, for methods of one's own. `task` is what
-    --task says, and `step` what --train says."""
+    --task says, and `step` what --train says. `flower` is an app in place of them."""
 
     data: str | None = None
     model: str | None = None
     modules: tuple[str, ...] = ()
     task: str | None = None
     step: str | None = None
+    flower: FlowerApp | None = None
 
     @property
     def peer_flags(self) -> list[str]:
@@ -77,7 +82,8 @@ class ProcessInputs:
         model = [] if self.model is None else ["--model", self.model]
         task = [] if self.task is None else ["--task", self.task]
         step = [] if self.step is None else ["--train", self.step]
-        return [*data, *model, *task, *step, *self.bootstrap_flags]
+        app = [] if self.flower is None else [*self.flower.flags, "--dealt"]
+        return [*data, *model, *task, *step, *app, *self.bootstrap_flags]
 
     @property
     def bootstrap_flags(self) -> list[str]:
@@ -95,7 +101,12 @@ class ProcessInputs:
         from simulations.running.process_memory import check_processes, held_by_peer
 
         check_plan(plan, central=True, data=self.data)
-        sources = Sources(self.data, self.model, self.task, self.step)
+        sources = Sources(self.data, self.model, self.task, self.step, flower=self.flower)
+        peers, forked = plan.n if peers is None else peers, forked and sys.platform == "linux"
+        if self.flower is not None:
+            check_app_plan(plan)
+            check_processes(plan, peers, 0, forked=forked)
+            return
         check_sources(plan, sources)
         if plan.data == OWN and self.data is None:
             raise UserError(
@@ -106,7 +117,6 @@ class ProcessInputs:
             data = load_data(plan, sources, shared=True)
             for index in range(plan.n if plan.adapter is None else 0):
                 deal(data, plan, index, own=False)
-        peers, forked = plan.n if peers is None else peers, forked and sys.platform == "linux"
         check_processes(plan, peers, held_by_peer(plan, sources), forked=forked)
 
 
@@ -504,7 +514,12 @@ def preloaded(plan: Plan) -> list[str]:
     modules += ["peer.data.loading.mended_sides", "simulations.running.warm_peer"]
     if plan.traits.matcher:
         modules += [f"peer.matching.{plan.traits.matcher}"]
-    if plan.model in ESTIMATORS:
+    if plan.model == FLOWER:
+        # The launcher has opened the app by now, and so has the libraries that it needs.
+        modules += [name for name in _OF_APPS if name in sys.modules]
+        if "torch" in modules:  # its optimisers import this at their first use, for seconds
+            modules += ["torch._dynamo"]
+    elif plan.model in ESTIMATORS:
         modules += ["scipy.stats"]  # scikit-learn itself may import pyarrow, which starts a thread
     else:
         modules += ["peer.learning.training.torch_learner", "peer.learning.modules.models"]

@@ -7,10 +7,12 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Self
 
+from peer.base.flower_app import FlowerApp
 from peer.base.logs import warn_once
 from peer.base.sources import Sources
 from peer.data.dataset.dataset import Dataset
 from peer.errors import StreamedDataError, UserError
+from peer.learning.task_check import check_app_plan
 from peer.learning.training.tasks import task_for
 from peer.plan import CentralPlan, CflPlan, DefencePlan, FinalPlan, MatchingPlan, Plan
 from peer.plan.catalog import OWN
@@ -45,6 +47,7 @@ class ComputeOptions:
     factory of a custom model. `threat`: which peers attack, and how (not with `local`, which
     exchanges nothing). `precision`: of the engine's products, float32 or bfloat16. `task`: import
     path of a custom task. `step`: that of a training step. `objects`: see `of`.
+    `flower`: a Flower app, whose peers are always trained one after another.
     """
 
     reference: bool = False
@@ -57,26 +60,31 @@ class ComputeOptions:
     task: str | None = None
     step: str | None = None
     objects: Sources | None = field(default=None, compare=False, repr=False)
+    flower: FlowerApp | None = None
 
     @classmethod
     def of(cls, sources: Sources, **options: Any) -> Self:
         """Return the options for sources that may be objects."""
-        return cls(**sources.texts._asdict(), objects=sources, **options)
+        return cls(**sources.texts._asdict(), objects=sources, flower=sources.flower, **options)
 
     @property
     def sources(self) -> Sources:
         """The data, model, task and step, as objects where they were given so."""
         objects = self.objects or Sources()
-        return objects.changed(data=self.data, model=self.model, task=self.task, step=self.step)
+        objects = objects.changed(data=self.data, model=self.model, task=self.task, step=self.step)
+        return objects.with_flower(self.flower)
 
     def check(self, plan: Plan) -> None:
         """Raise UserError when `plan` cannot be run with it, before anything is."""
         from peer.learning.build import check_step
 
         check_plan(simulated(plan), central=True, data=self.data)
-        task_for(plan, self.sources.task)
-        check_step(plan, self.sources)
-        if plan.data == OWN and self.data is None:
+        if self.sources.flower is not None:
+            self._check_app(plan)
+        else:
+            task_for(plan, self.sources.task)
+            check_step(plan, self.sources)
+        if plan.data == OWN and self.data is None and self.flower is None:
             raise UserError(
                 "the plan wants each peer's own data", "name data to split: " + flag("data", "SPEC")
             )
@@ -89,6 +97,19 @@ class ComputeOptions:
             threat.attackers(plan)
         warn_of_choice(plan)
 
+    def _check_app(self, plan: Plan) -> None:
+        check_app_plan(plan)
+        if self._mixed or self.device != "cpu":
+            raise UserError(
+                "a Flower app chooses its own device and precision",
+                "leave out " + flag("precision" if self._mixed else "device"),
+            )
+        if self.threat is not None and self.threat.means.poisons:
+            raise UserError(
+                f"{self.threat.attack} changes the data, which a Flower app loads itself",
+                "take an attack on the model, such as sign-flip",
+            )
+
     def threat_to(self, plan: Plan) -> Threat | None:
         """Return the threat to a run of `plan`, if there is one."""
         return None if plan.traits.is_alone else self.threat
@@ -100,6 +121,8 @@ class ComputeOptions:
     @property
     def inputs_digest(self) -> str:
         """Eight hex digits of the names of the sources; empty if none is given."""
+        if self.flower is not None:
+            return self.flower.digest[:8]
         local = " ".join(text or "" for text in self.sources.texts).strip()
         return local and hashlib.sha256(local.encode()).hexdigest()[:8]
 
@@ -150,7 +173,7 @@ class PopulationMaker:
         """
         plan = simulated(plan)
         threat = self.compute.threat_to(plan)
-        if self.compute.reference:
+        if self.compute.reference or self.compute.flower is not None:
             return self._of_learners(plan, threat)
         if plan.groups_by_gain:  # the engine averages whole models only
             warn_once("a tailored plan of auto trains one peer at a time, in this process")
@@ -190,6 +213,8 @@ class PopulationMaker:
     def export_marks(self, plan: Plan) -> dict[str, str]:
         """Return the metadata that make exports of the last population's models, if it has a
         pretrained base: bare, a head or an adapter is of no use. Raises UserError."""
+        if self.compute.flower is not None:
+            return {}
         from peer.data.pretrained.base import uses_base
         from peer.export.model import export_marks
         from peer.learning.build import card_of, load_data
@@ -209,6 +234,8 @@ class PopulationMaker:
     def crossing(self) -> dict[str, int]:
         """Bytes of models between the nodes of the last population, and those that cannot be
         avoided; empty on one machine."""
+        if self._engine is None:  # its module imports torch, which a Flower app may not need
+            return {}
         from simulations.engine.sharded import ShardedEngine
 
         if not isinstance(engine := self._engine, ShardedEngine):

@@ -18,6 +18,7 @@ from rich.console import Console
 
 from peer.errors import UserError
 from peer.matching.registry import method_names
+from peer.metrics import app_text
 from peer.metrics.headline import ACCURACY, Headline, headline_in
 from peer.plan import CentralPlan, CflPlan, MatchingPlan, Plan
 from peer.plan.history import former_digests
@@ -155,6 +156,7 @@ class Line:
     are of honest peers; `backdoor`: its success; `chosen`: share of attackers among neighbours.
     `options`: the keys that were on (`Plan.options`), as KEY=VALUE with spaces between them.
     `score_...` are of the `headline` metric; where that is accuracy, they repeat `accuracy_...`.
+    `by_app` is as in a row; optimistic scores are not compared with `local`.
     """
 
     labels: Mapping[str, str]
@@ -182,6 +184,7 @@ class Line:
     score_mean: float | None = None
     score_sd: float | None = None
     score_worst: float | None = None
+    by_app: str | None = None
 
     def __post_init__(self) -> None:
         if self.headline.is_accuracy:
@@ -191,7 +194,7 @@ class Line:
     @property
     def figures(self) -> dict[str, float | int | None]:
         """The figures by name, in the order of a table's columns; without `SCORES`."""
-        skipped = ("labels", "variant", "runs", "options", "headline", *SCORES)
+        skipped = ("labels", "variant", "runs", "options", "headline", "by_app", *SCORES)
         return {name: value for name, value in vars(self).items() if name not in skipped}
 
 
@@ -319,7 +322,8 @@ def line_of(
     headline = headline_in(summaries[0])
     scores = [final_scores(run, headline) for run in runs]
     below, far_below = [], []  # empty without a baseline
-    for own, run in zip(scores, alone, strict=False):
+    by_app = max((summary.get("by_app") for summary in summaries), key=app_text.mark)
+    for own, run in zip(scores, () if app_text.mark(by_app) else alone, strict=False):
         local = final_scores(run, headline)
         lost = {i: headline.sign * (local[i] - own[i]) for i in own if i in local}
         below.append(sum(loss > 0 for loss in lost.values()))
@@ -347,6 +351,7 @@ def line_of(
         perplexity_sd=_sd(summaries, "perplexity"),
         options=" ".join(f"{key}={on}" for key, on in summaries[0].get("options", {}).items()),
         headline=headline,
+        by_app=by_app,
         score_mean=_mean(summaries, "score_mean"),
         score_sd=_sd(summaries, "score_mean"),
         score_worst=headline.worst(_values(summaries, "score_worst")),

@@ -58,11 +58,16 @@ def export(
     A peer that keeps learning makes its model anew from time to time, which is called a renewal.
     This writes the model of the last renewal. Later renewals do not change the file.
     """
+    from peer.export.app_arrays import app_arrays, write_arrays
     from peer.export.handing_on import common_model, risk_of
     from peer.export.model import format_of, read_model
     from peer.export.threshold import threshold_text
 
     path = settings_of(context, state=state).state
+    if not common and threshold is None and (arrays := app_arrays(path)) is not None:
+        print(f"wrote {out} ({write_arrays(arrays, user_path(out), form)})")
+        print(f"it has the app's {len(arrays)} arrays, which can reveal what they were trained on")
+        return
     if out.suffix:  # a mistake here is told before a large model is loaded
         format_of(out, form)
     if network and (common or threshold is not None or format_of(out, form) != "safetensors"):

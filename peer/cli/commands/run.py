@@ -122,5 +122,7 @@ def _last(tell: OnRound) -> OnRound:
 def _log_round(plan: Plan, row: MetricRow) -> None:
     """Log a finished round for programs, which have no live view to look at."""
     facts = row.model_dump(include={"t", "index", "accuracy", "precision", "bag_size"})
+    if row.by_app:
+        facts |= row.model_dump(include={"loss", "metrics", "by_app"})
     traffic = row.model_dump(include={"wire_sent", "wire_received"})
     logger.info("round %s", round_of(plan, row.t), extra=facts | score_fields(plan, row) | traffic)

@@ -23,7 +23,7 @@ from peer.errors import (
     UnreachableError,
     UserError,
 )
-from peer.learning.learner import Scores, Vector, local_state, restore
+from peer.learning.learner import Scores, Vector, enter_round, local_state, restore
 from peer.network.security.limits import Allowance
 from peer.network.wire.address import HostPort, key_of, parse_address, shown_address, with_key
 from peer.network.wire.counters import Fault
@@ -396,6 +396,7 @@ class Coordinated(LiveRounds):
             self.finisher.final_model, plan, t, self.learner, model, self._pooled
         )
         self._clock.lap("match")
+        enter_round(self.learner, t)
         self._scores = await self._in_worker(self.learner.evaluate, self._model)
         self._clock.lap("evaluate")
         assignment, method = self._assignment, self.plan.method

@@ -22,7 +22,7 @@ from peer.base.files.offload import Offloaded, is_large, offload
 from peer.base.quorum import Quorum
 from peer.base.tasks import background
 from peer.errors import StateError, UserError
-from peer.learning.learner import Vector
+from peer.learning.learner import Vector, enter_round
 from peer.matching.base import Evidence, MatcherSettings, PulledModels
 from peer.matching.registry import create_matcher
 from peer.matching.similarity import GradientEvidence
@@ -155,7 +155,6 @@ class GossipRounds(LiveRounds):
         with self._context.transport.activity.working():
             self._lateness.begin(t, Stage.TRAINING, is_awaited=not self.snapshots.is_aside)
             self.learner = self._work.learner = await self._refreshed(self.learner)
-            self.exchange.samples = self.learner.samples
             await self.service.before(self._work.state.t, t)
             await self._round(t)
             self._lateness.end()
@@ -359,6 +358,7 @@ class GossipRounds(LiveRounds):
 
     async def _train(self, t: int) -> tuple[rules.Divergence, memoryview | None]:
         training, encoded = await self._in_worker(self._work.train, t)
+        self.exchange.samples = self.learner.samples  # a Flower app tells them only now
         if self.plan.privacy.enabled:
             await self._in_worker(self._recorder.keep_spent)
         if training.went_back:
@@ -406,6 +406,7 @@ class GossipRounds(LiveRounds):
 
     async def _close_round(self, end: program.Evaluate, clock: Stopwatch) -> None:
         """Evaluate, write the row and the checkpoint, and tell the others."""
+        enter_round(self.learner, end.t)
         self._scores = await self._in_worker(self.learner.evaluate, self._exported)
         clock.lap("evaluate")
         # The row first: a round whose row was not written is run again after a crash.

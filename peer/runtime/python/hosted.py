@@ -7,10 +7,11 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from peer.base.flower_app import FlowerApp
 from peer.errors import UserError
 from peer.learning.task_check import task_kind
 from peer.plan import Plan
-from peer.plan.catalog import CUSTOM, HUB, OWN
+from peer.plan.catalog import CUSTOM, FLOWER, HUB, OWN
 from peer.runtime.plan_check import warn_of_choice
 from peer.runtime.python.calls import python_call
 from peer.runtime.python.federation import plan_of, with_keys, with_site_column, with_sites
@@ -48,8 +49,11 @@ def hosted_for(plan: Any, arguments: Mapping[str, Any]) -> Iterator[Hosted]:
     if isinstance(given.get("bootstrap"), Path):
         given["bootstrap"] = str(given["bootstrap"])
     with python_call({*PeerSettings.model_fields, *DATA_OPTIONS, "site"}):
-        plan = None if plan is None else _fitted(plan, data, model, task)
         is_whole = plan is not None and not given.keys() & _OF_SINGLE_PEERS
+        if plan is not None and given.get("flower") is not None:
+            plan = _for_app(_fitted(plan, None, None, None), given, is_whole=is_whole)
+            given.setdefault("dealt", is_whole)
+        plan = None if plan is None else _fitted(plan, data, model, task)
         if is_whole or callable(data):
             data = by_site(data, plan.n if is_whole else 0)
         sites = sites_in(data)
@@ -69,6 +73,21 @@ def hosted_for(plan: Any, arguments: Mapping[str, Any]) -> Iterator[Hosted]:
         else:
             warn_of_choice(plan)
         yield Hosted(plan, settings, is_whole)
+
+
+def _for_app(plan: Plan, given: Mapping[str, Any], *, is_whole: bool) -> Plan:
+    """Return the plan with the keys that the `given` Flower app implies. Raises UserError."""
+    from peer.learning.flower.planning import app_changes, stated_keys
+
+    if not is_whole:  # the others must come to the same plan, whatever their data say
+        return with_keys(plan, model=FLOWER)
+    app = FlowerApp.of(given["flower"], given.get("run_config"), given.get("node_config"))
+    assert app is not None
+    keys = plan.model_dump(exclude_unset=True)
+    for key, value in app_changes(app, stated_keys(plan), method=None).items():
+        table, _, name = key.rpartition(".")
+        (keys.setdefault(table, {}) if table else keys)[name] = value
+    return plan_of(keys)
 
 
 def _size(plan: Plan) -> int:

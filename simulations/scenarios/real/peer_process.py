@@ -33,6 +33,7 @@ from peer.learning.training.schedule import samples_per_round
 from peer.plan import Plan
 from peer.rounds.hooks import Hooks
 from peer.runtime.allocator import return_freed_memory
+from peer.runtime.flower_start import app_learner
 from peer.runtime.node import Peer
 from peer.settings import PeerSettings
 from peer.storage.run_directory import write_json
@@ -104,6 +105,8 @@ class ScriptedLearner(Wrapper):
         self.whole = self._make()
 
     def _make(self) -> Learner:
+        if self._settings.flower is not None:
+            return app_learner(self._settings, self._plan, self._index)
         cluster, attack = self._role
         learner, card = prepare(
             self._plan,
@@ -197,6 +200,9 @@ def main() -> None:
     parser.add_argument("--model")
     parser.add_argument("--task")
     parser.add_argument("--train")
+    parser.add_argument("--flower")
+    parser.add_argument("--run-config", action="append")
+    parser.add_argument("--node-config", action="append")
     parser.add_argument("--import", dest="modules", action="append", default=[])
     given = parser.parse_args()
     for module in given.modules:
@@ -213,6 +219,9 @@ def main() -> None:
         model=given.model,
         task=given.task,
         train=given.train,
+        flower=given.flower,
+        run_config=given.run_config,
+        node_config=given.node_config,
         listen=given.listen,
         advertise=given.advertise,
         relay=given.relay,

@@ -1,0 +1,57 @@
+"""Exports the model of a Flower app: its arrays, under their names and in their types."""
+
+from __future__ import annotations
+
+import io
+import json
+import zipfile
+from pathlib import Path
+
+import numpy as np
+
+from peer.base.files.atomic import OWNER_ONLY
+from peer.base.files.tensor_file import tensor_file
+from peer.base.files.user_files import write_output
+from peer.errors import UserError
+from peer.learning.flower.arrays import Layout
+from peer.learning.learner import LocalState
+from peer.storage.checkpoint import usable_checkpoint
+from peer.storage.generations import directory_in_use
+from peer.storage.state import MODEL_CARD
+
+
+def app_arrays(state: Path) -> LocalState | None:
+    """Return the arrays that a state has in use, in the app's order; None if it is of no app.
+
+    Raises StateError.
+    """
+    if not state.is_dir():
+        return None
+    folder = directory_in_use(state, says_so=True)
+    checkpoint = None if (folder / MODEL_CARD).exists() else usable_checkpoint(folder)
+    if checkpoint is None or (layout := Layout.stored_in(checkpoint.local)) is None:
+        return None
+    return layout.arrays(checkpoint.exported, checkpoint.local)
+
+
+def write_arrays(arrays: LocalState, out: Path, form: str | None) -> str:
+    """Write an app's arrays as safetensors or npz, and return which. Raises UserError.
+
+    An npz file keeps their order. In safetensors, the metadata `order` has it as a JSON list.
+    """
+    form = form or out.suffix.removeprefix(".")
+    content = io.BytesIO()
+    if form == "safetensors":
+        content.writelines(tensor_file(arrays, {"order": json.dumps([*arrays])}))
+    elif form == "npz":
+        # `np.savez` would take an array named file for its own argument.
+        with zipfile.ZipFile(content, "w") as archive:
+            for name, array in arrays.items():
+                with archive.open(f"{name}.npy", "w", force_zip64=True) as member:
+                    np.save(member, array)
+    else:
+        raise UserError(
+            "the model of a Flower app is exported as arrays", "name a .safetensors or .npz file"
+        )
+    write_output(out, content.getvalue(), mode=OWNER_ONLY)
+    return form

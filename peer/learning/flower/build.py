@@ -1,0 +1,101 @@
+"""Opens a Flower app for a plan, and makes its peers' learners. Flower is imported only then."""
+
+from __future__ import annotations
+
+import re
+import sys
+from functools import partial
+from typing import TYPE_CHECKING
+
+from peer.base.flower_app import FlowerApp, config_of
+from peer.base.logs import warn_once
+from peer.base.rng import Purpose, integer_seed
+from peer.base.sources import Sources
+from peer.errors import UserError
+from peer.learning.flower.running import import_app, import_flower, repeatable
+from peer.learning.learner import Learner
+from peer.learning.personal import with_personal
+from peer.learning.task_check import check_app_plan
+from peer.plan import Plan
+
+if TYPE_CHECKING:
+    from peer.learning.flower.client import Node
+
+_ADDS_NOISE = re.compile(rb"\b(LocalDpMod|opacus|tensorflow_privacy)\b")
+
+
+class OpenApp:
+    """An app that is imported for one run of a plan, and whose ServerApp has shown its side.
+
+    The peers of a process share it. Only a simulation, or a plan with n at a peer without a node
+    config, sets `partition-id` and `num-partitions`. `first` is the index of a peer that is here.
+    Making it raises UserError.
+    """
+
+    def __init__(
+        self, app: FlowerApp, plan: Plan, *, is_simulated: bool = True, first: int = 0
+    ) -> None:
+        check_app_plan(plan)
+        self.app = app
+        self.plan = plan
+        self._run_config = app.whole_run_config()
+        self.sets_partition = bool(plan.n) and (is_simulated or not app.node_config)
+        import_flower()
+        from flwr.clientapp import ClientApp
+        from flwr.serverapp import ServerApp
+
+        from peer.learning.flower.server import server_side
+
+        seed = integer_seed(plan.seed, Purpose.INITIAL_WEIGHTS)
+        server, self._client = repeatable(seed, partial(import_app, app))
+        for found, kind in ((server, ServerApp), (self._client, ClientApp)):
+            if not isinstance(found, kind):
+                path = app.component(kind.__name__.lower())
+                raise UserError(f"{path} is no {kind.__name__}", "mend the app's pyproject.toml")
+        # A client may draw numbers for its data before it makes its model, so all ask the same one.
+        asked = self._node(0 if is_simulated else first)
+        listen = partial(
+            server_side, nodes=plan.n or plan.quorum, seed=plan.seed, ask_client=asked.own_weights
+        )
+        self.server = repeatable(seed, partial(listen, server, self._run_config))
+
+    def _node(self, index: int) -> Node:
+        from peer.learning.flower.client import Node
+
+        config = config_of([own.replace("{index}", str(index)) for own in self.app.node_config])
+        if self.sets_partition:
+            config = {"partition-id": index, "num-partitions": self.plan.n} | config
+        return Node(self._client, index, self._run_config, config)
+
+    def learner(self, index: int, *, threads: int = 1, has_keys: bool = False) -> Learner:
+        """Return the learner of a peer. `threads` are torch's, if the app has imported that.
+
+        All members know the plan's seed, and could take away noise that is drawn from it. So a
+        device that `has_keys` never trains by it, and neither does an app that seems to add noise.
+        """
+        from peer.learning.flower.learner import FlowerLearner
+
+        if "torch" in sys.modules:
+            sys.modules["torch"].set_num_threads(threads)
+        if (noise := _ADDS_NOISE.search(self.app.code)) and not has_keys:
+            warn_once(
+                f"the app's code names {noise[1].decode()}, and noise must be secret, so its "
+                "training does not follow the seed"
+            )
+        is_secret = has_keys or noise is not None
+        own = FlowerLearner(self._node(index), self.server, self.plan, has_secret_draws=is_secret)
+        return with_personal(own, self.plan)
+
+    def introduction(self, method: str, rounds: int | None) -> str:
+        """Return what a start says: what `method` replaces, and whose number of `rounds` counts."""
+        text = f"Flower app {self.app.name}: {method} takes the place of its {self.server.strategy}"
+        if self.server.rounds not in (None, rounds):
+            text += f", for {rounds or 'open'} rounds instead of its {self.server.rounds}"
+        return f"{text}. The app decides on data, model and training."
+
+
+def app_learners(sources: Sources, plan: Plan) -> list[Learner]:
+    """Return the learners of all peers in a simulation of `sources.flower`. Raises UserError."""
+    assert sources.flower is not None
+    opened = OpenApp(sources.flower, plan)
+    return [opened.learner(index) for index in range(plan.n)]

@@ -1,0 +1,66 @@
+"""One node's ClientApp with its context, as Flower's SuperNode would call it."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from flwr.app import ConfigRecord, Context, Message, RecordDict
+from flwr.clientapp import ClientApp
+from flwr.common.serde import recorddict_from_proto, recorddict_to_proto
+from flwr.proto.recorddict_pb2 import RecordDict as StoredRecords
+
+from peer.base.flower_app import Config
+from peer.base.names import printable
+from peer.errors import UserError
+from peer.learning.flower.instructions import FIRST_NODE
+from peer.learning.flower.replies import refusal_in, weights_in
+from peer.learning.flower.running import app_errors
+from peer.learning.learner import LocalState
+
+
+class NotImplementedByAppError(UserError):
+    """The ClientApp has no function for a kind of message."""
+
+
+@dataclass(frozen=True)
+class Node:
+    """The ClientApp at peer `index`. It keeps nothing, so a caller decides which calls count."""
+
+    app: ClientApp
+    index: int
+    run_config: Config
+    node_config: Config
+
+    def answer(self, message: Message, state: bytes) -> tuple[RecordDict, bytes]:
+        """Return the content of the reply, and `context.state` after it. Raises UserError.
+
+        A state is Flower's protobuf, and empty at first.
+        """
+        records = recorddict_from_proto(StoredRecords.FromString(state))
+        node_id = FIRST_NODE + self.index
+        context = Context(1, node_id, dict(self.node_config), records, dict(self.run_config))
+        kind = message.metadata.message_type
+        what = f"the app cannot {kind} at peer {self.index} in round {message.metadata.group_id}"
+        missing = NotImplementedByAppError(f"the app's ClientApp has no {kind}", "add one")
+        with app_errors(what):
+            try:
+                reply = self.app(message, context)
+            except ValueError as error:
+                if "function registered with name" in str(error):
+                    raise missing from None
+                raise
+            state = recorddict_to_proto(context.state).SerializeToString()
+        if not isinstance(reply, Message):
+            raise UserError(f"{what}: it returns {type(reply).__name__}", "return a Message")
+        refusal = str(reply.error.reason) if reply.has_error() else refusal_in(reply.content)
+        if refusal is None:
+            return reply.content, state
+        if "does not implement" in refusal:
+            raise missing
+        raise UserError(f"{what}: {printable(refusal, 200)}", "that is the app's own answer")
+
+    def own_weights(self) -> LocalState:
+        """Return what `get_parameters` of a `NumPyClient` gives. Raises UserError."""
+        content = RecordDict({"getparametersins.config": ConfigRecord()})
+        message = Message(content, FIRST_NODE + self.index, "get_parameters", group_id="0")
+        return weights_in(self.answer(message, b"")[0])

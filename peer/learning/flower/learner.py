@@ -1,0 +1,214 @@
+"""The `Learner` whose training and evaluation are those of a Flower app's ClientApp."""
+
+from __future__ import annotations
+
+import math
+from typing import Any, NamedTuple
+
+import numpy as np
+import numpy.typing as npt
+from pydantic import BaseModel, ConfigDict
+
+from peer.base.logs import warn_once
+from peer.base.names import shown
+from peer.base.rng import Purpose, integer_seed
+from peer.errors import StateError, UserError
+from peer.learning.flower import replies
+from peer.learning.flower.arrays import Layout
+from peer.learning.flower.client import Node, NotImplementedByAppError
+from peer.learning.flower.instructions import EVALUATE, TRAIN
+from peer.learning.flower.running import seeded
+from peer.learning.flower.server import ServerSide
+from peer.learning.learner import STEP, AppLearner, LocalState, Scores, Vector
+from peer.metrics.headline import headline_of
+from peer.metrics.rows import MetricRow
+from peer.plan import Plan
+from peer.wording import flag
+
+_CONTEXT, _FACTS = f"{STEP}flower.context", f"{STEP}flower.facts"
+_MOST_SAMPLES = 2**40
+_COLUMNS = {*MetricRow.model_fields, "round", "node", "graph", "method", "seed"}
+"""Names that exported tables use already."""
+_WITHOUT_LOSSES = "take a method that needs no losses, such as panm-grad, cfl or fedavg"
+
+
+class _Facts(BaseModel):
+    """What the replies so far have told. `t` is the round that is evaluated next."""
+
+    model_config = ConfigDict(ser_json_inf_nan="constants")
+
+    t: int = 1
+    samples: int = 1
+    of_training: dict[str, float] = {}
+    has_chosen_by_loss: bool = False
+    counts_in_percent: bool = False
+
+
+class _Kept(NamedTuple):
+    """`context.state`, and the arrays that are no floats."""
+
+    context: bytes
+    local: LocalState
+
+
+class FlowerLearner(AppLearner):
+    """The app at one peer. Methods raise UserError, with the place, when the app fails.
+
+    `samples` is the `num-examples` of the last training, and 1 before the first. With
+    `has_secret_draws`, a training is seeded by the system, so that nobody can repeat its noise.
+    """
+
+    def __init__(
+        self, node: Node, server: ServerSide, plan: Plan, *, has_secret_draws: bool
+    ) -> None:
+        self._node = node
+        self._server = server
+        self._plan = plan
+        self._has_secret_draws = has_secret_draws
+        self._layout = Layout.of(server.initial)
+        self.manifest = self._layout.manifest
+        self._facts = _Facts()
+        self._kept = _Kept(b"", {name: server.initial[name] for name in self.manifest.local})
+        self._before_training = 0, self._kept
+
+    @property
+    def samples(self) -> int:
+        """The weight of this peer in a mean."""
+        return self._facts.samples
+
+    def initial(self) -> Vector:
+        """Return w_0 [e], which the ServerApp has made."""
+        return self.manifest.flatten(self._server.initial)
+
+    def fit(self, model: Vector, t: int) -> Vector:
+        """Return `model` [e] after the app's training of round t."""
+        if self._before_training[0] != t:
+            self._before_training = t, self._kept
+        self._kept = self._before_training[1]
+        content, context = self._ask(TRAIN, model, t)
+        arrays = self._layout.matched(replies.weights_in(content))
+        local = {name: arrays[name].astype(own.dtype) for name, own in self._kept.local.items()}
+        self._kept = _Kept(context, local)
+        metrics, weight = replies.metrics_in(content, self._server.weight_key)
+        self._facts.t = t
+        self._facts.samples = self._as_samples(weight)
+        self._facts.of_training = {
+            name if replies.is_of_training(name) else f"train_{name}": value
+            for name, value in metrics.items()
+        }
+        with np.errstate(over="ignore"):  # the round deals with a model that has diverged
+            return self.manifest.flatten(arrays)
+
+    def _as_samples(self, weight: float | None) -> int:
+        key = self._server.weight_key
+        if weight is None or not math.isfinite(weight):
+            warn_once(f"the app's training reports no {key}, so its peer has the weight 1")
+            return 1
+        samples = min(max(1, round(weight)), _MOST_SAMPLES)
+        if samples != weight:
+            warn_once(f"the app's {key} is rounded to a whole number of at least 1")
+        return samples
+
+    def train_losses(self, models: list[Vector], t: int) -> list[float]:
+        """Return the loss of each model [e] on the app's evaluation data, which marks all later
+        scores. Flower has no other way to ask for a loss. `context.state` stays as it is."""
+        self._facts.has_chosen_by_loss |= bool(models)
+        return [self._loss_to_choose_by(model, max(1, t)) for model in models]
+
+    def held_losses(self, models: list[Vector]) -> list[float]:
+        """Return what `train_losses` does."""
+        return self.train_losses(models, self._facts.t)
+
+    def _loss_to_choose_by(self, model: Vector, t: int) -> float:
+        metrics, _ = self._evaluation(model, t)
+        traits = self._plan.traits
+        is_needed = traits.chooses_by_loss or traits.gate or self._plan.gated
+        if (name := replies.loss_name(metrics)) is not None:
+            if metrics[name] < 0 and is_needed:
+                raise UserError(
+                    f"{self._plan.method} compares ratios of losses, and the app's {name} is "
+                    "negative",
+                    _WITHOUT_LOSSES,
+                )
+            return metrics[name]
+        if (accuracy := self._accuracy(metrics)) is not None:
+            warn_once("the app reports no loss, so models are compared by their share of errors")
+            return 1 - accuracy
+        if is_needed:
+            raise UserError(
+                f"{self._plan.method} chooses by losses, and the app's evaluation reports "
+                f"{shown([*metrics]) or 'nothing'}",
+                f"report a metric named loss, or {_WITHOUT_LOSSES}",
+            )
+        return 0.0  # a peer that catches up may take any of the models
+
+    def enter_round(self, t: int) -> None:
+        """Let the next evaluation be that of round t."""
+        self._facts.t = max(1, t)
+
+    def evaluate(self, model: Vector) -> Scores:
+        """Return the app's metrics of `model` [e], with those of the last training."""
+        metrics, context = self._evaluation(model, self._facts.t)
+        self._kept = self._kept._replace(context=context)
+        named = {
+            f"eval_{name}" if name in _COLUMNS else name: value if math.isfinite(value) else None
+            for name, value in (metrics | self._facts.of_training).items()
+            if name not in ("accuracy", "loss")
+        }
+        loss = replies.loss_name(metrics)
+        scores = Scores(self._accuracy(metrics), metrics[loss] if loss else math.nan, named=named)
+        scores.by_app = "optimistic" if self._facts.has_chosen_by_loss else "fair"
+        known = [*(["loss"] if loss else []), *scores.metrics]
+        if not metrics:
+            warn_once("the app's ClientApp evaluates nothing, so the peers have no test scores")
+        elif self._before_training[0] and (wanted := headline_of(self._plan).name) not in known:
+            warn_once(f"the app reports no {wanted}; the plan's task.metric may be {shown(known)}")
+        return scores
+
+    def _accuracy(self, metrics: dict[str, float]) -> float | None:
+        name = replies.accuracy_name(metrics)
+        if name is None or not 0 <= metrics[name] <= 100:
+            return None
+        self._facts.counts_in_percent |= metrics[name] > 1.001
+        return min(1.0, metrics[name] / (100 if self._facts.counts_in_percent else 1))
+
+    def _evaluation(self, model: Vector, t: int) -> tuple[dict[str, float], bytes]:
+        try:
+            content, context = self._ask(EVALUATE, model, t)
+        except NotImplementedByAppError:
+            return {}, self._kept.context
+        return replies.metrics_in(content, self._server.weight_key)[0], context
+
+    def _ask(self, kind: str, model: Vector, t: int) -> tuple[Any, bytes]:
+        index = self._node.index
+        arrays = self._layout.arrays(model, self._kept.local)
+        message = self._server.instructions.of(kind, index, t).message(arrays, index, t)
+        seed = integer_seed(self._plan.seed, Purpose.BATCHES, index=index, t=t)
+        with seeded(None if self._has_secret_draws else seed):
+            return self._node.answer(message, self._kept.context)
+
+    def predict(self, model: Vector, inputs: npt.NDArray[Any]) -> npt.NDArray[Any]:  # noqa: ARG002
+        """Raise UserError: Flower has no message for it."""
+        raise UserError("only a Flower app's own code can predict", "export its arrays")
+
+    def exported(self, model: Vector, state: LocalState) -> LocalState:
+        """Return the arrays of `model` [e] and a local `state` in the app's order and types."""
+        return self._layout.arrays(model, state)
+
+    def local_state(self) -> LocalState:
+        """Return `context.state`, the arrays that stay here, and what the replies have told."""
+        as_bytes = {_CONTEXT: self._kept.context, _FACTS: self._facts.model_dump_json().encode()}
+        tensors = {name: np.frombuffer(own, np.uint8) for name, own in as_bytes.items()}
+        return self._kept.local | self._layout.stored | tensors
+
+    def restore(self, state: LocalState) -> None:
+        """Take over a `local_state`. Raises StateError for that of another model."""
+        if Layout.stored_in(state) != self._layout:
+            raise StateError(
+                "the stored model has other arrays than the app has now",
+                "give the app and the run config of before, or another " + flag("state"),
+            )
+        local = {name: state[name] for name in self.manifest.local}
+        self._kept = _Kept(state[_CONTEXT].tobytes(), local)
+        self._facts = _Facts.model_validate_json(state[_FACTS].tobytes())
+        self._before_training = 0, self._kept

@@ -1,0 +1,70 @@
+"""Fits the plan of a simulation to a Flower app."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Mapping
+from typing import Any
+
+from peer.base.flower_app import FlowerApp, config_of, dotted
+from peer.base.logs import warn_once
+from peer.base.progress import tell
+from peer.errors import UserError
+from peer.learning.flower.build import OpenApp
+from peer.plan import Plan
+from peer.plan.catalog import FLOWER, OWN
+from peer.plan.module_settings import app_weighting
+from peer.plan.tables.common import MAX_PEERS
+from peer.plan.tables.data import METRIC_NAME
+from peer.wording import flag
+
+
+def stated_keys(plan: Plan) -> dict[str, Any]:
+    """Return the dotted keys that a plan's author has given, with their values."""
+    return dotted(plan.model_dump(exclude_unset=True, exclude_none=True))
+
+
+def app_changes(app: FlowerApp, stated: Mapping[str, Any], *, method: str | None) -> dict[str, Any]:
+    """Return the dotted keys that make a plan one of this app, beside those that are `stated`.
+
+    It opens the app, so that one which cannot work is refused before anything starts, and tells
+    that `method` replaces its strategy. Raises UserError.
+    """
+    if "partition-id" in config_of(app.node_config):
+        raise UserError(
+            "a simulation gives each peer its own partition-id",
+            "take it out of " + flag("node_config"),
+        )
+    changes: dict[str, Any] = {"data": OWN, "model": FLOWER}
+    n = stated.get("n")
+    if not (isinstance(n, int) and 2 <= n <= MAX_PEERS):
+        return changes  # the plan is refused for that
+    opened = OpenApp(app, Plan(n=n, model=FLOWER))
+    changes["matching.weighting"] = app_weighting(stated)
+    changes["rounds"] = stated.get("rounds", opened.server.rounds or opened.plan.rounds)
+    kind = stated.get("partition.kind", "none")
+    names_clusters = kind == "natural" or stated.get("data") == OWN
+    if not (names_clusters or "partition.assignment" in stated):
+        changes["partition"] = {}
+    if kind not in ("none", "natural", "sites") or stated.get("partition.skew", "none") != "none":
+        warn_once("the plan's partition changes no data: a Flower app divides its own")
+    if "task.metric" not in stated and (metric := _headline(opened)) is not None:
+        changes["task.metric"] = metric
+    if method is not None:
+        tell(opened.introduction(method, changes["rounds"]))
+    return changes
+
+
+def _headline(opened: OpenApp) -> str | None:
+    """Return the metric to show first, by one evaluation whose effects are dropped."""
+    learner = opened.learner(0)
+    try:
+        scores = learner.evaluate(learner.initial())
+    except UserError:  # it may need what a training leaves in context.state
+        scores = learner.evaluate(learner.fit(learner.initial(), 1))
+    if scores.accuracy is not None:
+        return "accuracy"
+    if not math.isnan(scores.loss):
+        return "loss"
+    return next((name for name in scores.named if re.match(METRIC_NAME, name)), None)

@@ -1,0 +1,47 @@
+"""Makes a live peer's learner of its Flower app, and says what that means for the app."""
+
+from __future__ import annotations
+
+import logging
+
+from peer.base.logs import warn_once
+from peer.base.progress import tell
+from peer.learning.flower.build import OpenApp
+from peer.learning.learner import Learner
+from peer.plan import Plan
+from peer.plan.catalog import FLOWER
+from peer.plan.periods import OPEN
+from peer.settings import PeerSettings
+
+log = logging.getLogger(__name__)
+
+
+def app_learner(settings: PeerSettings, plan: Plan, index: int) -> Learner:
+    """Return the learner of peer `index`, whose settings name an app. Raises UserError."""
+    sources = settings.sources
+    assert sources.flower is not None
+    opened: OpenApp | None = sources.scans.get(OpenApp)  # the replicas of a process share it
+    if opened is None or opened.plan != plan:
+        opened = OpenApp(sources.flower, plan, is_simulated=settings.dealt, first=index)
+        sources.scans[OpenApp] = opened
+    has_keys = settings.is_invited or settings.federation is not None
+    learner = opened.learner(index, threads=settings.threads, has_keys=has_keys)
+    said = opened.introduction(plan.method, None if plan.until == OPEN else plan.last)
+    if said not in sources.scans:
+        sources.scans[said] = True
+        tell(said)
+    if opened.sets_partition and not settings.dealt:
+        log.info("no node config is given: partition-id is %d of %d partitions", index, plan.n)
+    if plan.matching.weighting == "uniform" and plan.traits.reads("matching.weighting"):
+        warn_once(
+            f"the plan counts all peers equally; to weigh them by {opened.server.weight_key}, it "
+            'needs matching.weighting = "samples"'
+        )
+    return learner
+
+
+def rehearse_app(settings: PeerSettings, plan: Plan | None, index: int) -> str:
+    """Train and evaluate once, keep nothing, and say what was done. Raises UserError."""
+    learner = app_learner(settings, plan or Plan(model=FLOWER), index)
+    learner.evaluate(learner.fit(learner.initial(), 1))
+    return f"it has trained {learner.manifest.size:,} weights on {learner.samples:,} examples"
