@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Mapping
-from typing import Any, ClassVar
+from typing import Any, ClassVar, get_args
 
 import typer
 from typer.core import TyperCommand, TyperGroup
@@ -36,6 +37,16 @@ class Group(_TwoHelps, TyperGroup):
 
 class Command(_TwoHelps, TyperCommand):
     """A command whose options may also stand before its name, if the program has them too."""
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        # Flower needs a typer that is older than click 8.5, and these two lose an argument's help.
+        annotations = inspect.signature(options["callback"]).parameters
+        parameters: list[Any] = self.params
+        for parameter in parameters:
+            if parameter.param_type_name == "argument" and not parameter.help:
+                for part in get_args(annotations[parameter.name].annotation):
+                    parameter.help = getattr(part, "help", None)
 
     def invoke(self, ctx: Any) -> Any:
         """Run the command. An option after its name overrides the same one before it."""
