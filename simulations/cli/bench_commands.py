@@ -87,6 +87,10 @@ def bench(
             help="Instead, compare simulate_sites on a 1-D CNN with a plain loop of FedAvg.",
         ),
     ] = False,
+    flower: Annotated[
+        bool,
+        typer.Option("--flower", help="Instead, compare fedavg with Flower's on one Flower app."),
+    ] = False,
     relay: Annotated[
         bool, typer.Option("--relay", help="Instead, compare relayed with direct throughput.")
     ] = False,
@@ -143,7 +147,7 @@ def bench(
         "--tables": tables, "--relay": relay, "--images": images, "--large": large,
         "--ray": cluster.ray, "--live": live, "--whole": whole, "--sites": sites or label or site,
         "--profile": profile, "--trees": trees, "--own-module": own_module,
-        "--crowd": crowd or busy or kill,
+        "--crowd": crowd or busy or kill, "--flower": flower,
     }  # fmt: skip
     asked = _asked_modes(modes)
     if tables:
@@ -171,8 +175,8 @@ def bench(
         names = _built_in(models)
         shares = _measured(lambda: {name: operations.shares_of(name) for name in names}, table)
         print(operations.shares_text(shares))
-    elif own_module or trees:
-        _bench_rival(repeats, table, own_module=own_module)
+    elif own_module or trees or flower:
+        _bench_rival(repeats, table, own_module=own_module, trees=trees)
     elif "--crowd" in asked:
         _bench_crowd(sizes or CROWDS, table, busy=busy, kill=kill)
     else:
@@ -218,15 +222,18 @@ def _bench_images(images: int, models: list[str], table: Path | None) -> None:
         print(peer_needs.images_line(row), flush=True)
 
 
-def _bench_rival(repeats: int, table: Path | None, *, own_module: bool) -> None:
-    """Compare an own module with a plain loop, or else the common trees with LightGBM."""
+def _bench_rival(repeats: int, table: Path | None, *, own_module: bool, trees: bool) -> None:
+    """Compare an own module with a plain loop, the trees with LightGBM, or fedavg with Flower."""
+    from simulations.experiments.bench.flower.speed import flower_table, run_flower
     from simulations.experiments.bench.module_speed import module_line, run_module
     from simulations.experiments.bench.tree_speed import run_trees, trees_table
 
     if own_module:
         print(module_line(_measured(partial(run_module, repeats=repeats), table)))
-    else:
+    elif trees:
         print(trees_table(_recorded(run_trees(), table)))
+    else:
+        print(flower_table(_measured(partial(run_flower, repeats=repeats), table)))
 
 
 def _bench_engine(
