@@ -278,6 +278,14 @@ class WithOutputs(Protocol):
         ...
 
 
+class WithOtherTests(Protocol):
+    """A learner that can be tested on other samples than its own. Both built-in learners can."""
+
+    def evaluate_on(self, model: Vector, x: npt.NDArray[Any], y: npt.NDArray[Any]) -> Scores:
+        """Return the scores of `model` [e] on inputs [m, *shape] with labels [m, ...]."""
+        ...
+
+
 @runtime_checkable
 class Proximal(Protocol):
     """A learner that can train with a proximal term, as Ditto needs it."""

@@ -23,6 +23,7 @@ from peer.learning.learner import (
     Manifest,
     Scores,
     Vector,
+    WithOtherTests,
     WithOutputs,
     Wrapper,
     local_state,
@@ -197,6 +198,10 @@ class PartlyPersonal(Wrapper):
     def evaluate(self, model: Vector) -> Scores:
         """Return the scores of `model` [e] on the peer's own test set."""
         return self.whole.evaluate(self.joined(model))
+
+    def evaluate_on(self, model: Vector, x: npt.NDArray[Any], y: npt.NDArray[Any]) -> Scores:
+        """Return the scores of `model` [e] on inputs [m, *shape] with labels [m, ...]."""
+        return cast(WithOtherTests, self.whole).evaluate_on(self.joined(model), x, y)
 
     def predict(self, model: Vector, inputs: npt.NDArray[Any]) -> npt.NDArray[Any]:
         """Return the prediction [m] of each input [m, ...]."""

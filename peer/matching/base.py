@@ -50,6 +50,8 @@ class MatcherSettings:
             those are (`peer.matching.merging`).
         degrees: the degree of each neighbour on a scenario's graph; None where all peers reach
             each other. Of arrows, the incoming ones count. It is renewed before each round.
+        mixing: the mixing weight of each neighbour on that graph, which is renewed likewise. It is
+            empty or None where the edges have none.
         validated_until: the last round that does not train on the validation samples of a blend.
         periods: where rounds go on after T, those that end with a usable model.
         by_sums: whether only masked sums leave a peer, so that it can choose nobody.
@@ -72,6 +74,7 @@ class MatcherSettings:
     merge: str | None = None
     merge_rounds: int = 0
     degrees: Mapping[int, int] | None = None
+    mixing: Mapping[int, float] | None = None
     validated_until: int = 0
     periods: Periods | None = None
     by_sums: bool = False
@@ -85,7 +88,13 @@ class MatcherSettings:
         return periods.merges(t, self.merge_rounds)
 
     @classmethod
-    def from_plan(cls, plan: Plan, index: int, degrees: Mapping[int, int] | None = None) -> Self:
+    def from_plan(
+        cls,
+        plan: Plan,
+        index: int,
+        degrees: Mapping[int, int] | None = None,
+        mixing: Mapping[int, float] | None = None,
+    ) -> Self:
         """Return the settings of peer `index` of a federation."""
         return cls(
             index=index,
@@ -103,6 +112,7 @@ class MatcherSettings:
             merge=plan.merge,
             merge_rounds=plan.matching.merge_rounds,
             degrees=degrees,
+            mixing=mixing,
             validated_until=plan.validated_until,
             periods=None if plan.until is None else plan.periods,
             by_sums=plan.by_sums,

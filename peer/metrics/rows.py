@@ -108,10 +108,19 @@ class MetricRow(_Row):
     overall: Annotated[Overall | None, OMITTED_IF_NONE] = Field(
         default=None, description="the verdict over all sites, where a masked sum has given one"
     )
+    on_common_test: Annotated[dict[str, float | None] | None, OMITTED_IF_NONE] = Field(
+        default=None, description="loss and metrics on the common test set of a virtual run"
+    )
+
+    def commonly_tested(self) -> MetricRow:
+        """Return the row with the scores on the common test set in the place of the peer's own."""
+        metrics = dict(self.on_common_test or {})
+        columns = {name: metrics.pop(name, None) for name in ("accuracy", "loss")}
+        return self.model_copy(update={**columns, "metrics": metrics})
 
     def impersonal(self) -> MetricRow:
         """Return the row without what tells of the peer's samples, for those who may not know."""
-        hidden = dict.fromkeys(("accuracy", "loss", "verdict"))
+        hidden = dict.fromkeys(("accuracy", "loss", "verdict", "on_common_test"))
         return self.model_copy(update={**hidden, "metrics": {}})
 
     def for_others(self, plan: Plan) -> MetricRow:

@@ -18,7 +18,8 @@ class Hooks:
 
     `reach`: indices of the peers that it can reach; it hears of no others. `quorum`: peers that
     must be present before round 1, itself included. `shaper`: emulates links. `forge`: replaces the
-    models that it trained before they are sent. `degrees`: as `MatcherSettings` has them.
+    models that it trained before they are sent. `degrees` and `mixing`: as `MatcherSettings` has
+    them.
     """
 
     reach: frozenset[int]
@@ -26,3 +27,4 @@ class Hooks:
     shaper: Shaper | None = None
     forge: Forge | None = None
     degrees: Mapping[int, int] | None = None
+    mixing: Mapping[int, float] | None = None

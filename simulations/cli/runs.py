@@ -25,11 +25,13 @@ from peer.storage.run_directory import SUMMARY
 from peer.views.tracking.targets import Target
 from peer.views.tracking.tracker import FederationTrackers
 from simulations.cli.options import Backend
+from simulations.engine.common_samples import has_own_tests
 from simulations.experiments.grid import parse_grid
 from simulations.experiments.sweep import run_sweep, sweep_table, with_baseline, write_csv
 from simulations.experiments.sweep_process import CellOptions
 from simulations.reports.report import write_report
 from simulations.reports.tables import comparison_table, make_console
+from simulations.reports.topology_text import common_test, measure_lines
 from simulations.running.divergence import tell_divergence
 from simulations.running.jobs import on_ctrl_c, progress_bar
 from simulations.running.launcher import ProcessInputs
@@ -38,7 +40,7 @@ from simulations.running.ray_cluster import RayCluster, RayOptions
 from simulations.running.run import kept_in, run_population, run_processes
 from simulations.scenarios.run_scenario import Isolation, refuse_threat, run_real, run_scenario
 from simulations.scenarios.spec.scenario import Scenario
-from simulations.scenarios.spec.topology import describe_graph
+from simulations.scenarios.spec.topology import describe_topology
 
 _LABORATORY_FLAGS = "--exact, --device and --precision"
 PARTITIONS = {Isolation.NAMESPACES: "nftables", Isolation.CONTAINERS: "Docker's networks"}
@@ -160,7 +162,7 @@ def run_one_scenario(
     """Run a scenario as `isolation_of` has chosen, print its summary, and write its report."""
     out = request.out or Path("runs") / f"{scenario.name}-{scenario.plan.method}"
     console = Console(highlight=False)
-    console.print(f"{scenario.name}: {describe_graph(scenario.graph)}")
+    console.print(f"{scenario.name}: {describe_topology(scenario.graphs)}", markup=False)
     rows = scenario.plan.rounds * scenario.plan.n
     with on_ctrl_c(partial(kept_in, out)), progress_bar(console, rows) as update:
         has_begun = False
@@ -182,6 +184,8 @@ def run_one_scenario(
         summary = run(scenario, out, progress=show, overwrite=request.overwrite)
     where = "virtual network" if isolation is None else isolation.value
     console.print(comparison_table([(where, summary)]))
+    if isolation is None:
+        print(*measure_lines(scenario, summary), sep="\n")
     console.print(_account(summary, isolation))
     _conclude(summary, headline_in(summary), out, animate=animate)
 
@@ -245,6 +249,9 @@ def sweep(
     if baseline:
         results = with_baseline(results)
     console.print(sweep_table(results))
+    plans = [cell.scenario.plan for cell, _ in results]
+    for text in sorted({common_test(plan) for plan in plans if has_own_tests(plan)}):
+        print(f"common: on {text}. The other scores are on each peer's own test set.")
     write_atomically(out / "scenario.toml", scenario.to_toml())
     print(write_csv(results, out / "sweep.csv"))
     print(f"Report:   {write_report(out)[0]}")

@@ -39,13 +39,16 @@ def show(
     """Draw a scenario's network and planned events, without running it."""
     from simulations.reports.figures.style import save
     from simulations.reports.figures.timelines import scenario_figure, tell
-    from simulations.scenarios.spec.topology import describe_graph
+    from simulations.reports.topology_text import gap_line
+    from simulations.scenarios.spec.topology import describe_topology
+    from simulations.scenarios.spectral_gap import gap_of
 
     own = _load(scenario)
     print(f"{own.name}: {own.claim}" if own.claim else own.name)
     plan = own.plan
     print(f"{plan.method}, {plan.data}, {plan.partition.label}, {plan.rounds} rounds")
-    print(f"{own.topology.kind}: {describe_graph(own.graph)}")
+    print(f"{own.topology.kind}: {describe_topology(own.graphs)}")
+    print(gap_line(own, gap_of(own)))
     if own.churn.rate:
         print(f"churn: {len(own.absences)} absences of {own.churn.downtime} rounds")
     for event in sorted(own.script, key=lambda event: (event.round or 0, event.second or 0.0)):

@@ -15,6 +15,7 @@ from typing import Any, Self, TypeVar
 import numpy as np
 import numpy.typing as npt
 
+from peer.base.logs import warn_once
 from peer.base.sources import Sources
 from peer.data.dataset.lazy_rows import makes_batches
 from peer.data.dataset.partition import PeerData
@@ -29,6 +30,7 @@ from peer.metrics.rows import METRICS
 from peer.plan import Plan
 from peer.rounds.final_step import Step
 from peer.rounds.rules import OWN_WEIGHT
+from simulations.engine.common_samples import common_tests
 from simulations.engine.crew import Crew, Here, Processes
 from simulations.engine.description import describe
 from simulations.engine.estimate import check_memory
@@ -112,6 +114,7 @@ class Engine(Commands):
         task: str | None = None,
         most: int | None = None,
         sources: Sources | None = None,
+        common_test: bool = False,
     ) -> None:
         """Load and deal the data, and start the workers.
 
@@ -122,7 +125,7 @@ class Engine(Commands):
         holds, and what else some may `hold` later. `shard`: the peers of the plan that this engine
         has, with what they deal; all other methods count from its first. `task`: what --task says.
         `most`: see `Shares.check_held`. `sources` replace `data`, `model` and `task`; objects among
-        them need 0 workers. Raises UserError.
+        them need 0 workers. `common_test`: prepare for `evaluate_commonly`. Raises UserError.
         """
         self.plan = plan
         self.peers = range(plan.n) if shard is None else shard
@@ -139,6 +142,7 @@ class Engine(Commands):
             shares = shares.without_inputs()
             workers = 0
         shares.check_held(most)
+        self._common = common_tests(dataset, plan, holdings) if common_test else {}
         mixed = precision == "bfloat16"
         if mixed and plan.privacy.enabled:
             raise UserError("gradients by sample are in float32 only", "leave out --precision")
@@ -153,10 +157,7 @@ class Engine(Commands):
         fields = shares.fields(channels_last=channels_last) | self._model_fields(
             is_shard=shard is not None
         )
-        if workers is None:
-            workers = min(cores(), n) if device == "cpu" else 0
-        if workers and device != "cpu":
-            raise UserError(f"a {device} is worked by one process", "use 0 workers with it")
+        workers = _worker_count(workers, device, n)
         layout = lay_out(fields)
         check_memory(plan, e, memory_of(layout), workers, n)
         self._arena = Arena(layout)
@@ -176,7 +177,7 @@ class Engine(Commands):
                 self.card, self.stacked, exact,
                 mixed, self.manifest, described.digest, device, self._arena.layout,
                 self.peers.start, own, part, modules, sources, dataset.target,
-                {i: dataset.own_of(i) for i in self.peers[slice(*own)]}, held,
+                {i: dataset.own_of(i) for i in self.peers[slice(*own)]}, held, self._common,
             )
             for own, part in zip(peers, self._columns, strict=True)
         ]  # fmt: skip
@@ -383,6 +384,22 @@ class Engine(Commands):
             self._scores.update(found)
         return list(self._scores.values())
 
+    def evaluate_commonly(self, clusters: Mapping[int, int]) -> dict[int, Scores]:
+        """Return the scores of `exported` on the common test set, for peers with these `clusters`.
+
+        There are none without such a set, or once a model has failed on it.
+        """
+        scores: dict[int, Scores] = {}
+        for cluster in set(clusters.values()) if self._common else ():
+            peers = [i for i, own in clusters.items() if own == cluster]
+            for found in self._everyone("evaluate_commonly", cluster, peers):
+                if isinstance(found, str):
+                    warn_once(f"the common test set is left out, because on it {found}")
+                    self._common = {}
+                    return {}
+                scores |= found
+        return scores
+
     def losses_of(
         self, i: int, models: Sequence[Vector], t: int, held: bool = False
     ) -> list[float]:
@@ -472,6 +489,15 @@ def mixture_of(
         starts.append(len(columns))
     rows, members, places = (np.array(part, dtype=np.int64) for part in (starts, columns, own))
     return Mixture(rows, members, np.array(values), places)
+
+
+def _worker_count(wanted: int | None, device: str, n: int) -> int:
+    """Return the number of processes for n peers. Raises UserError."""
+    if wanted is None:
+        return min(cores(), n) if device == "cpu" else 0
+    if wanted and device != "cpu":
+        raise UserError(f"a {device} is worked by one process", "use 0 workers with it")
+    return wanted
 
 
 def _can_stack(plan: Plan) -> bool:

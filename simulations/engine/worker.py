@@ -5,11 +5,11 @@ from __future__ import annotations
 import itertools
 import warnings
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property, partial
 from operator import methodcaller
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 import numpy as np
 import numpy.typing as npt
@@ -21,8 +21,9 @@ from peer.base.sources import Sources
 from peer.compute.device import find_device
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import is_text
-from peer.data.dataset.partition import PeerData, Ties, blank_inputs
+from peer.data.dataset.partition import PeerData, Ties, blank_inputs, to_inputs
 from peer.data.encoding.own import OwnEncoding
+from peer.errors import UserError
 from peer.learning.blend.blend import encoding_of
 from peer.learning.blend.candidates import NETWORK
 from peer.learning.blend.finishing import Finishing, is_table
@@ -33,6 +34,7 @@ from peer.learning.learner import (
     Manifest,
     Scores,
     Vector,
+    WithOtherTests,
     digest,
     local_state,
     proximal,
@@ -53,6 +55,7 @@ from peer.plan.tables.data import Scale
 from peer.rounds import rules
 from peer.rounds.final_step import Step
 from simulations.engine import trainer
+from simulations.engine.common_samples import CommonTest
 from simulations.engine.gauges import Gauges
 from simulations.engine.layers import Stack, compose
 from simulations.engine.objective import Objective
@@ -110,6 +113,8 @@ class Job:
     """The own encodings of this worker's peers, by the plan's index."""
     held: Sequence[PeerData] = ()
     """The data of each holding, where the arena cannot have them."""
+    common: Mapping[int, CommonTest] | None = None
+    """The common test set by cluster, if the engine has one."""
 
 
 class Pairs(NamedTuple):
@@ -561,16 +566,48 @@ class Worker(Gauges):
         }
         if not asked:
             return found
-        scorer = Scorer(self._plan, self._task, self._job.card.schema.classes, self._job.target)
-        table = self._tables["test"]
         for members in self._tested_alike:
             chosen = [i for i in members if i in asked]
-            for chunk in balanced(chosen, self._stack_trainer.chunk):
-                rows = self._test_rows[chunk[0]]
-                models = exported.index_select(0, torch.tensor(chunk, device=self._device))
-                peers = self._named(chunk)
-                scores = trainer.evaluate(self._stack, models, table, rows, scorer, peers=peers)
-                found.update(zip(chunk, scores, strict=True))
+            rows = self._test_rows[members[0]]
+            found |= self._stacked_scores(exported, chosen, self._tables["test"], rows)
+        return found
+
+    def evaluate_commonly(self, cluster: int, peers: Sequence[int]) -> dict[int, Scores] | str:
+        """Return what `evaluate` does, on the common test set as a cluster has it.
+
+        If a user's module or metric fails on other peers' samples, return the message.
+        """
+        assert self._job.common is not None
+        x, y = self._job.common[cluster]
+        own = self._own(peers)
+        exported = self._matrix("personal") if self._plan.has_personal_model else self._models
+        stacked = [i for i in own if self._job.stacked and not self._progress[i].has_ended]
+        found = {}
+        try:
+            if stacked:
+                stored = np.ascontiguousarray(np.moveaxis(x, 1, -1)) if self._stack.images else x
+                table = replace(self._tables["test"], x=self._tensor(stored), y=self._tensor(y))
+                found = self._stacked_scores(exported, stacked, table, np.arange(len(y)))
+            if others := [i for i in own if i not in found]:
+                inputs = to_inputs(x, self._job.card.schema.scale)
+                for i in others:
+                    learner = cast(WithOtherTests, self._learner(i))
+                    found[i] = learner.evaluate_on(exported[i].cpu().numpy(), inputs, y)
+        except UserError as error:
+            return error.message
+        return found
+
+    def _stacked_scores(
+        self, exported: Tensor, peers: list[int], table: trainer.Table, rows: Rows
+    ) -> dict[int, Scores]:
+        """Return the scores of some peers' `exported` models [n, e] on the same rows of a table."""
+        scorer = Scorer(self._plan, self._task, self._job.card.schema.classes, self._job.target)
+        found: dict[int, Scores] = {}
+        for chunk in balanced(peers, self._stack_trainer.chunk):
+            models = exported.index_select(0, torch.tensor(chunk, device=self._device))
+            named = self._named(chunk)
+            scores = trainer.evaluate(self._stack, models, table, rows, scorer, peers=named)
+            found.update(zip(chunk, scores, strict=True))
         return found
 
     @cached_property

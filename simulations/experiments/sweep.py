@@ -27,6 +27,7 @@ from peer.metrics.headline import common_headline, headline_in, scores_in
 from peer.plan.methods import ALONE
 from peer.storage.run_directory import METRICS, SUMMARY, read_json
 from simulations.engine import children
+from simulations.engine.common_samples import has_own_tests
 from simulations.engine.machine import cores
 from simulations.experiments.grid import Grid, combinations
 from simulations.experiments.sweep_process import CellOptions, pass_on_outcome, run_cell
@@ -47,6 +48,8 @@ COLUMNS = (
     "wall_s",
 )  # fmt: skip
 """Figures of a summary that the table has."""
+AGREEMENT = ("common_mean", "common_worst", "consensus_distance", "spectral_gap")
+"""Further figures, which the runs of earlier releases lack."""
 BELOW_LOCAL = "below_local"
 USUAL_OPTIONS = CellOptions()
 
@@ -82,7 +85,8 @@ class SweepCell:
         """Return the run for a Ray cluster. Raises UserError when it needs a local file."""
         from simulations.running.ray_cluster import RemoteRun
 
-        if getattr(self.scenario.topology, "file", None):
+        topology = self.scenario.topology
+        if any(getattr(own, "file", None) for own in getattr(topology, "graphs", [topology])):
             raise UserError(
                 "topology.file: nodes of a Ray cluster do not have this file",
                 'write the links into the scenario: kind = "edges", edges = [[0, 1], ...]',
@@ -234,10 +238,12 @@ def sweep_table(results: Sequence[tuple[SweepCell, Mapping[str, Any]]]) -> Table
     """Return the runs as a table for a terminal."""
     headline = common_headline(headline_in(summary) for _, summary in results)
     worse = "< local" if headline.maximise else "worse than local"
+    tests_differ = any(has_own_tests(cell.scenario.plan) for cell, _ in results)
     figures = [
         {
             "score": headline.format(scores_in(summary)[0]),
             "worst": headline.format(scores_in(summary)[1]),
+            "common": headline.format(summary.get("common_mean")) if tests_differ else "-",
             worse: str(summary.get(BELOW_LOCAL, "-")),
             "prec.": ratio(summary["precision"]),
             "recall": ratio(summary["recall"]),
@@ -262,5 +268,5 @@ def write_csv(results: Sequence[tuple[SweepCell, Mapping[str, Any]]], path: Path
         row |= {name: summary[name] for name in COLUMNS} | {"run": cell.folder.name}
         if BELOW_LOCAL in summary:
             row[BELOW_LOCAL] = summary[BELOW_LOCAL]
-        rows.append(row)
+        rows.append(row | {name: summary.get(name) for name in AGREEMENT})
     return write_rows(rows, path)

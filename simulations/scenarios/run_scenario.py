@@ -20,6 +20,7 @@ from peer.metrics.headline import ACCURACY, headline_of
 from peer.metrics.rows import MetricRow
 from peer.plan import Plan
 from peer.plan.digests import digest_of
+from peer.plan.methods import METHODS
 from peer.runtime.plan_check import check_plan
 from peer.storage.run_directory import SUMMARY, RunWriter, final_rows, read_metrics, write_json
 from simulations.running.launcher import NO_INPUTS, ProcessInputs
@@ -66,8 +67,9 @@ def run_scenario(
     `models` and `overwrite` are those of `run_population`. Rows have virtual seconds since the
     beginning as their time. Beside the usual figures the summary has `virtual_s`, the end of the
     last round; `bytes_lost`, payload that was sent and did not arrive; where peers lie, the
-    accuracies of those that do not. Raises UserError before anything runs when it cannot be run, or
-    `out` holds a finished run that it was not told to overwrite.
+    accuracies of those that do not; and the figures of `_agreement`. Raises UserError before
+    anything runs when it cannot be run, or `out` holds a finished run that it was not told to
+    overwrite.
     """
     from simulations.scenarios.virtual.deferred_training import EngineLearning
 
@@ -104,6 +106,7 @@ def run_scenario(
             "products": compute.precision,
             "virtual_s": round(max((row.time for row in last.values()), default=0.0), 3),
             **_honest(scenario.plan, [*last.values()]),
+            **_agreement(federation, [*last.values()]),
         }
         origin = {"compute": compute.label(plan), "graph": graph_digest(scenario)}
         extra |= {key: value for key, value in origin.items() if value}
@@ -125,6 +128,8 @@ def check_virtual(scenario: Scenario, compute: ComputeOptions) -> None:
         find_device(compute.device)
     if scenario.topology.kind == "complete" and not scenario.rewires:
         return
+    if scenario.is_weighted and plan.method in METHODS.keys() - {"dpsgd", "local"}:
+        warn_once(f"{plan.method} ignores the edges' weight; dpsgd mixes by it")
     if plan.traits.is_central:
         warn_once(f"{plan.method} uses no edge of the graph: every peer reaches its coordinator")
     elif (plan.has_sums or plan.by_sums) and not plan.traits.is_alone:
@@ -143,6 +148,8 @@ def graph_digest(scenario: Scenario) -> str:
 
     Earlier releases dropped both, so a run whose summary lacks this digest has used neither.
     """
+    if len(scenario.graphs) > 1:
+        return digest_of({"graphs": [sorted(own.edges(data=True)) for own in scenario.graphs]})[:12]
     graph = scenario.graph
     clusters = sorted((i, str(data[CLUSTER])) for i, data in graph.nodes.items() if CLUSTER in data)
     if not (graph.is_directed() or clusters or any(data for *_, data in graph.edges(data=True))):
@@ -249,6 +256,24 @@ def calibrate(scenario: Scenario, *, rounds: int = 6) -> Speeds:
         with federation:
             federation.play()
     return Speeds(median(federation.speeds), min(federation.speeds))
+
+
+def _agreement(federation: VirtualFederation[Any], last: Sequence[MetricRow]) -> dict[str, Any]:
+    """Return the common scores of the peers' `last` rows, their distances, and the spectral gap."""
+    from simulations.scenarios.spectral_gap import gap_of
+
+    headline = headline_of(federation.plan)
+    scores = [headline.of(row.commonly_tested()) for row in last if row.on_common_test]
+    if len(scores) < sum(headline.of(row) is not None for row in last):
+        scores = []  # the common test was given up, and only early leavers have had it
+    distances = [federation.consensus.distance(t + 1) for t in range(federation.plan.rounds)]
+    return {
+        "common_mean": headline.mean(scores),
+        "common_worst": headline.worst(scores),
+        "consensus_distance": distances[-1],
+        "consensus_distances": distances,
+        "spectral_gap": gap_of(federation.scenario),
+    }
 
 
 def _honest(plan: Plan, rows: Sequence[MetricRow]) -> dict[str, Any]:

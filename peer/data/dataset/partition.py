@@ -215,6 +215,17 @@ class Dealer:
         train, test = (deck(rank) for deck in self._decks[group])
         return (np.sort(train), np.sort(test)) if self._dataset.is_in_time(index) else (train, test)
 
+    def common_test(self) -> Indices:
+        """Return at most `test_per_peer` test samples of all groups or sites, without any skew."""
+        plan, y = self._plan, self._test_y
+        most = plan.partition.test_per_peer
+        if len(y) <= most:
+            return np.arange(len(y))
+        if self._balanced and plan.partition.kind != "sites":
+            return np.sort(pool_indices(y, plan))
+        classes = y if y.ndim == 1 and y.min() >= 0 else np.zeros(len(y), np.int64)
+        return stratified(classes, most, generator(plan.seed, Purpose.TEST_SPLIT))[1]
+
     def _samples_of(self, group: int) -> tuple[Indices, Indices]:
         data = self._dataset
         return np.flatnonzero(data.train_group == group), np.flatnonzero(data.test_group == group)

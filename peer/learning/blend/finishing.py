@@ -544,6 +544,12 @@ class Finishing(Wrapper):
             scores = comparison.evaluate(self._scorer, self._tested(model), self._data.test_y)
         return Scores(*scores, scores.named, self.progress.verdict)
 
+    def evaluate_on(self, model: Vector, x: Array, y: Array) -> Scores:
+        """Return the scores of `model` [e] on inputs [m, *shape] with labels [m, ...]."""
+        if self.blend is None:
+            return self.whole.evaluate_on(model, x, y)
+        return comparison.evaluate(self._scorer, self.outputs(model, x), y)
+
     def local_state(self) -> LocalState:
         """Return the state of `whole`, and the progress."""
         own = encoding_of(NETWORK, self.alone.encoding)

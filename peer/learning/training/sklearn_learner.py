@@ -187,10 +187,13 @@ class EstimatorLearner:
 
     def evaluate(self, model: Vector) -> Scores:
         """Return the scores of `model` [e] on the peer's own test set."""
-        y = self._data.test_y
+        return self.evaluate_on(model, self._data.test_x, self._data.test_y)
+
+    def evaluate_on(self, model: Vector, x: npt.NDArray[Any], y: npt.NDArray[Any]) -> Scores:
+        """Return the scores of `model` [e] on inputs [m, *shape] with labels [m, ...]."""
         if not len(y):
             return UNTESTED
-        outputs = self.outputs(model, self._data.test_x)
+        outputs = self.outputs(model, x)
         loss = float(self._sample_losses(outputs, y).mean())
         return self._scorer.scores(y, self._scorer.reduce(outputs), loss)
 

@@ -380,7 +380,13 @@ class TorchLearner:
 
     def evaluate(self, model: Vector) -> Scores:
         """Return the scores of `model` [e] on the peer's own test set."""
-        x, y = self._test
+        return self._scores(model, *self._test)
+
+    def evaluate_on(self, model: Vector, x: npt.NDArray[Any], y: npt.NDArray[Any]) -> Scores:
+        """Return the scores of `model` [e] on inputs [m, *shape] with labels [m, ...]."""
+        return self._scores(model, *self._tensors(x, y))
+
+    def _scores(self, model: Vector, x: Inputs, y: torch.Tensor) -> Scores:
         if not len(y):
             return UNTESTED
         self._flat.load(model)

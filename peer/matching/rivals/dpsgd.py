@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from functools import lru_cache
 
 from peer.base.rng import Purpose, generator
@@ -14,7 +14,7 @@ from peer.matching.registry import method
 
 @method("dpsgd")
 class DPsgd(Uniform):
-    """Averages with its neighbours on a fixed graph, by Metropolis weights.
+    """Averages with its neighbours on a graph, by the edges' weights or else by Metropolis's.
 
     X. Lian, C. Zhang, H. Zhang, C. Hsieh, W. Zhang, J. Liu, "Can decentralized algorithms
     outperform centralized algorithms?", NeurIPS 2017; weights: L. Xiao, S. Boyd, S. Kim,
@@ -27,7 +27,7 @@ class DPsgd(Uniform):
         super().__init__(settings)
         degrees = settings.degrees
         if degrees is None:
-            graph = _graph(settings.n, settings.k, settings.seed)
+            graph = drawn_graph(settings.n, settings.k, settings.seed)
             degrees = {j: len(graph[j]) for j in graph[settings.index]}
         self._degrees = degrees
         self.pool = sorted(degrees)
@@ -38,13 +38,23 @@ class DPsgd(Uniform):
         degrees = self._degrees  # a scenario changes them when an edge comes or goes
         self.pool = sorted(degrees)
         here = [*self._here(now.known)]
-        shares = {j: 1 / (1 + max(len(degrees), degrees[j])) for j in here}
-        self.weights = {self._settings.index: 1 - sum(shares.values()), **shares}
+        self.weights = mixing_row(self._settings.index, here, degrees, self._settings.mixing)
         return here
 
 
+def mixing_row(
+    i: int, here: Iterable[int], degrees: Mapping[int, int], given: Mapping[int, float] | None
+) -> dict[int, float]:
+    """Return W_ij of peer i itself and of its neighbours j that are `here`.
+
+    `degrees` and the `given` weights are those of all its neighbours, as in `MatcherSettings`.
+    """
+    shares = {j: given[j] if given else 1 / (1 + max(len(degrees), degrees[j])) for j in here}
+    return {i: max(0.0, 1 - sum(shares.values())), **shares}
+
+
 @lru_cache(maxsize=2)
-def _graph(n: int, k: int, seed: int) -> list[frozenset[int]]:
+def drawn_graph(n: int, k: int, seed: int) -> list[frozenset[int]]:
     """Return each peer's neighbours on a connected random graph: at least 2, about k.
 
     Every two of the k are a ring in random order; an odd one is a random pairing.

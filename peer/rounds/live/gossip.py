@@ -59,7 +59,8 @@ class GossipRounds(LiveRounds):
         super().__init__(context, finisher)
         plan, learner = self.plan, self.learner
         self.pace = Pace(plan)
-        settings = MatcherSettings.from_plan(plan, self.index, hooks.degrees if hooks else None)
+        degrees, mixing = (hooks.degrees, hooks.mixing) if hooks else (None, None)
+        settings = MatcherSettings.from_plan(plan, self.index, degrees, mixing)
         self._matcher = create_matcher(plan.method, settings)
         self._work = LocalWork(
             plan,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Hashable, Iterable, Mapping
+from collections.abc import Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from numbers import Real
@@ -13,14 +13,13 @@ from typing import Any
 
 import networkx as nx
 
-from peer.base.logs import warn_once
 from peer.base.names import shown
 from peer.errors import UserError
 from peer.plan import Plan
 from simulations.running.plans import load_plan
 from simulations.running.run import changed
 from simulations.scenarios.spec.scenario import Scenario, checked
-from simulations.scenarios.spec.user_graphs import clusters_of, numbered, peer_indices
+from simulations.scenarios.spec.user_graphs import clusters_of
 
 Table = Mapping[str, Any]
 UNNAMED = "graph"
@@ -29,11 +28,11 @@ UNNAMED = "graph"
 
 @dataclass(frozen=True)
 class NamedGraph:
-    """A user's graph: its `nodes` by peer index, and the `graph` of these indices."""
+    """A user's topology: its `nodes` by peer index, and the rounds' `graphs` of these indices."""
 
     name: str
     nodes: tuple[Hashable, ...]
-    graph: nx.Graph[int]
+    graphs: Sequence[nx.Graph[int]]
 
     @cached_property
     def _indices(self) -> dict[Hashable, int]:
@@ -85,31 +84,6 @@ def listed(value: Any) -> list[Any]:
     return list(value) if is_several else [value]
 
 
-def named_graphs(graphs: Any) -> list[NamedGraph]:
-    """Return one graph, or those of a dict. Raises UserError.
-
-    Graphs of the same nodes number them alike, so that a node has the same data and churn in each.
-    """
-    by_name = graphs if isinstance(graphs, Mapping) else {UNNAMED: graphs}
-    hint = "give a networkx graph, or a dict of graphs by name"
-    if not by_name or len(set(map(str, by_name))) < len(by_name):
-        raise UserError("graphs is empty, or has a name twice", hint)
-    numberings: dict[frozenset[Hashable], dict[Hashable, int]] = {}
-    found = []
-    for name, given in by_name.items():
-        source = f"graphs[{name!r}]" if by_name is graphs else "graphs"
-        if not isinstance(given, nx.Graph):
-            raise UserError(f"{source} cannot be of type {type(given).__name__}", hint)
-        if len(given) < 2:
-            raise UserError(f"{source} has fewer than 2 nodes", "each node is a peer")
-        indices = numberings.setdefault(frozenset(given), peer_indices(given.nodes))
-        graph = numbered(given, indices, source, strict=True)
-        if (parts := nx.number_connected_components(nx.Graph(graph))) > 1:
-            warn_once(f"{source} begins in {parts} parts that do not reach each other")
-        found.append(NamedGraph(str(name), tuple(sorted(indices, key=indices.__getitem__)), graph))
-    return found
-
-
 def sites_by_index(data: Mapping[Any, Any], graphs: Iterable[NamedGraph]) -> dict[str, Any]:
     """Return the data of each node, under names that sort as the peers do. Raises UserError."""
     nodes: tuple[Hashable, ...] = ()
@@ -141,9 +115,22 @@ def plan_of(given: Any, graph: NamedGraph, changes: Table) -> Plan:
             raise UserError(f"n = {plan.n}, but {graph.name!r} has {n} nodes", f"set n = {n}")
         if plan.partition.assignment is not None:
             return plan
-        return changed(plan, {"partition.assignment": clusters_of(graph.graph, plan.partition)})
+        return changed(plan, {"partition.assignment": clusters_of(graph.graphs[0], plan.partition)})
     except UserError as error:
         raise UserError(error.message, error.hint, option="plan", value=error.value) from None
+
+
+def rounds_of(given: Any) -> int:
+    """Return the rounds of the argument `plan`, or 1 if `plan_of` is going to refuse it."""
+    try:
+        if isinstance(given, str | os.PathLike):
+            given = load_plan(Path(given))
+        if isinstance(given, Plan):
+            return given.rounds
+        rounds = given.get("rounds") if isinstance(given, Mapping) else None
+        return changed(Plan(n=2), {"rounds": rounds}).rounds
+    except UserError:
+        return 1
 
 
 def _dotted(keys: Mapping[Any, Any]) -> dict[str, Any]:
@@ -182,12 +169,16 @@ def scenario_of(graph: NamedGraph, plan: Plan, tables: Table) -> Scenario:
     given["script"] = given.pop("events")
     if isinstance(given.get("churn"), Real):
         given["churn"] = {"rate": given["churn"]}
-    topology = {
-        "kind": "edges",
-        "edges": [(i, j, data) if data else (i, j) for i, j, data in graph.graph.edges(data=True)],
-        "directed": graph.graph.is_directed(),
-        "components": "any",
-    }
+    shapes = [
+        {
+            "kind": "edges",
+            "edges": [(i, j, data) if data else (i, j) for i, j, data in own.edges(data=True)],
+            "directed": own.is_directed(),
+        }
+        for own in graph.graphs
+    ]
+    topology = shapes[0] if len(shapes) == 1 else {"kind": "sequence", "graphs": shapes}
+    topology["components"] = "any"
     try:
         return checked(given | {"plan": plan, "topology": topology})
     except UserError as error:

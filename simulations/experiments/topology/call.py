@@ -29,6 +29,7 @@ from peer.runtime.python.objects import DATA_OPTIONS, checked_device, sources_of
 from peer.runtime.python.progress import call_progress
 from peer.storage.run_directory import read_metrics, read_topology
 from simulations.experiments.topology import arguments
+from simulations.experiments.topology.graphs import Topology, named_graphs
 from simulations.experiments.topology.result import TopologyResult
 from simulations.experiments.topology.trial import Trial
 from simulations.reports.tables import write_rows
@@ -46,7 +47,7 @@ class _Run(NamedTuple):
 
 
 def simulate_topology(
-    graphs: nx.Graph[Any] | Mapping[Any, nx.Graph[Any]],
+    graphs: Topology | Mapping[Any, Topology],
     plan: Plan | Mapping[str, Any] | str | os.PathLike[str] | None = None,
     *,
     events: Iterable[Mapping[str, Any]] | Mapping[Any, Any] = (),
@@ -67,9 +68,11 @@ def simulate_topology(
     """Run every method with every seed on each graph, in this process and in virtual time.
 
     Args:
-        graphs: a networkx graph, or a dict of graphs by name. A node is a peer, and may have a
-            `cluster`. An edge may have `latency` (seconds), `bandwidth` (Mbit/s) and `loss` (a
-            share). Models travel along arrows.
+        graphs: a topology, or a dict of topologies by name. A topology is a networkx graph, the
+            path of an edge list or a GraphML file, a list of graphs that the rounds have in turn,
+            or a function from the round (1, 2, ...) to its graph. A node is a peer, and may have a
+            `cluster`. An edge may have `latency` (seconds), `bandwidth` (Mbit/s), `loss` (a share)
+            and a mixing `weight` for dpsgd. Models travel along arrows.
         plan: a `Plan`, its file, or a dict of its keys, which needs no `n`.
         events: dicts as in a scenario's script, which name nodes; or such lists by graph.
         churn: the probability that a peer goes away in a round, or a scenario's `[churn]`.
@@ -104,7 +107,7 @@ def simulate_topology(
             near = get_close_matches(unknown[0], known, n=1, cutoff=0.8)
             hint = f"did you mean {near[0]}?" if near else "keys of the plan go into plan={...}"
             raise UserError(f"there is no argument {unknown[0]}", hint)
-        named = arguments.named_graphs(graphs)
+        named = named_graphs(graphs, arguments.rounds_of(plan))
         scripts = arguments.events_by_graph(events, named)
         variants = _variants(methods, seeds, len(named))
         changes: dict[str, Any] = {} if data is None else {"data": OWN}
@@ -209,10 +212,14 @@ def _storable(scenario: Scenario, folder: Path) -> Scenario:
     """Return the scenario, with its edges beside `folder` if its own file could not hold them."""
     if len(scenario.to_toml().encode()) <= MAX_BYTES:
         return scenario
-    file = folder.with_name(f"{folder.name}.edges")
-    file.parent.mkdir(parents=True, exist_ok=True)
-    nx.write_edgelist(scenario.graph, file)
-    topology = scenario.topology.model_dump(exclude={"edges"}) | {"file": str(file)}
+    folder.parent.mkdir(parents=True, exist_ok=True)
+    topology = scenario.topology.model_dump()
+    for place, shape in enumerate(topology.get("graphs", [topology])):
+        graph = scenario.graphs[place]
+        number = f"-{place + 1}" if len(scenario.graphs) > 1 else ""
+        file = folder.with_name(f"{folder.name}{number}.edges")
+        nx.write_edgelist(graph, file)
+        shape.update(edges=None, file=str(file), directed=graph.is_directed())
     return scenario.changed({"topology": topology})
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import io
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 
 import matplotlib as mpl
@@ -14,13 +14,14 @@ from matplotlib.figure import Figure
 
 from peer.metrics.headline import Headline, headline_of
 from simulations.experiments.topology.trial import Trial, by_setting
+from simulations.reports import topology_text
 from simulations.reports.curves import Curve, band, over_rounds, over_time, stretches
 from simulations.reports.figures.events import mark_rounds, mark_shared_rounds, mark_shared_seconds
 from simulations.reports.figures.single_run import draw_stretch
 from simulations.reports.figures.studies import DASHES
 from simulations.reports.figures.style import INK, MUTED, STYLE, colour_of, round_axis, score_axis
 from simulations.reports.figures.timelines import draw_topology
-from simulations.scenarios.spec.topology import describe_graph
+from simulations.scenarios.spec.topology import describe_topology
 
 COLUMNS = 3
 """Panels side by side at most."""
@@ -56,22 +57,11 @@ def scores_figure(trials: Sequence[Trial]) -> NotebookFigure:
     """Return the mean score over rounds and virtual time: colours are graphs, dashes methods."""
     plan = trials[0].scenario.plan
     headline = headline_of(plan)
-    graphs = [*dict.fromkeys(trial.graph for trial in trials)]
-    methods = [*dict.fromkeys(trial.method for trial in trials)]
     with _panels(2, share_y=True) as (figure, (by_round, by_time)):
-        for (graph, method), seeds in by_setting(trials).items():
-            colour = colour_of(graphs.index(graph) if len(graphs) > 1 else methods.index(method))
-            dashes = DASHES[methods.index(method) % len(DASHES)]
-            for axes, curves in (
-                (by_round, [over_rounds(trial.metrics, headline) for trial in seeds]),
-                (by_time, [_over_seconds(trial, headline) for trial in seeds]),
-            ):
-                if not all(len(curve.x) for curve in curves):
-                    continue
-                x, mean, sd = band(curves)
-                axes.plot(x, mean, color=colour, ls=dashes, lw=2, label=f"{graph}, {method}")
-                if sd is not None:
-                    axes.fill_between(x, mean - sd, mean + sd, color=colour, alpha=0.15, lw=0)
+        _draw_means(by_round, trials, lambda trial: over_rounds(trial.metrics, headline))
+        _draw_means(by_time, trials, lambda trial: _over_seconds(trial, headline))
+        note = f"Each peer is tested on {topology_text.own_test(plan)}."
+        figure.supxlabel(note, fontsize=9, color=MUTED)
         figure.legend(handles=[*by_round.lines], loc="outside upper left", ncols=COLUMNS)
         score_axis(by_round, headline, scaled=False)
         round_axis(by_round, (1, max(2, plan.rounds)))
@@ -81,6 +71,50 @@ def scores_figure(trials: Sequence[Trial]) -> NotebookFigure:
         mark_shared_rounds(by_round, scenarios)
         mark_shared_seconds(by_time, scenarios)
         return figure
+
+
+def common_figure(trials: Sequence[Trial]) -> NotebookFigure:
+    """Return the mean score on the common test set, if there is one, and the consensus distance."""
+    plan = trials[0].scenario.plan
+    headline = headline_of(plan)
+    is_tested = any(trial.summary["common_mean"] is not None for trial in trials)
+    with _panels(1 + is_tested, share_y=False) as (figure, panels):
+        scores, distances = panels[0], panels[-1]
+        if is_tested:
+            _draw_means(scores, trials, lambda trial: over_rounds(trial.common, headline))
+            score_axis(scores, headline, scaled=False)
+            scores.set_ylabel(f"common {scores.get_ylabel()}")
+            note = f"Each peer is tested on {topology_text.common_test(plan)}."
+            figure.supxlabel(note, fontsize=9, color=MUTED)
+        _draw_means(distances, trials, _distances)
+        distances.set_ylabel("consensus distance")
+        figure.legend(handles=[*panels[0].lines], loc="outside upper left", ncols=1 + len(panels))
+        for axes in panels:
+            round_axis(axes, (1, max(2, plan.rounds)))
+            mark_shared_rounds(axes, [trial.scenario for trial in trials])
+        return figure
+
+
+def _draw_means(axes: Axes, trials: Sequence[Trial], curve_of: Callable[[Trial], Curve]) -> None:
+    """Draw the mean and the deviation over the seeds of each graph and method."""
+    graphs = [*dict.fromkeys(trial.graph for trial in trials)]
+    methods = [*dict.fromkeys(trial.method for trial in trials)]
+    for (graph, method), seeds in by_setting(trials).items():
+        colour = colour_of(graphs.index(graph) if len(graphs) > 1 else methods.index(method))
+        dashes = DASHES[methods.index(method) % len(DASHES)]
+        curves = [curve_of(trial) for trial in seeds]
+        if not all(len(curve.x) for curve in curves):
+            continue
+        x, mean, sd = band(curves)
+        axes.plot(x, mean, color=colour, ls=dashes, lw=2, label=f"{graph}, {method}")
+        if sd is not None:
+            axes.fill_between(x, mean - sd, mean + sd, color=colour, alpha=0.15, lw=0)
+
+
+def _distances(trial: Trial) -> Curve:
+    values = np.array(trial.summary["consensus_distances"], dtype=np.float64)
+    known = np.flatnonzero(np.isfinite(values))
+    return Curve((known + 1).astype(np.float64), values[known])
 
 
 def _over_seconds(trial: Trial, headline: Headline) -> Curve:
@@ -101,7 +135,9 @@ def peers_figure(trials: Sequence[Trial]) -> NotebookFigure:
             axes.set_title(f"{trial.graph}, {trial.method}, seed {plan.seed}", loc="left")
             round_axis(axes, (1, max(2, plan.rounds)))
             mark_rounds(axes, trial.scenario, trial.metrics)
-        note = "Thin: peers. Thick: the mean, with absent peers' last scores."
+        note = (
+            "Thin: peers, on their own test sets.\nThick: the mean, with absent peers' last scores."
+        )
         figure.supxlabel(note, fontsize=9, color=MUTED)
         score_axis(panels[0], headline, scaled=False)
         return figure
@@ -113,6 +149,7 @@ def graphs_figure(trials: Sequence[Trial]) -> NotebookFigure:
     with _panels(len(by_graph), share_y=False) as (figure, panels):
         for axes, trial in zip(panels, by_graph.values(), strict=True):
             draw_topology(axes, trial.scenario, [str(node) for node in trial.nodes])
-            title = f"{trial.graph}\n{describe_graph(trial.scenario.graph)}"
+            gap = topology_text.significant(trial.summary["spectral_gap"])
+            title = f"{trial.graph}, spectral gap {gap}\n{describe_topology(trial.scenario.graphs)}"
             axes.set_title(title, loc="left", fontsize=9, color=INK)
         return figure

@@ -4,24 +4,25 @@ from __future__ import annotations
 
 import base64
 import html
+import textwrap
 from collections.abc import Sequence
 from functools import cached_property
 from statistics import fmean, stdev
 from typing import TYPE_CHECKING, Any
 
 from peer.metrics.formatting import human_bytes
-from peer.metrics.headline import headline_in
+from peer.metrics.headline import Headline, headline_in
 from simulations.experiments.topology.trial import Trial, by_setting
+from simulations.reports import topology_text
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
-_CAPTION = "A peer that is away at the end counts with its last score."
 _TEXT_COLUMNS = 2
 
 
 class TopologyResult:
-    """The runs of `simulate_topology`. It prints as a table; a notebook adds the scores' figure.
+    """The runs of `simulate_topology`. It prints as a table; a notebook adds two figures.
 
     Examples:
         >>> import networkx as nx
@@ -41,6 +42,10 @@ class TopologyResult:
         It has `graph`, `method`, `seed`, `round`, `node`, the true `cluster`, `accuracy` (0 to 1),
         `loss`, further metrics, `bag_precision`, `bag_recall`, and the `neighbours` that the peer
         averaged with. `virtual_s`, `bytes_sent` and `bytes_received` count from the start.
+
+        Those scores are on the peer's own test set. `common_accuracy`, `common_loss` and so on are
+        on the common one, or None if there is none. `consensus_distance` is the root mean square
+        distance of the round's models from their mean, and `spectral_gap` (0 to 1) is the run's.
         """
         return [row for trial in self._trials for row in trial.rows()]
 
@@ -50,39 +55,73 @@ class TopologyResult:
 
         `mean` and `worst` are of the plan's `metric`, with each peer at its last round. It also has
         `bag_precision`, `bag_recall`, `virtual_s`, and, summed over the peers, `bytes_sent` and
-        `rounds_missed`, the rounds in which they did not train.
+        `rounds_missed`, the rounds in which they did not train. `common_mean` and `common_worst`
+        are on the common test set. `consensus_distance` is the last round's, and `spectral_gap`
+        the topology's.
         """
         return [trial.line() for trial in self._trials]
 
     @cached_property
     def figures(self) -> dict[str, Figure]:
-        """The matplotlib figures "scores" (means), "peers" (of the first seed) and "graphs"."""
+        """The matplotlib figures by name.
+
+        "scores" has the means on the peers' own test sets, and "peers" each peer of the first seed.
+        "common" has the means on the common test set, and the consensus distance. "graphs" draws
+        the topologies.
+        """
         from simulations.experiments.topology import figures
 
         return {
             "scores": figures.scores_figure(self._trials),
             "peers": figures.peers_figure(self._trials),
             "graphs": figures.graphs_figure(self._trials),
+            "common": figures.common_figure(self._trials),
         }
 
     def _table(self) -> list[list[str]]:
         """Return the headings, and a line over the seeds of each graph and method."""
         headline = headline_in(self._trials[0].summary)
+        scores = [headline.heading, "worst", "common"]
         table = [
-            ["graph", "method", headline.heading, "worst", "rounds missed", "virtual s", "sent"]
+            ["graph", "method", *scores, "distance", "gap", "rounds missed", "virtual s", "sent"]
         ]
         for setting, seeds in by_setting(self._trials).items():
             lines = [trial.line() for trial in seeds]
-            means = [line["mean"] for line in lines if line["mean"] is not None]
             cells = [
-                headline.spread(headline.mean(means), stdev(means) if len(means) > 1 else None),
+                _spread(headline, [line["mean"] for line in lines]),
                 headline.number(headline.worst(line["worst"] for line in lines)),
+                _spread(headline, [line["common_mean"] for line in lines]),
+                topology_text.significant(
+                    headline.mean(line["consensus_distance"] for line in lines)
+                ),
+                topology_text.significant(lines[0]["spectral_gap"]),
                 f"{fmean(line['rounds_missed'] for line in lines):.0f}",
                 f"{fmean(line['virtual_s'] for line in lines):.1f}",
                 human_bytes(fmean(line["bytes_sent"] for line in lines)),
             ]
             table.append([*setting, *cells])
         return table
+
+    def _notes(self) -> list[str]:
+        """Return what the columns measure."""
+        plan = self._trials[0].scenario.plan
+        title = headline_in(self._trials[0].summary).title
+        common = f"each peer's {title} on {topology_text.common_test(plan)}"
+        if all(line["common_mean"] is None for line in self.summary):
+            common = topology_text.NO_COMMON_TEST
+        graphs: dict[str, list[str]] = {}
+        for name, trial in {trial.graph: trial for trial in self._trials}.items():
+            basis = f"with {topology_text.gap_basis(trial.scenario)}"
+            is_known = trial.summary["spectral_gap"] is not None
+            graphs.setdefault(basis if is_known else topology_text.NO_GAP, []).append(name)
+        bases = [f"{basis} ({', '.join(names)})" for basis, names in graphs.items()]
+        return [
+            f"{title}, worst: each peer on {topology_text.own_test(plan)}.",
+            f"common: {common}.",
+            f"distance: {topology_text.DISTANCE}.",
+            f"gap: the graph's spectral gap, {'; '.join(bases if len(bases) > 1 else graphs)}.",
+            "A peer that is away at the end counts with its last score.",
+        ]
 
     def __repr__(self) -> str:
         columns = []
@@ -91,20 +130,31 @@ class TopologyResult:
             width = max(map(len, column))
             columns.append([pad(cell, width) for cell in column])
         lines = ["  ".join(line) for line in zip(*columns, strict=True)]
-        return "\n".join([*lines, _CAPTION])
+        notes = [textwrap.fill(note, 100, subsequent_indent="  ") for note in self._notes()]
+        return "\n".join([*lines, *notes])
 
     def _repr_html_(self) -> str:
-        from simulations.experiments.topology.figures import scores_figure
+        from simulations.experiments.topology.figures import common_figure, scores_figure
 
         headings, *lines = self._table()
         body = "".join(_html_row(line, "td") for line in lines)
-        picture = base64.b64encode(scores_figure(self._trials).png()).decode()
-        return (
+        pictures = {
+            "The mean score on the common test set, and the consensus distance": common_figure,
+            "The mean score over rounds and over virtual time": scores_figure,
+        }
+        page = (
             f"<table><thead>{_html_row(headings, 'th')}</thead><tbody>{body}</tbody></table>"
-            f"<p>{_CAPTION}</p>"
-            f'<img src="data:image/png;base64,{picture}" style="max-width: 100%" '
-            'alt="The mean score over rounds and over virtual time">'
+            f"<p>{'<br>'.join(map(html.escape, self._notes()))}</p>"
         )
+        for text, draw in pictures.items():
+            png = base64.b64encode(draw(self._trials).png()).decode()
+            page += f'<img src="data:image/png;base64,{png}" style="max-width: 100%" alt="{text}">'
+        return page
+
+
+def _spread(headline: Headline, by_seed: Sequence[float | None]) -> str:
+    means = [mean for mean in by_seed if mean is not None]
+    return headline.spread(headline.mean(means), stdev(means) if len(means) > 1 else None)
 
 
 def _html_row(cells: Sequence[str], tag: str) -> str:

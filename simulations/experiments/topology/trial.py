@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Any
 
 from peer.metrics.headline import headline_in, scores_in
@@ -27,6 +28,11 @@ class Trial:
         """The method that it ran."""
         return self.scenario.plan.method
 
+    @cached_property
+    def common(self) -> list[MetricRow]:
+        """The `metrics` with the scores on the common test set."""
+        return [row.commonly_tested() for row in self.metrics]
+
     @property
     def _labels(self) -> dict[str, Any]:
         return {"graph": self.graph, "method": self.method, "seed": self.scenario.plan.seed}
@@ -36,6 +42,7 @@ class Trial:
         neighbours = {(row.t, row.index): row.neighbours for row in self.choices}
         names = dict.fromkeys(name for row in self.metrics for name in row.metrics)
         for row in sorted(self.metrics, key=lambda row: (row.t, row.index)):
+            common = row.on_common_test or {}
             yield self._labels | {
                 "round": row.t,
                 "node": self.nodes[row.index],
@@ -49,6 +56,9 @@ class Trial:
                 "virtual_s": row.time,
                 "bytes_sent": row.payload_sent,
                 "bytes_received": row.payload_received,
+                **{f"common_{name}": common.get(name) for name in ("accuracy", "loss", *names)},
+                "consensus_distance": self.summary["consensus_distances"][row.t - 1],
+                "spectral_gap": self.summary["spectral_gap"],
             }
 
     def line(self) -> dict[str, Any]:
@@ -65,6 +75,10 @@ class Trial:
             "rounds_missed": plan.n * plan.rounds - trained,
             "virtual_s": self.summary["virtual_s"],
             "bytes_sent": self.summary["bytes_sent"],
+            "common_mean": self.summary["common_mean"],
+            "common_worst": self.summary["common_worst"],
+            "consensus_distance": self.summary["consensus_distance"],
+            "spectral_gap": self.summary["spectral_gap"],
         }
 
 

@@ -174,6 +174,7 @@ async def act(scenario: Scenario, settings: PeerSettings, aspects: frozenset[Asp
             shaper=links,
             forge=forge,
             degrees=scenario.degrees(index),
+            mixing=scenario.mixing(index, 1),
         ),
     )
     async with background() as start:

@@ -66,6 +66,8 @@ def check_real(scenario: Scenario) -> None:
     if has_one_way_edges(scenario.graph):
         problem = "real peers reach each other both ways, and the graph has one-way arrows"
         raise UserError(problem, _VIRTUAL_HINT)
+    if scenario.topology.kind == "sequence":
+        raise UserError("real peers keep their neighbours, and follow no sequence", _VIRTUAL_HINT)
     if scenario.rewires:
         raise UserError(_FIXED_EDGES, _VIRTUAL_HINT)
     if scenario.absences:

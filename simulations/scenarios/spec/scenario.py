@@ -36,6 +36,7 @@ from simulations.scenarios.spec.devices import (
     rate,
 )
 from simulations.scenarios.spec.links import Conditions, Links, pair
+from simulations.scenarios.spec.mixing import WEIGHT, has_weights
 from simulations.scenarios.spec.script import (
     AddEdge,
     BecomeMalicious,
@@ -50,7 +51,7 @@ from simulations.scenarios.spec.script import (
     Restart,
 )
 from simulations.scenarios.spec.toml_location import Key, MistakeError, line_of, name_of
-from simulations.scenarios.spec.topology import Complete, Topology, build_graph, sources_of
+from simulations.scenarios.spec.topology import Complete, Topology, build_graphs, sources_of, united
 from simulations.scenarios.spec.user_graphs import clusters_of
 from simulations.scenarios.spec.values import PeerGroups, SpecTable, select
 
@@ -94,9 +95,21 @@ class Scenario(SpecTable):
         return population_of(self.peers, self.plan)
 
     @cached_property
+    def graphs(self) -> list[nx.Graph[int]]:
+        """The graphs that the rounds have in turn: one, unless the topology is a sequence."""
+        return build_graphs(self.topology, self.plan.n, self.plan.seed)
+
+    @cached_property
     def graph(self) -> nx.Graph[int]:
-        """Who reaches whom."""
-        return build_graph(self.topology, self.plan.n, self.plan.seed)
+        """Who reaches whom, in any of the `graphs`."""
+        return united(self.graphs)
+
+    @cached_property
+    def is_weighted(self) -> bool:
+        """Whether edges have mixing weights that hold for the whole run."""
+        added = (event.edge for event in self.script if isinstance(event, AddEdge))
+        has_new_edge = not all(self.graph.has_edge(*edge) for edge in added)
+        return any(map(has_weights, self.graphs)) and not has_new_edge
 
     @cached_property
     def devices(self) -> list[Device]:
@@ -174,6 +187,14 @@ class Scenario(SpecTable):
             return None
         return {j: len(sources_of(self.graph, j)) for j in sources_of(self.graph, index)}
 
+    def mixing(self, index: int, t: int) -> dict[int, float]:
+        """Return the mixing weight of each neighbour of a peer in round t, if they have any."""
+        if not self.is_weighted:
+            return {}
+        graph = self.graphs[(t - 1) % len(self.graphs)]
+        edges = {j: graph.edges[j, index] for j in sources_of(graph, index)}
+        return {j: data[WEIGHT] for j, data in edges.items() if WEIGHT in data}
+
     def conditions(self) -> Conditions:
         """Return what every link is like at the beginning."""
         devices, centre = self.devices, self.coordinator
@@ -193,6 +214,8 @@ class Scenario(SpecTable):
         select(self.churn.peers or [], self.people, ("churn", "peers"))
         self._check_presence()
         self._check_edges()
+        if not self.is_weighted and any(map(has_weights, self.graphs)):
+            warn_once("the edges' weight is ignored, as add-edge adds an edge that has none")
 
     def _check_edges(self) -> None:
         """An edge that is added was not there, and one that is changed or removed is."""
@@ -200,6 +223,9 @@ class Scenario(SpecTable):
         for place, event in sorted(enumerate(self.script), key=lambda item: _order(item[1])):
             if not isinstance(event, EdgeEvent):
                 continue
+            if len(self.graphs) > 1 and isinstance(event, AddEdge | RemoveEdge):
+                problem = "a sequence of graphs says for itself which edges each round has"
+                raise MistakeError(("script", place, "do"), problem, "change its graphs instead")
             edge = event.edge if self.graph.is_directed() else pair(*event.edge)
             was_there = is_there.get(edge, self.graph.has_edge(*edge))
             if was_there == isinstance(event, AddEdge):
@@ -329,8 +355,10 @@ def _with_files(table: dict[str, Any], path: Path, text: str) -> dict[str, Any]:
 def _locate_graph(table: dict[str, Any], folder: Path) -> None:
     """Make the path of a topology's file absolute: the scenario is copied to other folders."""
     topology = table.get("topology")
-    if isinstance(topology, dict) and isinstance(topology.get("file"), str):
-        topology["file"] = str(folder.absolute() / user_path(topology["file"]))
+    members = topology.get("graphs") if isinstance(topology, dict) else None
+    for shape in members if isinstance(members, list) else [topology]:
+        if isinstance(shape, dict) and isinstance(shape.get("file"), str):
+            shape["file"] = str(folder.absolute() / user_path(shape["file"]))
 
 
 def _clusters_of_graph(scenario: Scenario) -> list[int] | None:

@@ -6,19 +6,28 @@ their neighbours in it alone. A user's graph may be directed: models then travel
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Any, Literal
 
 import networkx as nx
 from pydantic import Field
 
+from peer.base.logs import warn_once
+from peer.base.names import shown
+from peer.base.rng import Purpose, generator
+from peer.errors import UserError
+from simulations.scenarios.spec.edge_lists import read_edge_list
 from simulations.scenarios.spec.links import Quality
+from simulations.scenarios.spec.mixing import WEIGHT
 from simulations.scenarios.spec.toml_location import MistakeError
-from simulations.scenarios.spec.user_graphs import numbered, read_edges, read_graphml
+from simulations.scenarios.spec.user_graphs import numbered, peer_indices, read_graphml
 from simulations.scenarios.spec.values import SpecTable
 
 Probability = Annotated[float, Field(ge=0, le=1)]
+_NAMES = "names"
+"""The attribute of a file's graph that lists its nodes' names by peer index."""
 
 
 class Shape(SpecTable):
@@ -182,33 +191,45 @@ class Hierarchical(Shape):
         return graph
 
 
+class EdgeValues(Quality):
+    """What a list of edges may say of one."""
+
+    weight: float | None = Field(
+        default=None,
+        exclude_if=lambda weight: weight is None,  # so that scenarios without it keep their digest
+        description="mixing weight",
+    )
+
+
 class Edges(Shape):
     """The links themselves, here or in a file of lines `i j`."""
 
     kind: Literal["edges"]
-    edges: list[tuple[int, int, Quality] | tuple[int, int]] | None = Field(
-        default=None, description="pairs of peers, with their latency, bandwidth and loss if wanted"
+    edges: list[tuple[int, int, EdgeValues] | tuple[int, int]] | None = Field(
+        default=None,
+        description="pairs of peers, with their latency, bandwidth, loss and weight if wanted",
     )
     directed: bool = Field(
         default=False,
         exclude_if=lambda directed: not directed,  # so that undirected scenarios keep their digest
         description="whether models travel only from the first of a pair to the second",
     )
-    file: Path | None = Field(default=None, description="text file, a pair of peers a line")
+    file: Path | None = Field(
+        default=None, description="text file, a pair of numbers or names a line"
+    )
 
     def edges_of(self, n: int, seed: int) -> nx.Graph[int]:  # noqa: ARG002
         """Exactly these."""
         if (self.edges is None) == (self.file is None):
             raise MistakeError(("topology",), "edges needs either edges = [[0, 1], ...] or a file")
-        key = "file" if self.edges is None else "edges"
-        graph: nx.Graph[int] = nx.DiGraph() if self.directed else nx.Graph()
         if self.file is not None:
-            graph.add_edges_from(read_edges(self.file))
+            return _of_file(self.file, n, partial(read_edge_list, n=n, directed=self.directed))
+        graph: nx.Graph[int] = nx.DiGraph() if self.directed else nx.Graph()
         for edge in self.edges or ():
-            graph.add_edge(edge[0], edge[1], **(edge[2].stated if len(edge) == 3 else {}))
-        _check_vertices(graph, n, key)
-        source = "topology" if self.file is None else self.file.name
-        return numbered(graph, {i: i for i in range(n)}, source, strict=False)
+            values = edge[2].model_dump(exclude_none=True) if len(edge) == 3 else {}
+            graph.add_edge(edge[0], edge[1], **values)
+        _check_vertices(graph, n, "edges")
+        return numbered(graph, {i: i for i in range(n)}, "topology", strict=False)
 
 
 class GraphML(Shape):
@@ -220,10 +241,10 @@ class GraphML(Shape):
 
     def edges_of(self, n: int, seed: int) -> nx.Graph[int]:  # noqa: ARG002
         """With its directions, its edges' `Quality` and its vertices' clusters."""
-        return read_graphml(self.file, n)
+        return _of_file(self.file, n, read_graphml)
 
 
-Topology = Annotated[
+Fixed = (
     Complete
     | Ring
     | Star
@@ -235,22 +256,59 @@ Topology = Annotated[
     | Clustered
     | Hierarchical
     | Edges
-    | GraphML,
-    Field(discriminator="kind"),
-]
+    | GraphML
+)
+
+
+class GraphSequence(Shape):
+    """A topology that changes: each round has the next graph, and the first follows the last."""
+
+    kind: Literal["sequence"]
+    graphs: list[Annotated[Fixed, Field(discriminator="kind")]] = Field(
+        min_length=1, description="tables of the other kinds; only their union must be connected"
+    )
+
+    def graphs_of(self, n: int, seed: int) -> list[nx.Graph[int]]:
+        """Return the graphs, which are all directed if one is. Raises MistakeError."""
+        graphs = []
+        seeds = generator(seed, Purpose.TOPOLOGY).integers(2**31, size=len(self.graphs)).tolist()
+        for place, shape in enumerate(self.graphs):
+            try:
+                graphs.append(shape.edges_of(n, seeds[place] if shape.seed is None else shape.seed))
+            except MistakeError as mistake:
+                key = ("topology", "graphs", place, *mistake.key[1:])
+                raise MistakeError(key, mistake.message, mistake.hint) from None
+        if len({graph.graph[_NAMES] for graph in graphs if _NAMES in graph.graph}) > 1:
+            raise MistakeError(
+                ("topology", "graphs"),
+                "the files do not have the same nodes in the same order",
+                "name every peer in each file, or number them from 0",
+            )
+        if any(graph.is_directed() for graph in graphs):
+            return [graph.to_directed() for graph in graphs]
+        return graphs
+
+
+Topology = Annotated[Fixed | GraphSequence, Field(discriminator="kind")]
 
 KINDS: tuple[type[Shape], ...] = (
     Complete, Ring, Star, KRegular, ErdosRenyi, WattsStrogatz, BarabasiAlbert, Geometric, Clustered,
-    Hierarchical, Edges, GraphML,
+    Hierarchical, Edges, GraphML, GraphSequence,
 )  # fmt: skip
 
 
-def build_graph(topology: Shape, n: int, seed: int) -> nx.Graph[int]:
-    """Return the graph of a topology, sure to be connected unless `components` says otherwise.
+def build_graphs(topology: Shape, n: int, seed: int) -> list[nx.Graph[int]]:
+    """Return the graphs that the rounds have in turn: one, unless the topology is a sequence.
 
-    `seed` counts where the topology has none of its own. Raises MistakeError.
+    Their union is connected unless `components` says otherwise. `seed` counts where the topology
+    has none of its own. Raises MistakeError.
     """
-    graph = topology.edges_of(n, seed if topology.seed is None else topology.seed)
+    seed = seed if topology.seed is None else topology.seed
+    if isinstance(topology, GraphSequence):
+        graphs = topology.graphs_of(n, seed)
+    else:
+        graphs = [topology.edges_of(n, seed)]
+    graph = united(graphs)
     parts = sorted(map(len, nx.connected_components(_undirected(graph))), reverse=True)
     if len(parts) > 1 and topology.components == "one":
         alone = parts.count(1)
@@ -260,7 +318,50 @@ def build_graph(topology: Shape, n: int, seed: int) -> nx.Graph[int]:
             + (f"; {alone} can reach nobody" if alone else ""),
             'give it more links or another seed, or say components = "any"',
         )
+    return graphs
+
+
+def united(graphs: Sequence[nx.Graph[int]]) -> nx.Graph[int]:
+    """Return the first graph's nodes with the edges of all. An edge has one `Quality` in a run."""
+    if len(graphs) == 1:
+        return graphs[0]
+    union: nx.Graph[int] = nx.create_empty_copy(graphs[0])
+    for graph in graphs:
+        union.add_edges_from(graph.edges)
+        for i, j, data in graph.edges(data=True):
+            for name in data.keys() - {WEIGHT}:
+                if union.edges[i, j].setdefault(name, data[name]) != data[name]:
+                    warn_once(
+                        f"an edge keeps the {name} of the first graph that gives one; the event "
+                        "change-edge changes it"
+                    )
+    return union
+
+
+def _of_file(file: Path, n: int, read: Callable[[Path], nx.Graph[Any]]) -> nx.Graph[int]:
+    """Return the graph of n peers that `read` finds in a file. Raises MistakeError."""
+    key = ("topology", "file")
+    try:
+        given = read(file)
+    except UserError as error:
+        raise MistakeError(key, error.message, error.hint) from None
+    if len(given) != n:
+        raise MistakeError(key, f"{file} has {len(given)} vertices for {n} peers")
+    indices = peer_indices(given.nodes)
+    graph = numbered(given, indices, file.name, strict=False)
+    graph.graph[_NAMES] = tuple(map(str, sorted(indices, key=indices.__getitem__)))
     return graph
+
+
+def describe_topology(graphs: Sequence[nx.Graph[int]]) -> str:
+    """Return a few lines about a topology's graphs, and about the peers' names in its file."""
+    text = describe_graph(united(graphs))
+    if len(graphs) > 1:
+        text = f"{len(graphs)} graphs in turn, which together have\n{text}"
+    names = graphs[0].graph.get(_NAMES, ())
+    if any(name != str(index) for index, name in enumerate(names)):
+        text += f"\nPeers 0 to {len(names) - 1} are the file's {shown(names)}"
+    return text
 
 
 def describe_graph(graph: nx.Graph[int]) -> str:

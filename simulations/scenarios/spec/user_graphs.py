@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Collection, Hashable, Mapping
 from pathlib import Path
 from typing import Any
@@ -10,23 +9,20 @@ from typing import Any
 import networkx as nx
 from pydantic import ValidationError
 
-from peer.base.files.user_files import text_of
 from peer.base.logs import warn_once
 from peer.errors import UserError
 from peer.plan.mistakes import cause_of
 from peer.plan.tables.partition import PartitionPlan
+from simulations.scenarios.spec.edge_lists import MAX_FILE
 from simulations.scenarios.spec.links import Quality
-from simulations.scenarios.spec.toml_location import MistakeError
+from simulations.scenarios.spec.mixing import WEIGHT, mixing_weights
 
-MAX_FILE = 64 * 2**20
-"""Bytes of a file of edges that are read at most."""
 CLUSTER = "cluster"
 """The attribute of a node that is its true cluster."""
-UNITS = "an edge may have latency (seconds), bandwidth (Mbit/s) and loss (a share up to 0.5)"
-
-_FILE = ("topology", "file")
-_ATTRIBUTE = re.compile(r"""(\w+)['"]?\s*[:=]\s*(?:np\.\w+\()?['"]?((?:[^\s,;'")}]|,\d)+)""")
-"""One of {'latency': 0.2, 'loss': np.float64(0.1)}, as networkx writes them, or latency=0.2."""
+UNITS = (
+    "an edge may have latency (seconds), bandwidth (Mbit/s), loss (a share up to 0.5) and a mixing "
+    "weight"
+)
 
 
 def peer_indices(nodes: Collection[Hashable]) -> dict[Hashable, int]:
@@ -51,16 +47,22 @@ def numbered(
         if cluster is not None:
             graph.nodes[indices[node]][CLUSTER] = cluster
     attributes = {}
+    weights = {}
     for a, b, data in given.edges(data=True):
         if a == b:
+            if WEIGHT in data:
+                weights[a, b] = data[WEIGHT]
             continue
         if graph.has_edge(indices[a], indices[b]):
             warn_once(f"{source}: of parallel edges, only the first is used")
             continue
         graph.add_edge(indices[a], indices[b])
         attributes[a, b] = given.graph.get("edge_default", {}) | data
+        weights[a, b] = attributes[a, b].get(WEIGHT)
+    for (a, b), weight in mixing_weights(weights, source, directed=given.is_directed()).items():
+        graph.edges[indices[a], indices[b]][WEIGHT] = weight
     names = {str(name) for data in attributes.values() for name in data}
-    if unknown := sorted(names - {*Quality.model_fields, "id"}):
+    if unknown := sorted(names - {*Quality.model_fields, WEIGHT, "id"}):
         warn_once(f"{source}: the edges' {', '.join(unknown)} is ignored; {UNITS}")
     for name in Quality.model_fields:
         try:
@@ -119,44 +121,20 @@ def clusters_of(graph: nx.Graph[int], partition: PartitionPlan) -> list[int] | N
     return [names.index(str(label)) for label in labels]
 
 
-def read_graphml(file: Path, n: int) -> nx.Graph[int]:
-    """Return the graph of n peers in a GraphML file. Raises MistakeError."""
+def read_graphml(file: Path) -> nx.Graph[Any]:
+    """Return the graph of a GraphML file. Raises UserError."""
     _check_size(file)
     try:
-        given = nx.read_graphml(file)
+        given: nx.Graph[Any] = nx.read_graphml(file)
     except Exception as error:  # the parser raises whatever its parts raise
-        raise MistakeError(_FILE, f"cannot read {file} as GraphML: {error}") from None
-    if len(given) != n:
-        raise MistakeError(_FILE, f"{file} has {len(given)} vertices for {n} peers")
-    return numbered(given, peer_indices(given.nodes), file.name, strict=False)
-
-
-def read_edges(file: Path) -> list[tuple[int, int, dict[str, Any]]]:
-    """Return the two peers and the attributes of each line of a file. Raises MistakeError."""
-    _check_size(file)
-    try:
-        text = text_of(file, "the edges")
-    except UserError as error:
-        raise MistakeError(_FILE, error.message, error.hint) from None
-    edges = []
-    for number, line in enumerate(text.splitlines(), start=1):
-        content = line.split("#")[0].strip(" \t,;")
-        if not content.strip():
-            continue
-        words = re.split(r"[\s,;]+", content.strip(), maxsplit=2)
-        if len(words) < 2 or not (words[0].isdecimal() and words[1].isdecimal()):
-            raise MistakeError(_FILE, f"{file} line {number} is not a pair of peers: {line[:40]!r}")
-        rest = "".join(words[2:])
-        if re.search(r"\d", _ATTRIBUTE.sub("", rest)):
-            warn_once(f"{file.name}: numbers without a name are ignored; write 0 1 latency=0.2")
-        edges.append((int(words[0]), int(words[1]), dict(_ATTRIBUTE.findall(rest))))
-    return edges
+        raise UserError(f"cannot read {file} as GraphML: {error}") from None
+    return given
 
 
 def _check_size(file: Path) -> None:
     try:
         size = file.stat().st_size
     except OSError as error:
-        raise MistakeError(_FILE, f"cannot read {file}: {error.strerror}") from None
+        raise UserError(f"cannot read {file}: {error.strerror}") from None
     if size > MAX_FILE:
-        raise MistakeError(_FILE, f"{file} has {size} bytes, more than {MAX_FILE}")
+        raise UserError(f"{file} has {size} bytes, more than {MAX_FILE}")

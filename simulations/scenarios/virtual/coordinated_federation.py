@@ -139,7 +139,7 @@ class CoordinatedFederation(VirtualFederation[CoordinatedPeer]):
         super().__init__(
             scenario,
             learning,
-            world=NetworkView(EventLoop(), graph, absent=scenario.absent, delays=DELAYS),
+            world=NetworkView(EventLoop(), [graph], absent=scenario.absent, delays=DELAYS),
             peers=[
                 CoordinatedPeer(index=i, model=learning.initial, attack=device.attack)
                 for i, device in enumerate(scenario.devices)

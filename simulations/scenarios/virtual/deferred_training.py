@@ -19,6 +19,7 @@ from peer.matching.registry import create_matcher
 from peer.matching.similarity import GradientEvidence
 from peer.rounds.local_work import LocalWork
 from peer.rounds.rules import sketches
+from simulations.engine.common_samples import has_own_tests
 from simulations.engine.learner import learners_of
 from simulations.engine.pool import Engine
 from simulations.engine.shares import Holding
@@ -51,11 +52,15 @@ class Training:
 
 @dataclass(eq=False)
 class Judgement:
-    """The scores of a model w_i^t [e] on the test set that its peer has then."""
+    """The scores of a model w_i^t [e] on the test set that its peer has then.
+
+    `common` are those on the common test set. A learner that only knows its own data has none.
+    """
 
     index: int
     model: Vector
     scores: Scores | None = None
+    common: Scores | None = None
 
 
 Item = TypeVar("Item", Training, Judgement)
@@ -107,6 +112,8 @@ class EngineLearning:
         holdings = [
             Holding(i, c, devices[i].data, poison_of(attack, plan, i)) for i, c, attack in states
         ]
+        self._clusters = [*map(plan.cluster_of, range(plan.n))]
+        self._has_own_tests = has_own_tests(plan)
         self._engine = Engine(
             plan,
             sources=compute.sources,
@@ -115,6 +122,7 @@ class EngineLearning:
             exact=compute.exact,
             precision=compute.precision,
             holdings=holdings,
+            common_test=self._has_own_tests,
         )
         evidence = Evidence.NONE
         if not plan.traits.is_central:
@@ -148,11 +156,15 @@ class EngineLearning:
         for own in judgements:
             self._engine.set_exported(own.index, own.model)
         scores = self._engine.evaluate([own.index for own in judgements])
+        clusters = {own.index: self._clusters[own.index] for own in judgements}
+        common = self._engine.evaluate_commonly(clusters)
         for own in judgements:
             own.scores = scores[own.index]
+            own.common = common.get(own.index) if self._has_own_tests else own.scores
 
     def hold(self, i: int, cluster: int, attack: str | None) -> None:
         """The engine has had all that may come from the beginning."""
+        self._clusters[i] = cluster
         self._engine.hold(i, self._places[i, cluster, attack])
 
     def close(self) -> None:

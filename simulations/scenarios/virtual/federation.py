@@ -19,6 +19,7 @@ from peer.plan import Plan
 from peer.storage.checkpoint import PeerState
 from simulations.scenarios.script_runner import ScriptRunner
 from simulations.scenarios.spec.scenario import Scenario
+from simulations.scenarios.virtual.consensus import Consensus
 from simulations.scenarios.virtual.deferred_training import Backlog, DeferredTraining, Judgement
 from simulations.scenarios.virtual.link_model import LinkModel
 from simulations.scenarios.virtual.masked_sums import VirtualSums
@@ -68,6 +69,8 @@ class Finished(NamedTuple):
         if scores is None:
             return self.metric, self.topology
         update = columns_of(scores)
+        if self.judgement is not None and (common := self.judgement.common) is not None:
+            update["on_common_test"] = {**common.metrics, "loss": common.loss}
         return self.metric.model_copy(update=update), self.topology
 
 
@@ -97,6 +100,8 @@ class VirtualFederation(ABC, Generic[Peer]):
         self.backlog = Backlog(learning)
         self.sums = VirtualSums(self.plan, world, self.wire, self.backlog, peers)
         self.lost = 0
+        self.consensus = Consensus()
+        self._churned = {away.peer for away in scenario.absences}
         self._evaluate_every = evaluate_every
         self._before_absence = {away.first - 1 for away in scenario.absences}
         self._clusters = [*scenario.people.clusters]
@@ -218,6 +223,14 @@ class VirtualFederation(ABC, Generic[Peer]):
         samples = samples_per_round(self.plan, self.learning.learners[peer.index].samples)
         return trainings * samples / self.scenario.devices[peer.index].speed * peer.slowness
 
+    def _measure_distance(self, peer: Peer, t: int) -> None:
+        if not self.consensus.has_begun(t):
+            awaited = (
+                own for own in self.peers if self.has(own.index) or own.index in self._churned
+            )
+            self.consensus.close(min((own.finished for own in awaited), default=0) - 1)
+        self.consensus.add(t, peer.model[: self.learning.manifest.trainable])
+
     def _record(
         self,
         peer: Peer,
@@ -229,6 +242,8 @@ class VirtualFederation(ABC, Generic[Peer]):
     ) -> None:
         """Write the rows of round t, which the peer has finished now."""
         due = t % self._evaluate_every == 0 or t == self.plan.rounds
+        if due:
+            self._measure_distance(peer, t)
         due |= t in self._before_absence  # a peer's last score counts while it is away
         judgement = self.backlog.judge(peer.index, peer.model) if due else None
         index, now, clusters = peer.index, self.clock.now, self._clusters

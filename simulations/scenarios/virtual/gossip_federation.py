@@ -124,17 +124,18 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
         plan, w_0 = scenario.plan, learning.initial
         self._degrees = [scenario.degrees(i) for i in range(plan.n)]
         """Each peer's `MatcherSettings.degrees`, which its matcher holds too."""
+        self._mixing = [scenario.mixing(i, 1) for i in range(plan.n)]
         peers = [
             VirtualPeer(
                 index=i,
                 model=w_0,
                 attack=own.attack,
-                work=_work(plan, learning, i, self._degrees[i]),
+                work=_work(plan, learning, i, self._degrees[i], self._mixing[i]),
             )
             for i, own in enumerate(scenario.devices)
         ]
         world = NetworkView(
-            EventLoop(), scenario.graph, absent=scenario.absent, delays=Delays.of_swarm(plan)
+            EventLoop(), scenario.graphs, absent=scenario.absent, delays=Delays.of_swarm(plan)
         )
         super().__init__(
             scenario, learning, world=world, peers=peers, evaluate_every=evaluate_every
@@ -181,10 +182,13 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
 
     def _run_round(self, peer: VirtualPeer, t: int) -> None:
         known = self.world.known(peer.index, t)
-        if self.scenario.rewires and (degrees := self._degrees[peer.index]) is not None:
+        changes = self.scenario.rewires or len(self.scenario.graphs) > 1
+        if changes and (degrees := self._degrees[peer.index]) is not None:
             sources = self.world.sources
             degrees.clear()
             degrees.update({j: len(sources.of(j, t)) for j in sources.of(peer.index, t)})
+            self._mixing[peer.index].clear()
+            self._mixing[peer.index].update(self.scenario.mixing(peer.index, t))
         peer.steps = program.round_of(
             self.plan, peer.index, peer.work.matcher, t, known, finisher=BLENDING
         )
@@ -232,7 +236,9 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
         i = peer.index
         match peer.request:
             case program.AskProgress():
-                known = self.world.known(i, self.plan.rounds)
+                last = self.plan.rounds
+                now = peer.finished + 1 if len(self.scenario.graphs) > 1 else last
+                known = self.world.informants(i, now, last)
                 self._answer(peer, (known, [self.peers[j].reached for j in known]))
             case program.PullNewest(front, sources):
                 peer.t = front
@@ -549,7 +555,8 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
         self.start_peer(i)
 
     def _start(self, peer: VirtualPeer) -> None:
-        peer.work = _work(self.plan, self.learning, peer.index, self._degrees[peer.index])
+        i = peer.index
+        peer.work = _work(self.plan, self.learning, i, self._degrees[i], self._mixing[i])
         if peer.saved is not None:
             peer.work.restore(peer.saved)
         peer.first = peer.finished + 1
@@ -576,9 +583,13 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
 
 
 def _work(
-    plan: Plan, learning: DeferredTraining, i: int, degrees: dict[int, int] | None
+    plan: Plan,
+    learning: DeferredTraining,
+    i: int,
+    degrees: dict[int, int] | None,
+    mixing: dict[int, float],
 ) -> LocalWork:
-    matcher = create_matcher(plan.method, MatcherSettings.from_plan(plan, i, degrees))
+    matcher = create_matcher(plan.method, MatcherSettings.from_plan(plan, i, degrees, mixing))
     return LocalWork(plan, i, matcher, learning.learners[i], finisher=BLENDING)
 
 

@@ -38,26 +38,31 @@ class Delays(NamedTuple):
 
 
 class NetworkView:
-    """The nodes of `graph`, 0 to n - 1, as they are, and as they take each other to be.
+    """The nodes of the `graphs`, 0 to n - 1, as they are, and as they take each other to be.
 
     `alive` and `incarnation` [n] are the truth. `on_believed` is called when beliefs have changed,
     `on_reachable` when nodes may reach each other that could not.
     """
 
     def __init__(
-        self, clock: EventLoop, graph: nx.Graph[int], *, absent: Collection[int], delays: Delays
+        self,
+        clock: EventLoop,
+        graphs: Sequence[nx.Graph[int]],
+        *,
+        absent: Collection[int],
+        delays: Delays,
     ) -> None:
         self.clock = clock
         self._delays = delays
-        self.n = len(graph)
+        self.n = len(graphs[0])
         self.alive = [i not in absent for i in range(self.n)]
         self.incarnation = [0] * self.n
         self._first_round: dict[int, int] = {}
-        self.sources = Neighbours(sources_of(graph, i) for i in range(self.n))
+        self.sources = Neighbours([sources_of(own, i) for i in range(self.n)] for own in graphs)
         """Whose models each node may take."""
         self._takers = self.sources
-        if graph.is_directed():
-            self._takers = Neighbours(graph.neighbors(i) for i in range(self.n))
+        if graphs[0].is_directed():
+            self._takers = Neighbours(map(own.neighbors, range(self.n)) for own in graphs)
         self._side = [0] * self.n
         self._partitions = 0
         self._present = self.alive.copy()
@@ -79,6 +84,10 @@ class NetworkView:
     def known(self, i: int, t: int) -> list[int]:
         """Return the sorted others whose models peer i may take in round t, as it knows them."""
         return self._taking_part(i, self.sources.of(i, t), t)
+
+    def informants(self, i: int, t: int, last: int) -> list[int]:
+        """Return those of peer i's neighbours of round t that take part by round `last`."""
+        return self._taking_part(i, self.sources.of(i, t), last)
 
     def takers(self, i: int, t: int) -> list[int]:
         """Return the sorted others that may take peer i's model of round t, as it knows them."""

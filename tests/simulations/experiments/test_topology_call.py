@@ -131,7 +131,20 @@ def test_a_method_that_ignores_the_graph_says_so() -> None:
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        ({"graphs": [RING]}, "graphs cannot be of type list"),
+        ({"graphs": [RING, 3]}, "graphs[1] cannot be of type int"),
+        ({"graphs": []}, "graphs has fewer than 2 nodes"),
+        ({"graphs": np.eye(3)}, "graphs cannot be of type ndarray; give a mixing matrix as"),
+        ({"graphs": [RING, nx.path_graph(5)]}, "graphs: the graph of round 2 has nodes that"),
+        ({"graphs": lambda t: [RING, RING][t]}, "graphs failed for round 2"),
+        ({"graphs": lambda _: None}, "graphs(1) cannot be of type NoneType"),
+        ({"graphs": "missing.edges"}, "graphs: cannot read"),
+        (
+            {
+                "graphs": [RING, RING],
+                "events": {"round": 1, "do": "remove-edge", "edge": ("a", "b")},
+            },
+            "events[0].do: a sequence",
+        ),
         (
             {"graphs": {"x": nx.Graph([("a", "b", {"loss": 5})])}},
             "graphs['x']: the edge ('a', 'b')",

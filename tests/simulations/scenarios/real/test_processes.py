@@ -72,6 +72,16 @@ def check_equal(real: Path, virtual: Path) -> None:
 
 
 @pytest.mark.system
+def test_real_peers_mix_by_the_weights_of_the_edges(tmp_path: Path) -> None:
+    edges = [(0, 1, {"weight": 0.05}), (1, 2, {"weight": 0.9})]
+    tables = {"topology": {"kind": "edges", "edges": edges}}
+    scenario = make_scenario([], tables, method="dpsgd", n=3, rounds=2)
+    run_real(scenario, tmp_path / "real")
+    run_scenario(scenario, tmp_path / "virtual", compute=ComputeOptions(exact=True), workers=0)
+    check_equal(tmp_path / "real", tmp_path / "virtual")
+
+
+@pytest.mark.system
 def test_lockstep_with_a_script_is_the_virtual_network(tmp_path: Path) -> None:
     """On a ring, whose peers never hear of the one across."""
     script = [

@@ -10,13 +10,13 @@ import pytest
 from pydantic import TypeAdapter
 
 from simulations.scenarios.spec.toml_location import MistakeError
-from simulations.scenarios.spec.topology import Shape, Topology, build_graph, describe_graph
+from simulations.scenarios.spec.topology import Shape, Topology, build_graphs, describe_graph
 
 READ: TypeAdapter[Shape] = TypeAdapter(Topology)
 
 
 def graph(n: int = 20, seed: int = 1, **table: Any) -> nx.Graph[int]:
-    return build_graph(READ.validate_python(table), n, seed)
+    return build_graphs(READ.validate_python(table), n, seed)[0]
 
 
 @pytest.mark.parametrize(
@@ -60,7 +60,7 @@ def test_links(table: dict[str, Any], links: int, degrees: set[int] | None) -> N
 def test_a_seed_makes_a_graph(table: dict[str, Any]) -> None:
     one, two, other = graph(seed=1, **table), graph(seed=1, **table), graph(seed=2, **table)
     assert set(one.edges) == set(two.edges) != set(other.edges)
-    own = build_graph(READ.validate_python({**table, "seed": 1}), 20, 7)
+    (own,) = build_graphs(READ.validate_python({**table, "seed": 1}), 20, 7)
     assert set(own.edges) == set(one.edges)
 
 

@@ -130,6 +130,7 @@ def test_a_plot_has_events_gaps_and_the_mean_of_the_summary(every: int) -> None:
     ("tables", "message"),
     [
         ({"topology": topology(nx.cycle_graph(10, nx.DiGraph))}, "one-way arrows"),
+        ({"topology": {"kind": "sequence", "graphs": [RING, RING]}}, "follow no sequence"),
         ({"script": [{"round": 2, "do": "remove-edge", "edge": [0, 1]}]}, "keep their neighbours"),
     ],
 )

@@ -1,0 +1,82 @@
+"""Puts into words what a scenario's figures measure, for the terminal and for notebooks."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from peer.metrics.headline import headline_in
+from peer.plan import Plan
+from simulations.engine.common_samples import has_own_tests
+from simulations.scenarios.spec.mixing import has_weights
+from simulations.scenarios.spec.scenario import Scenario
+from simulations.scenarios.spec.script import AddEdge, RemoveEdge
+from simulations.scenarios.spectral_gap import MOST_PEERS, draws_graph
+
+DISTANCE = "the root mean square distance of the peers' last parameters from their mean"
+NO_COMMON_TEST = "not measured, because these peers cannot be tested on common samples"
+NO_GAP = f"not computed for more than {MOST_PEERS:,} peers"
+
+
+def significant(value: float | None) -> str:
+    """Return a distance or a gap with three significant digits, and a dash for None."""
+    return "-" if value is None else f"{value:.3g}"
+
+
+def own_test(plan: Plan) -> str:
+    """Say what a peer's usual score is measured on."""
+    if plan.partition.skew == "dirichlet" and plan.partition.kind != "sites":
+        return "its own test set, which has the peer's own class shares"
+    return "its own test set"
+
+
+def common_test(plan: Plan) -> str:
+    """Say what the common score is measured on."""
+    partition = plan.partition
+    if partition.kind in ("sites", "natural"):
+        whose = "sites" if partition.kind == "sites" else "groups"
+        return f"one test set drawn from all {whose}, which is fair only if they label alike"
+    text = "one test set for all peers"
+    if partition.clusters > 1:
+        how = "rotation" if partition.kind == "rotation" else "labels"
+        text = f"one test set for each cluster, with that cluster's {how}"
+    return text + (", without skew" if has_own_tests(plan) else "; here that is also its own")
+
+
+def gap_basis(scenario: Scenario) -> str:
+    """Say which weights the spectral gap is of."""
+    text = "the edges' weights" if scenario.is_weighted else "Metropolis weights"
+    if scenario.is_weighted and not all(has_weights(own) for own in scenario.graphs if own.edges):
+        text += " where they have any"
+    if draws_graph(scenario):
+        text += f" on the graph of degree about {scenario.plan.matching.k} that dpsgd draws"
+    if scenario.rewires or len(scenario.graphs) > 1:
+        text += ", per round of the changing graph"
+    if any(isinstance(own, AddEdge | RemoveEdge) and not own.round for own in scenario.script):
+        text += ", without the events at a second"
+    return text
+
+
+def gap_line(scenario: Scenario, gap: float | None) -> str:
+    """Return a line about a scenario's spectral gap."""
+    text = NO_GAP if gap is None else f"{significant(gap)}, with {gap_basis(scenario)}"
+    return f"Spectral gap: {text}"
+
+
+def measure_lines(scenario: Scenario, summary: Mapping[str, Any]) -> list[str]:
+    """Return the lines below the table of a run on the virtual network."""
+    headline, plan = headline_in(summary), scenario.plan
+    lines = [f"The table tests each peer on {own_test(plan)}."]
+    if summary["common_mean"] is None:
+        lines.append(f"Common test: {NO_COMMON_TEST}")
+    elif has_own_tests(plan):
+        mean, worst = (
+            headline.text(summary["common_mean"]),
+            headline.format(summary["common_worst"]),
+        )
+        lines.append(f"Common test: {mean}, worst {worst}, on {common_test(plan)}")
+    return [
+        *lines,
+        f"Consensus distance: {significant(summary['consensus_distance'])}, {DISTANCE}",
+        gap_line(scenario, summary["spectral_gap"]),
+    ]
