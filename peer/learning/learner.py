@@ -309,6 +309,10 @@ class AppLearner(ABC):
         """Let the next evaluation be that of round t, in which it may not have trained."""
 
     @abstractmethod
+    def scores_of(self, tensors: LocalState, t: int) -> tuple[Scores, float]:
+        """Return the scores of another peer's `exported` tensors, and the number of examples."""
+
+    @abstractmethod
     def exported(self, model: Vector, state: LocalState) -> LocalState:
         """Return the tensors of a `model` [e] and a local `state`, as the app has them."""
 

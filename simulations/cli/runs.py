@@ -253,6 +253,8 @@ def sweep(
     if baseline:
         results = with_baseline(results)
     console.print(sweep_table(results))
+    if any(app_text.mark(summary.get("by_app")) for _, summary in results):
+        print(app_text.OPTIMISTIC)
     plans = [cell.scenario.plan for cell, _ in results]
     for text in sorted({common_test(plan) for plan in plans if has_own_tests(plan)}):
         print(f"common: on {text}. The other scores are on each peer's own test set.")

@@ -22,6 +22,7 @@ from rich.table import Table
 from peer.base.files.atomic import write_atomically
 from peer.base.logs import warn_once
 from peer.errors import FederationError, UserError
+from peer.metrics import app_text
 from peer.metrics.formatting import human_bytes, ratio
 from peer.metrics.headline import common_headline, headline_in, scores_in
 from peer.plan.methods import ALONE
@@ -173,7 +174,8 @@ def with_baseline(
     compared = []
     for cell, summary in results:
         line = line_of(cell.labels, summary["method"], [cell.folder], [alone[setting(cell)]])
-        compared.append((cell, summary | {BELOW_LOCAL: round(line.below_local or 0)}))
+        below = "-" if app_text.mark(line.by_app) else round(line.below_local or 0)
+        compared.append((cell, summary | {BELOW_LOCAL: below}))
     return compared
 
 
@@ -241,7 +243,7 @@ def sweep_table(results: Sequence[tuple[SweepCell, Mapping[str, Any]]]) -> Table
     tests_differ = any(has_own_tests(cell.scenario.plan) for cell, _ in results)
     figures = [
         {
-            "score": headline.format(scores_in(summary)[0]),
+            "score": headline.format(scores_in(summary)[0]) + app_text.mark(summary.get("by_app")),
             "worst": headline.format(scores_in(summary)[1]),
             "common": headline.format(summary.get("common_mean")) if tests_differ else "-",
             worse: str(summary.get(BELOW_LOCAL, "-")),
@@ -266,7 +268,6 @@ def write_csv(results: Sequence[tuple[SweepCell, Mapping[str, Any]]], path: Path
             mean, worst = scores_in(summary)
             row |= {"metric": headline_in(summary).name, "score_mean": mean, "score_worst": worst}
         row |= {name: summary[name] for name in COLUMNS} | {"run": cell.folder.name}
-        if BELOW_LOCAL in summary:
-            row[BELOW_LOCAL] = summary[BELOW_LOCAL]
+        row |= {key: summary[key] for key in (BELOW_LOCAL, "by_app") if key in summary}
         rows.append(row | {name: summary.get(name) for name in AGREEMENT})
     return write_rows(rows, path)

@@ -7,11 +7,13 @@ from typing import Any
 
 from peer.metrics.headline import headline_in
 from peer.plan import Plan
+from peer.plan.catalog import FLOWER
 from simulations.engine.common_samples import has_own_tests
 from simulations.scenarios.spec.mixing import has_weights
 from simulations.scenarios.spec.scenario import Scenario
 from simulations.scenarios.spec.script import AddEdge, RemoveEdge
 from simulations.scenarios.spectral_gap import MOST_PEERS, draws_graph
+from simulations.scenarios.virtual.app_learning import COMMON_PEERS
 
 DISTANCE = "the root mean square distance of the peers' last parameters from their mean"
 NO_COMMON_TEST = "not measured, because these peers cannot be tested on common samples"
@@ -25,7 +27,11 @@ def significant(value: float | None) -> str:
 
 def own_test(plan: Plan) -> str:
     """Say what a peer's usual score is measured on."""
-    if plan.partition.skew == "dirichlet" and plan.partition.kind != "sites":
+    if (
+        plan.partition.skew == "dirichlet"
+        and plan.partition.kind != "sites"
+        and plan.model != FLOWER
+    ):
         return "its own test set, which has the peer's own class shares"
     return "its own test set"
 
@@ -33,6 +39,11 @@ def own_test(plan: Plan) -> str:
 def common_test(plan: Plan) -> str:
     """Say what the common score is measured on."""
     partition = plan.partition
+    if plan.model == FLOWER:
+        whose = "all peers" if plan.n <= COMMON_PEERS else f"up to {COMMON_PEERS} drawn peers"
+        if partition.clusters > 1:
+            return f"the evaluation data of {whose} of its cluster"
+        return f"the evaluation data of {whose}, which is fair only if they label alike"
     if partition.kind in ("sites", "natural"):
         whose = "sites" if partition.kind == "sites" else "groups"
         return f"one test set drawn from all {whose}, which is fair only if they label alike"
@@ -69,7 +80,7 @@ def measure_lines(scenario: Scenario, summary: Mapping[str, Any]) -> list[str]:
     lines = [f"The table tests each peer on {own_test(plan)}."]
     if summary["common_mean"] is None:
         lines.append(f"Common test: {NO_COMMON_TEST}")
-    elif has_own_tests(plan):
+    elif has_own_tests(plan) or plan.model == FLOWER:
         mean, worst = (
             headline.text(summary["common_mean"]),
             headline.format(summary["common_worst"]),

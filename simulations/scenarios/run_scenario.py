@@ -28,6 +28,7 @@ from simulations.running.maker import ComputeOptions
 from simulations.running.run import PROCESSES, check_out, clear_run, keeping_rounds, wants_models
 from simulations.scenarios.spec.scenario import SCENARIO, Scenario
 from simulations.scenarios.spec.user_graphs import CLUSTER
+from simulations.scenarios.virtual.app_learning import AppLearning, check_app_scenario
 
 if TYPE_CHECKING:
     from simulations.scenarios.virtual.deferred_training import DeferredTraining
@@ -80,7 +81,9 @@ def run_scenario(
     began = time.monotonic()
     last: dict[int, MetricRow] = {}
     with (
-        EngineLearning(scenario, compute, workers=workers) as learning,
+        EngineLearning(scenario, compute, workers=workers)
+        if compute.flower is None
+        else nullcontext(AppLearning(scenario, compute.sources)) as learning,
         RunWriter(clear_run(out, overwrite=overwrite), plan) as writer,
     ):
         write_atomically(out / SCENARIO, scenario.to_toml())
@@ -118,6 +121,8 @@ def check_virtual(scenario: Scenario, compute: ComputeOptions) -> None:
     plan = scenario.plan
     refuse_threat(compute)
     compute.check(plan)
+    if compute.flower is not None:
+        check_app_scenario(scenario)
     if scenario.has_nat:
         raise UserError("the virtual network has no NAT", _NAT_HINT)
     if compute.reference:
@@ -196,13 +201,16 @@ def run_real(
 
     plan = scenario.plan
     check_real(scenario)
+    if inputs.flower is not None:
+        check_app_scenario(scenario)
     check_plan(plan, data=inputs.data)
     # Elsewhere than on Linux, containers have the memory of a virtual machine.
     are_here = isolation is not Isolation.CONTAINERS or sys.platform == "linux"
     inputs.check(plan, peers=plan.n - len(scenario.absent) if are_here else 0, forked=False)
     if isolation is Isolation.CONTAINERS and inputs != NO_INPUTS:
         raise UserError(
-            "--data, --model and --import name what is on this machine: containers do not see it",
+            "--flower, --data, --model and --import name what is on this machine: containers do "
+            "not see it",
             "use --backend processes or --netns",
         )
     if isolation is Isolation.CONTAINERS and scenario.has_nat:

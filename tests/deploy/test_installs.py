@@ -25,10 +25,12 @@ import pandas as pd
 import pytest
 from packaging.requirements import Requirement
 from packaging.version import Version
+from safetensors.numpy import load_file
 
 from peer.storage.run_directory import read_metrics, read_topology
 from simulations.running.launcher import free_port
 from simulations.scenarios.real.namespaces import Namespaces
+from tests.flower.apps import APIS, by_flower, write_app
 from tests.simulations.scenarios.real.test_namespaces import needs_root
 from tests.support.tables import clinic
 
@@ -198,7 +200,7 @@ def assert_round_trip(install: Install, file: str, runtime: str, predicted: list
 
 def test_every_module_imports_or_lacks_only_an_extra(install: Install) -> None:
     lacking = set(install.run(["python", "-c", IMPORT_ALL]).split())
-    assert lacking <= {"nicegui", "opacus", "prometheus_client", "ray"}
+    assert lacking <= {"flwr", "nicegui", "opacus", "prometheus_client", "ray"}
 
 
 def test_a_federation_with_keys_and_quantisation_learns_tables(
@@ -301,10 +303,23 @@ def test_torch_gives_the_same_predictions(install: Install, predicted: list[floa
 
 
 def test_onnx_gives_the_same_predictions(install: Install, predicted: list[float]) -> None:
-    """Last, so that the others run without the extra's packages."""
+    """Late, so that the others run without the extra's packages."""
     # onnxruntime's wheels follow a new Python by months: ONNX's own evaluator runs the file there.
     runtime = "onnxruntime" if install.lowest else "onnx"
     install.add("--extra", "onnx", *(["onnxruntime>=1.20"] if install.lowest else []))
     if install.lowest:
         install.assert_at_bounds(PROJECT["optional-dependencies"]["onnx"])
     assert_round_trip(install, "model.onnx", runtime, predicted)
+
+
+def test_flower_apps_run_at_both_bounds(install: Install) -> None:
+    """Last, because Flower replaces some of the other packages by the versions that it pins."""
+    install.add("--extra", "flower")
+    if install.lowest:
+        install.assert_at_bounds(PROJECT["optional-dependencies"]["flower"])
+    for api in APIS:
+        app = write_app(install.folder / api, api)
+        options = ["--flower", str(app), "--method", "fedavg", "--peers", "4"]
+        install.run(["simulate", "run", *options, "--out", str(app / "run")])
+        arrays = load_file(app / "run" / "models" / "peer-000.safetensors")
+        np.testing.assert_allclose(max(arrays.values(), key=len), by_flower(app, 4)[0], atol=1e-6)

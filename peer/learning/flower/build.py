@@ -67,7 +67,7 @@ class OpenApp:
             config = {"partition-id": index, "num-partitions": self.plan.n} | config
         return Node(self._client, index, self._run_config, config)
 
-    def learner(self, index: int, *, threads: int = 1, has_keys: bool = False) -> Learner:
+    def learner(self, index: int, *, threads: int | None = 1, has_keys: bool = False) -> Learner:
         """Return the learner of a peer. `threads` are torch's, if the app has imported that.
 
         All members know the plan's seed, and could take away noise that is drawn from it. So a
@@ -75,7 +75,7 @@ class OpenApp:
         """
         from peer.learning.flower.learner import FlowerLearner
 
-        if "torch" in sys.modules:
+        if threads and "torch" in sys.modules:
             sys.modules["torch"].set_num_threads(threads)
         if (noise := _ADDS_NOISE.search(self.app.code)) and not has_keys:
             warn_once(

@@ -120,7 +120,7 @@ class FlowerLearner(AppLearner):
         return self.train_losses(models, self._facts.t)
 
     def _loss_to_choose_by(self, model: Vector, t: int) -> float:
-        metrics, _ = self._evaluation(model, t)
+        metrics, _, _ = self._evaluation(model, t)
         traits = self._plan.traits
         is_needed = traits.chooses_by_loss or traits.gate or self._plan.gated
         if (name := replies.loss_name(metrics)) is not None:
@@ -148,21 +148,30 @@ class FlowerLearner(AppLearner):
 
     def evaluate(self, model: Vector) -> Scores:
         """Return the app's metrics of `model` [e], with those of the last training."""
-        metrics, context = self._evaluation(model, self._facts.t)
+        metrics, _, context = self._evaluation(model, self._facts.t)
         self._kept = self._kept._replace(context=context)
+        scores = self._scores(metrics | self._facts.of_training)
+        known = [*(["loss"] if replies.loss_name(metrics) else []), *scores.metrics]
+        if not metrics:
+            warn_once("the app's ClientApp evaluates nothing, so the peers have no test scores")
+        elif self._before_training[0] and (wanted := headline_of(self._plan).name) not in known:
+            warn_once(f"the app reports no {wanted}; the plan's task.metric may be {shown(known)}")
+        return scores
+
+    def scores_of(self, tensors: LocalState, t: int) -> tuple[Scores, float]:
+        """Return the scores of another peer's arrays, and the number of examples."""
+        metrics, examples, _ = self._evaluation(self.manifest.flatten(tensors), t)
+        return self._scores(metrics), examples or 1
+
+    def _scores(self, metrics: dict[str, float]) -> Scores:
         named = {
             f"eval_{name}" if name in _COLUMNS else name: value if math.isfinite(value) else None
-            for name, value in (metrics | self._facts.of_training).items()
+            for name, value in metrics.items()
             if name not in ("accuracy", "loss")
         }
         loss = replies.loss_name(metrics)
         scores = Scores(self._accuracy(metrics), metrics[loss] if loss else math.nan, named=named)
         scores.by_app = "optimistic" if self._facts.has_chosen_by_loss else "fair"
-        known = [*(["loss"] if loss else []), *scores.metrics]
-        if not metrics:
-            warn_once("the app's ClientApp evaluates nothing, so the peers have no test scores")
-        elif self._before_training[0] and (wanted := headline_of(self._plan).name) not in known:
-            warn_once(f"the app reports no {wanted}; the plan's task.metric may be {shown(known)}")
         return scores
 
     def _accuracy(self, metrics: dict[str, float]) -> float | None:
@@ -172,12 +181,13 @@ class FlowerLearner(AppLearner):
         self._facts.counts_in_percent |= metrics[name] > 1.001
         return min(1.0, metrics[name] / (100 if self._facts.counts_in_percent else 1))
 
-    def _evaluation(self, model: Vector, t: int) -> tuple[dict[str, float], bytes]:
+    def _evaluation(self, model: Vector, t: int) -> tuple[dict[str, float], float | None, bytes]:
+        """Return the metrics, the number of examples, and `context.state` afterwards."""
         try:
             content, context = self._ask(EVALUATE, model, t)
         except NotImplementedByAppError:
-            return {}, self._kept.context
-        return replies.metrics_in(content, self._server.weight_key)[0], context
+            return {}, None, self._kept.context
+        return *replies.metrics_in(content, self._server.weight_key), context
 
     def _ask(self, kind: str, model: Vector, t: int) -> tuple[Any, bytes]:
         index = self._node.index

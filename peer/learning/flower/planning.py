@@ -58,7 +58,7 @@ def app_changes(app: FlowerApp, stated: Mapping[str, Any], *, method: str | None
 
 def _headline(opened: OpenApp) -> str | None:
     """Return the metric to show first, by one evaluation whose effects are dropped."""
-    learner = opened.learner(0)
+    learner = opened.learner(0, threads=None)
     try:
         scores = learner.evaluate(learner.initial())
     except UserError:  # it may need what a training leaves in context.state

@@ -128,13 +128,9 @@ class _Listener:
             for kind in set(_with_subclasses(Strategy)):
                 if "start" in vars(kind):
                     stack.enter_context(patch.object(kind, "start", self._noting(kind.start)))
-            replaced = (
-                (sys.modules[ServerApp.__module__], "start_grid", self._start_legacy),
-                (DefaultWorkflow, "__call__", run_workflow),
-                (np.random, "default_rng", self._seeding(np.random.default_rng)),
-            )
-            for owner, name, stand_in in replaced:
-                stack.enter_context(patch.object(owner, name, stand_in))
+            module = sys.modules[ServerApp.__module__]
+            stack.enter_context(patch.object(module, "start_grid", self._start_legacy))
+            stack.enter_context(patch.object(DefaultWorkflow, "__call__", run_workflow))
             with suppress(_RoundsBegin):
                 server(self.grid, context)
 
@@ -161,17 +157,6 @@ class _Listener:
         self.is_legacy = True
         raise _RoundsBegin
 
-    @staticmethod
-    def _seeding(default_rng: Callable[..., Any]) -> Callable[..., Any]:
-        """All peers must draw the same initial weights, also from a generator without a seed."""
-
-        def seeded_rng(seed: Any = None) -> Any:
-            # A module that is imported meanwhile may keep this function for ever.
-            is_in_place = np.random.default_rng is seeded_rng
-            return default_rng(np.random.randint(2**31) if seed is None and is_in_place else seed)
-
-        return seeded_rng
-
     def _take(self, strategy: Any) -> None:
         self.strategy = strategy
         while strategy is not None:
@@ -187,6 +172,17 @@ class _Listener:
                 if key.startswith("min_") and key.endswith(("nodes", "clients")):
                     self.grid.nodes = max(self.grid.nodes, int(least))
             strategy = getattr(strategy, "strategy", None)
+
+
+def _seeding(default_rng: Callable[..., Any]) -> Callable[..., Any]:
+    """All peers must draw the same initial weights, also from a generator without a seed."""
+
+    def seeded_rng(seed: Any = None) -> Any:
+        # A module that is imported meanwhile may keep this function for ever.
+        is_in_place = np.random.default_rng is seeded_rng
+        return default_rng(np.random.randint(2**31) if seed is None and is_in_place else seed)
+
+    return seeded_rng
 
 
 def _with_subclasses(kind: Any) -> Iterator[Any]:
@@ -209,7 +205,8 @@ def server_side(
     ServerApp fails, or does what peers cannot do without it.
     """
     heard = _Listener(nodes)
-    with quiet(), app_errors("the app's ServerApp has failed"):
+    seeding = patch.object(np.random, "default_rng", _seeding(np.random.default_rng))
+    with quiet(), seeding, app_errors("the app's ServerApp has failed"):
         heard.listen(server, Context(1, 1, {}, RecordDict(), dict(run_config)))
         if heard.is_legacy:
             return _of_legacy(heard, seed, ask_client)

@@ -15,6 +15,7 @@ import networkx as nx
 
 from peer.base.names import shown
 from peer.errors import UserError
+from peer.learning.flower.planning import stated_keys
 from peer.plan import Plan
 from simulations.running.plans import load_plan
 from simulations.running.run import changed
@@ -131,6 +132,15 @@ def rounds_of(given: Any) -> int:
         return changed(Plan(n=2), {"rounds": rounds}).rounds
     except UserError:
         return 1
+
+
+def keys_of(given: Any) -> dict[str, Any]:
+    """Return the dotted keys that a plan, its file or a dict states. Raises UserError."""
+    if isinstance(given, str | os.PathLike):
+        given = load_plan(Path(given))
+    if isinstance(given, Plan):
+        return stated_keys(given)
+    return _dotted(given) if isinstance(given, Mapping) else {}
 
 
 def _dotted(keys: Mapping[Any, Any]) -> dict[str, Any]:

@@ -7,6 +7,7 @@ import itertools
 import math
 import os
 import re
+import sys
 import tempfile
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack
@@ -17,9 +18,11 @@ from typing import Any, NamedTuple
 
 import networkx as nx
 
+from peer.base.flower_app import FlowerApp, GivenConfig
 from peer.compute.surroundings import plain_torch
 from peer.data.pretrained.base import planned_model
 from peer.errors import UserError
+from peer.learning.flower.planning import app_changes
 from peer.learning.task_check import task_kind
 from peer.learning.training.tasks import Task
 from peer.plan import Plan
@@ -60,6 +63,9 @@ def simulate_topology(
     model: Any = None,
     task: Task | type[Task] | str | None = None,
     train: Callable[..., Any] | str | None = None,
+    flower: str | os.PathLike[str] | None = None,
+    run_config: GivenConfig = None,
+    node_config: GivenConfig = None,
     device: str = "cpu",
     out: str | os.PathLike[str] | None = None,
     overwrite: bool = False,
@@ -84,6 +90,9 @@ def simulate_topology(
         model: a callable that returns a torch module, or the name of a built-in model.
         task: a `Task`, its class, or a name such as "regression". The plan then needs no task.kind.
         train: your own training step, which is called as train(module, batches, t) once a round.
+        flower: the folder of a Flower app, in place of data, model, task and train.
+        run_config: a dict of values for that app's run config.
+        node_config: every peer's node config, in whose texts {index} is the peer's number.
         device: where to train: cpu, cuda or auto.
         out: a folder for the run directories, tables and figures. Without it, no file is left.
         overwrite: whether to replace finished runs in `out`.
@@ -107,7 +116,8 @@ def simulate_topology(
             near = get_close_matches(unknown[0], known, n=1, cutoff=0.8)
             hint = f"did you mean {near[0]}?" if near else "keys of the plan go into plan={...}"
             raise UserError(f"there is no argument {unknown[0]}", hint)
-        named = named_graphs(graphs, arguments.rounds_of(plan))
+        rounds = arguments.rounds_of(plan)
+        named = named_graphs(graphs, rounds)
         scripts = arguments.events_by_graph(events, named)
         variants = _variants(methods, seeds, len(named))
         changes: dict[str, Any] = {} if data is None else {"data": OWN}
@@ -121,7 +131,12 @@ def simulate_topology(
         sources = sources_of(data, options, model=model, task=task, step=train)
         if sources.texts.model is not None:
             changes["model"] = planned_model(sources.texts.model) or CUSTOM
-        compute = ComputeOptions.of(sources, device=checked_device(device))
+        if (app := FlowerApp.of(flower, run_config, node_config)) is not None:
+            sources = sources.with_flower(app)
+            stated = {"data": OWN, **arguments.keys_of(plan)}
+            stated |= {"n": len(named[0].nodes), "rounds": rounds}
+            changes |= app_changes(app, stated, method="each method")
+        compute = ComputeOptions.of(sources, device=device if app else checked_device(device))
         root = _root(out, stack)
         runs = []
         for (graph, stem), variant in itertools.product(
@@ -184,14 +199,15 @@ def _stems(graphs: Sequence[arguments.NamedGraph]) -> list[str]:
 
 def _trials(runs: Sequence[_Run], compute: ComputeOptions, *, is_kept: bool) -> list[Trial]:
     """Make the runs. No other process would know the classes of a notebook's cells."""
-    import torch
-
     total = sum(run.scenario.plan.n * run.scenario.plan.rounds for run in runs)
     done = itertools.count(1)
     trials = []
     with call_progress("simulate_topology") as update, plain_torch(), ExitStack() as stack:
-        stack.callback(torch.set_num_threads, torch.get_num_threads())
-        torch.set_num_threads(1)  # as in the commands, so that sums are rounded alike
+        if compute.flower is None or "torch" in sys.modules:
+            import torch
+
+            stack.callback(torch.set_num_threads, torch.get_num_threads())
+            torch.set_num_threads(1)  # as in the commands, so that sums are rounded alike
         for graph, scenario, folder in runs:
             summary = run_scenario(
                 _storable(scenario, folder) if is_kept else scenario,

@@ -13,6 +13,7 @@ from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 
 from peer.metrics.headline import Headline, headline_of
+from peer.plan.catalog import FLOWER
 from simulations.experiments.topology.trial import Trial, by_setting
 from simulations.reports import topology_text
 from simulations.reports.curves import Curve, band, over_rounds, over_time, stretches
@@ -78,6 +79,7 @@ def common_figure(trials: Sequence[Trial]) -> NotebookFigure:
     plan = trials[0].scenario.plan
     headline = headline_of(plan)
     is_tested = any(trial.summary["common_mean"] is not None for trial in trials)
+    is_tested &= plan.model != FLOWER  # an app has that score only at the end
     with _panels(1 + is_tested, share_y=False) as (figure, panels):
         scores, distances = panels[0], panels[-1]
         if is_tested:

@@ -10,6 +10,7 @@ from functools import cached_property
 from statistics import fmean, stdev
 from typing import TYPE_CHECKING, Any
 
+from peer.metrics import app_text
 from peer.metrics.formatting import human_bytes
 from peer.metrics.headline import Headline, headline_in
 from simulations.experiments.topology.trial import Trial, by_setting
@@ -88,7 +89,7 @@ class TopologyResult:
         for setting, seeds in by_setting(self._trials).items():
             lines = [trial.line() for trial in seeds]
             cells = [
-                _spread(headline, [line["mean"] for line in lines]),
+                _spread(headline, [line["mean"] for line in lines]) + _mark(lines),
                 headline.number(headline.worst(line["worst"] for line in lines)),
                 _spread(headline, [line["common_mean"] for line in lines]),
                 topology_text.significant(
@@ -121,6 +122,7 @@ class TopologyResult:
             f"distance: {topology_text.DISTANCE}.",
             f"gap: the graph's spectral gap, {'; '.join(bases if len(bases) > 1 else graphs)}.",
             "A peer that is away at the end counts with its last score.",
+            *([app_text.OPTIMISTIC] if _mark(self.summary) else []),
         ]
 
     def __repr__(self) -> str:
@@ -150,6 +152,10 @@ class TopologyResult:
             png = base64.b64encode(draw(self._trials).png()).decode()
             page += f'<img src="data:image/png;base64,{png}" style="max-width: 100%" alt="{text}">'
         return page
+
+
+def _mark(lines: Sequence[dict[str, Any]]) -> str:
+    return max(app_text.mark(line.get("by_app")) for line in lines)
 
 
 def _spread(headline: Headline, by_seed: Sequence[float | None]) -> str:

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Any
 
+from peer.metrics import app_text
 from peer.metrics.headline import headline_in, scores_in
 from peer.metrics.rows import MetricRow, TopologyRow
 from simulations.scenarios.spec.scenario import Scenario
@@ -56,6 +57,7 @@ class Trial:
                 "virtual_s": row.time,
                 "bytes_sent": row.payload_sent,
                 "bytes_received": row.payload_received,
+                **row.model_dump(include={"by_app"}),
                 **{f"common_{name}": common.get(name) for name in ("accuracy", "loss", *names)},
                 "consensus_distance": self.summary["consensus_distances"][row.t - 1],
                 "spectral_gap": self.summary["spectral_gap"],
@@ -75,6 +77,7 @@ class Trial:
             "rounds_missed": plan.n * plan.rounds - trained,
             "virtual_s": self.summary["virtual_s"],
             "bytes_sent": self.summary["bytes_sent"],
+            **app_text.app_summary(self.metrics),
             "common_mean": self.summary["common_mean"],
             "common_worst": self.summary["common_worst"],
             "consensus_distance": self.summary["consensus_distance"],

@@ -225,7 +225,8 @@ class CoordinatedFederation(VirtualFederation[CoordinatedPeer]):
         do, so with them a training is noted only when its peer begins it. So is one that may have
         to wait for the models from sums."""
         self._trainings = {}
-        if exchange.work is Work.TRAIN and not self.learning.manifest.personal:
+        can_note = self.backlog.defers and not self.learning.manifest.personal
+        if exchange.work is Work.TRAIN and can_note:
             self._trainings = {
                 i: self.backlog.train(i, task.round, self._offer(task, task.model))
                 for i, task in exchange.tasks.items()
@@ -395,8 +396,8 @@ class CoordinatedFederation(VirtualFederation[CoordinatedPeer]):
     def _do(self, peer: CoordinatedPeer, task: Task) -> None:
         match task.work:
             case Work.TRAIN:
-                seconds = self._training_seconds(peer)
                 training = self._training(peer, task)
+                seconds = self._training_seconds(peer)
                 self.clock.after(seconds, self._trained, peer, self._life(peer), task, training)
             case Work.CLOSE:
                 self._close(peer, task)

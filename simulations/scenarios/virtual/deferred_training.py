@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Protocol, Self, TypeVar
 
-from peer.learning.learner import Learner, Manifest, Scores, Vector
+from peer.learning.learner import Learner, Manifest, Scores, Vector, app_in
 from peer.learning.training.budget import spent_by
 from peer.matching.base import Evidence, MatcherSettings
 from peer.matching.registry import create_matcher
@@ -20,9 +20,6 @@ from peer.matching.similarity import GradientEvidence
 from peer.rounds.local_work import LocalWork
 from peer.rounds.rules import sketches
 from simulations.engine.common_samples import has_own_tests
-from simulations.engine.learner import learners_of
-from simulations.engine.pool import Engine
-from simulations.engine.shares import Holding
 from simulations.populations.snapshots import Rules, SimulatedSnapshot
 from simulations.running.maker import ComputeOptions
 from simulations.scenarios.spec.devices import forged, poison_of
@@ -61,6 +58,7 @@ class Judgement:
     model: Vector
     scores: Scores | None = None
     common: Scores | None = None
+    t: int = 0
 
 
 Item = TypeVar("Item", Training, Judgement)
@@ -104,6 +102,11 @@ class EngineLearning:
         self, scenario: Scenario, compute: ComputeOptions, *, workers: int | None = None
     ) -> None:
         """Start the engine (see there for its arguments). Raises UserError."""
+        # These import torch, which a Flower app may not need.
+        from simulations.engine.learner import learners_of
+        from simulations.engine.pool import Engine
+        from simulations.engine.shares import Holding
+
         plan = scenario.plan
         devices = scenario.devices
         states = [(i, plan.cluster_of(i), own.attack) for i, own in enumerate(devices)]
@@ -191,16 +194,25 @@ class Backlog:
     _trainings: list[Training] = field(default_factory=list)
     _judgements: list[Judgement] = field(default_factory=list)
 
+    @cached_property
+    def defers(self) -> bool:
+        """False for a Flower app: its state, and its number of samples, follow from each call."""
+        return app_in(self.learning.learners[0]) is None
+
     def train(self, i: int, t: int, model: Vector, work: LocalWork | None = None) -> Training:
         """Note that peer i begins the training of round t from `model`, which must not change."""
         training = Training(i, t, model, work)
         self._trainings.append(training)
+        if not self.defers:
+            self.clear()
         return training
 
-    def judge(self, i: int, model: Vector) -> Judgement:
+    def judge(self, i: int, model: Vector, t: int = 0) -> Judgement:
         """Note that `model`, which must not change, is judged with the data that peer i has now."""
-        judgement = Judgement(i, model)
+        judgement = Judgement(i, model, t=t)
         self._judgements.append(judgement)
+        if not self.defers:
+            self.clear()
         return judgement
 
     def clear(self) -> None:

@@ -144,7 +144,7 @@ class VirtualFederation(ABC, Generic[Peer]):
     def _save(self, peer: Peer) -> None:
         if self.learning.manifest.personal:
             self.backlog.clear()  # its model is judged before the personal tensors change again
-        if self._script.restarts or self.learning.manifest.personal:
+        if self._script.restarts or self.learning.manifest.personal or not self.backlog.defers:
             peer.saved = self._state_of(peer)
 
     @abstractmethod
@@ -245,7 +245,7 @@ class VirtualFederation(ABC, Generic[Peer]):
         if due:
             self._measure_distance(peer, t)
         due |= t in self._before_absence  # a peer's last score counts while it is away
-        judgement = self.backlog.judge(peer.index, peer.model) if due else None
+        judgement = self.backlog.judge(peer.index, peer.model, t) if due else None
         index, now, clusters = peer.index, self.clock.now, self._clusters
         known = clusters[index] if self.plan.knows_clusters else None
         place = {"t": t, "index": index, "cluster": known}

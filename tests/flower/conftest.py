@@ -1,0 +1,16 @@
+import pytest
+
+from peer.base.logs import warn_once
+from tests.flower.apps import APIS, write_app
+
+
+@pytest.fixture(autouse=True)
+def _in_own_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    warn_once.cache_clear()
+
+
+@pytest.fixture(params=APIS)
+def app(request, tmp_path):
+    """The same app in each of Flower's two APIs."""
+    return write_app(tmp_path, request.param)

@@ -1,0 +1,56 @@
+"""Devices with tickets that run an app without end, in virtual time."""
+
+import numpy as np
+import pytest
+
+from bootstrap.cli.status import look_at
+from peer.export.model import export_model
+from peer.observing import overview
+from peer.plan.tables.data import TablePlan
+from peer.storage.run_directory import read_metrics
+from tests.flower.apps import calls, write_app
+from tests.support.simulator.seams import simulated
+from tests.support.simulator.world import World
+
+pytestmark = pytest.mark.long
+
+
+def join(world, app, place):
+    site = world.invite(f"site{place}")
+    site.settings = {"bootstrap": site.settings["bootstrap"]}
+    site.settings |= {"flower": app, "node_config": {"partition-id": place}}
+    site.start()
+    return site
+
+
+@pytest.mark.parametrize("method", ["auto", "panm-grad", "cfl"])
+@pytest.mark.parametrize("model", ["flower", "custom", "mlp"])
+@simulated
+async def test_devices_join_crash_and_follow_a_change(tmp_path, method, model):
+    app = write_app(tmp_path)
+    async with World(tmp_path, model=model, method=method, roles=TablePlan()) as world:
+        first, second = (join(world, app, place) for place in range(2))
+        await world.until(lambda: first.has_model and second.has_model, 3000)
+        await first.kill()
+        before = first.row
+        first.settings = {}
+        first.start()
+        late = join(world, app, 2)
+        await world.until(lambda: late.has_model and first.round > before.t + 1, 9000)
+        assert first.row.metrics["train_calls"] > before.metrics["train_calls"]
+        rounds = [row.t for row in read_metrics(late.state)]
+        assert rounds[0] > 1
+        assert {call["server-round"] for call in calls(app, "evaluate", 2)} >= {*rounds}
+        assert late.row.accuracy > 0.85
+
+        log = await world.node.run(look_at(world.node.directory))
+        assert log.is_healthy, overview.problems(log)
+        assert "eval_acc" in overview.gain_lines(log)[0]
+        assert (
+            overview.health_cells(log, first.row.index)["score"].endswith("%*") or method != "auto"
+        )
+        export_model(late.state, "late.npz")
+        assert [*np.load("late.npz")] == ["w", "b"]
+
+        world.change()
+        await world.until(lambda: first.generation == 2 and first.has_model, 9000)
