@@ -50,6 +50,7 @@ nav:
       - One peer per site: guides/sites.md
       - From Python: guides/python.md
       - Your PyTorch code: guides/own-code.md
+      - Flower apps: guides/flower.md
       - Setting up a consortium: guides/consortium.md
       - A fleet of devices: guides/fleet.md
       - What leaves a site: guides/what-leaves.md

@@ -235,10 +235,24 @@ def test_the_laboratory_writes_its_reports(install: Install, prices: pd.Series) 
 
 
 @needs_root
+def test_the_readme_s_trial_on_one_machine_runs_as_written(
+    install: Install, tmp_path: Path
+) -> None:
+    section = README.read_text(encoding="utf-8").partition("## On devices")[2]
+    script = re.findall(r"```console\n(.*?)```", section, flags=re.DOTALL)[0].replace("$ ", "")
+    variables = {key: value for key, value in os.environ.items() if not key.startswith("PYTHON")}
+    variables["PATH"] = f"{install.home / 'bin'}{os.pathsep}{variables['PATH']}"
+    with Namespaces(2) as made:
+        command = made.command(None, ["bash", "-ec", f"{script}wait $!"])
+        subprocess.run(command, cwd=tmp_path, env=variables, timeout=300, check=True)
+    assert read_metrics(tmp_path / "trial" / "replica-7")[-1].accuracy > 0.85
+
+
+@needs_root
 def test_the_readme_s_device_commands_run_as_written(install: Install, tmp_path: Path) -> None:
     """The node and two devices behind routers, each in a namespace and a folder of its own."""
     section = (
-        README.read_text(encoding="utf-8").partition("**On devices.**")[2].partition("**In ")[0]
+        README.read_text(encoding="utf-8").partition("**Between machines,")[2].partition("## In")[0]
     )
     founding, joining, operating = (
         [line.removeprefix("$ ") for line in block.strip().splitlines()]

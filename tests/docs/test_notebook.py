@@ -31,10 +31,10 @@ def python_of(page):
 
 @pytest.mark.timeout(400)
 def test_the_three_examples_of_the_readme_run_as_cells(tmp_path):
-    frame, module, graphs = python_of("README.md")
+    module, frame, graphs = python_of("README.md")
     _, whole_module, real_peers, _ = python_of("docs/guides/python.md")
-    assert whole_module.endswith(module)
-    for example, most in ((frame, 5), (module, 8), (graphs, 15)):
+    assert module == whole_module
+    for example, most in ((frame, 5), (module, 16), (graphs, 15)):
         assert sum(map(bool, example.splitlines())) <= most
     sources = [f"{example}result" for example in (frame, graphs, whole_module)] + [real_peers]
     notebook = nbformat.v4.new_notebook(cells=[*map(nbformat.v4.new_code_cell, sources)])

@@ -3,6 +3,8 @@
 import csv
 import json
 import os
+import re
+import shlex
 import subprocess
 import sys
 from pathlib import Path
@@ -218,3 +220,14 @@ def test_the_benchmark_ends_with_the_weights_of_flower_s_simulation():
     simulate("bench", "--flower", "--repeats", 1, "--json", "rows.json")
     rows = json.loads(Path("rows.json").read_bytes())
     assert [row["difference"] < 1e-5 for row in rows] == [True] * 3
+
+
+def test_the_app_of_the_guide_runs_by_its_commands():
+    guide = (Path(__file__).parents[2] / "docs/guides/flower.md").read_text(encoding="utf-8")
+    blocks = dict(reversed(re.findall(r"```(\w+)\n(.*?)```", guide, flags=re.DOTALL)))
+    Path("my-app").mkdir()
+    Path("my-app/pyproject.toml").write_text(blocks["toml"], encoding="utf-8")
+    Path("my-app/digits_app.py").write_text(blocks["python"], encoding="utf-8")
+    for line in blocks["console"].splitlines():
+        simulate(*shlex.split(line)[2:])
+    assert json.loads(Path("runs/my-app-panm-grad/summary.json").read_bytes())["score_mean"] > 0.8

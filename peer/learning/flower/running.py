@@ -23,7 +23,7 @@ from peer.wording import flag
 
 Item = TypeVar("Item")
 
-OLDEST = (1, 23)
+OLDEST = (1, 24)
 """The oldest release of Flower that the tests have run with."""
 _TELEMETRY = ("flwr.common.telemetry", "flwr.supercore.telemetry", "flwr_datasets.common.telemetry")
 _OWN_PACKAGES = ("peer", "bootstrap", "simulations", "panmesh")
