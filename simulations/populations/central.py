@@ -66,6 +66,7 @@ class LearnerClients:
         trained = list(models)
         for i in peers:
             trained[i] = self.learners[i].fit(models[i], t)
+            self.samples[i] = self.learners[i].samples  # a Flower app tells them only now
         return trained
 
     def losses(self, models: Sequence[Vector], peers: Sequence[int], t: int) -> list[list[float]]:
@@ -119,6 +120,7 @@ class ClientsUnderAttack(LearnerClients):
         """Take over clients that have the threat's poisoned data already."""
         super().__init__(clients.learners)
         self._clients, self._plan, self.threat = clients, plan, threat
+        self.samples = clients.samples
 
     def fit(self, models: Models, peers: Sequence[int], t: int) -> Models:
         """Return what peers send: what they trained, or what attackers make of that."""
@@ -244,8 +246,8 @@ class CentralPopulation(Population):
         before = self.models
         trained = self.clients.fit(before, list(tasks), self.t)
         self._trainings.update(tasks.keys())
-        if self._weights is not None:  # a Flower app tells its samples with each training
-            self._weights.update({i: self.clients.learners[i].samples for i in tasks})
+        if self._weights is not None:
+            self._weights.update({i: self.clients.samples[i] for i in tasks})
         return {i: self._arriving(i, before[i], trained[i]) for i in tasks}
 
     def _arriving(self, i: int, before: Vector, trained: Vector) -> Vector | None:
