@@ -32,6 +32,10 @@ _ENDS = (
 """The usual headings of an edge's two ends."""
 _ENDS_OR_NODES = re.compile(r"u v|i j|(node|peer|site|id)[ _]?[1a] \1[ _]?[2b]")
 """Headings that may as well be the names of two nodes."""
+_OF_BARE_FRAME = re.compile(r"\A([,;])0\1(?:1)(?:\1(?:2))?(?=\r?\n0\1)")
+"""The header that pandas writes above an index and columns without names."""
+_AROUND_END = re.compile(r"(?:node[ _]?)?(.+?)(?:[ _]?(?:node|peer|site|id|name))*")
+_INDEX = ("", "id", "index", "edge", "edge_id")
 _ATTRIBUTE = re.compile(r"""\b(\w+)['"]?\s*[:=]\s*(?:np\.\w+\()?['"]?((?:[^\s,;'")}]|,\d)+)""")
 """One of {'latency': 0.2, 'loss': np.float64(0.1)}, as networkx writes them, or latency=0.2."""
 _FIRST_ATTRIBUTE = re.compile(r"""['"]?(\{|\b\w+\s*=|\b(latency|bandwidth|loss|weight)['"]?\s*:)""")
@@ -65,7 +69,8 @@ def read_edge_list(file: Path, n: int | None = None, *, directed: bool = False) 
 
     `n` is the number of peers, if that is known. The edges' attributes are texts. Raises UserError.
     """
-    lines = [*_lines(text_of(file, "the edges", limit=MAX_FILE))]
+    text = text_of(file, "the edges", limit=MAX_FILE)
+    lines = [*_lines(_OF_BARE_FRAME.sub(r"\1source\1target\1weight", text))]
     if (count := _leading_count(lines, n, file)) is not None:
         if n not in (None, count):
             raise UserError(f"{file} begins with {count} nodes, for {n} peers", f"set n = {count}")
@@ -170,7 +175,7 @@ def _leading_count(lines: Sequence[_Line], n: int | None, file: Path) -> int | N
 def _below_header(lines: list[_Line], n: int | None) -> list[_Line]:
     """Return the lines of edges, with the two ends first and named columns as attributes."""
     for place, line in enumerate(lines[:10]):  # a title may stand above the header
-        headings = [cell.lower() for cell in line.cells]
+        headings = [_heading(cell) for cell in line.cells]
         ends = next((pair for pair in _ENDS if set(pair) <= set(headings)), None)
         if ends is not None and _are_new(line, lines[place + 1 :]):
             return [_by_headings(below, headings, ends) for below in lines[place + 1 :]]
@@ -178,7 +183,16 @@ def _below_header(lines: list[_Line], n: int | None) -> list[_Line]:
     if len(lines) < 2 or not _is_header(filled[0], filled[1:], n):
         return filled
     headings = [cell.lower() for cell in lines[0].cells]
-    return [_by_headings(line, headings, [*filter(None, headings)][:2]) for line in lines[1:]]
+    of_ends = [heading for heading in headings if heading not in _INDEX]
+    if len(of_ends) < 2:
+        of_ends = [*filter(None, headings)]
+    return [_by_headings(line, headings, of_ends[:2]) for line in lines[1:]]
+
+
+def _heading(cell: str) -> str:
+    """Return a heading in small letters, and from_node or SourceId as the usual word."""
+    core = _AROUND_END.fullmatch(cell.lower())
+    return core[1] if core and any(core[1] in pair for pair in _ENDS) else cell.lower()
 
 
 def _are_new(line: _Line, below: Sequence[_Line]) -> bool:
@@ -209,7 +223,7 @@ def _by_headings(line: _Line, headings: Sequence[str], ends: Sequence[str]) -> _
     named = {name: cell for name, cell in zip(headings, line.cells, strict=False) if name and cell}
     cells = [named.pop(end) for end in ends if end in named]
     cells += filter(None, line.cells[len(headings) :])
-    values = {name: _with_point(cell) for name, cell in named.items()}
+    values = {name: _with_point(cell) for name, cell in named.items() if name not in _INDEX}
     return line._replace(cells=cells, attributes=values | line.attributes)
 
 

@@ -10,6 +10,10 @@ from simulations.scenarios.spec.edge_lists import read_edge_list
 from simulations.scenarios.spec.scenario import checked, load
 
 PLAIN = [
+    ",0,1\n0,0,1\n1,1,2\n2,1,3\n",
+    "id,u,v\n0,0,1\n1,1,2\n2,1,3\n",
+    "from_node,to_node\na,b\nb,c\nb,d\n",
+    "SourceId,TargetId\na,b\nb,c\nb,d\n",
     "4\n0 1\n1 0\n1 2\n2 1\n1 3\n3 1\n",
     "4 6\n0 1\n1 0\n1 2\n2 1\n1 3\n3 1\n",
     "1 2\n2 3\n2 4\n",
@@ -27,6 +31,7 @@ PLAIN = [
     "0 1 1\n1 2 1.0\n1 3 1\n",
 ]
 WEIGHTED = [
+    ",0,1,2\n0,0,1,0.5\n1,1,2,0.25\n2,1,3,0.1\n",
     "0 1 0.5\n1 2 .25\n1 3 1e-1\n",
     "0 1\t0.5\n1,2 0.25\n1 3 weight=0.1\n",
     "0;1;0,5\n1;2;0,25\n1;3;0,1\n",
