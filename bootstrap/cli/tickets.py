@@ -273,13 +273,14 @@ def invite(
             "Whoever has it can join, by the host's name or by peer --name.\n"
             f"bootstrap revoke {shlex.quote(name.strip())} withdraws it; its devices stay members."
         )
-    module = " --model MODULE:FUNCTION" if directory.plan().model == CUSTOM else ""
+    by_model = {CUSTOM: "--data FILE --model MODULE:FUNCTION", FLOWER: "--flower DIR"}
+    sources = by_model.get(directory.plan().model, "--data FILE")
     if out is not None:
         write_output(out, f"{ticket.text()}\n", mode=OWNER_ONLY)
     print(ticket.text() if out is None else f"wrote {out}")
     print(
         f"This ticket admits {admitted}, within {expires}. Keep it secret.\n{caution}\n"
-        f"On the device: peer --bootstrap {out.name if out else 'TICKET'} --data FILE{module}\n"
+        f"On the device: peer --bootstrap {out.name if out else 'TICKET'} {sources}\n"
         f"The device must reach {' or '.join(map(str, ticket.addresses))}; "
         "bootstrap --advertise HOST changes that.",
         file=sys.stderr,

@@ -24,7 +24,7 @@ from peer.joining.leaving import joins_again
 from peer.joining.preview import Preview
 from peer.metrics.formatting import human_bytes
 from peer.network.security.identity import KEY_FILE, IdentityKey
-from peer.plan.catalog import OWN
+from peer.plan.catalog import FLOWER, OWN
 from peer.plan.tables.common import LEAST_MEMBERS
 from peer.runtime.diagnosis import Finding, Level, check_network, known_plan
 from peer.runtime.floors import Floors
@@ -99,7 +99,8 @@ def _print_what_leaves(settings: PeerSettings, preview: Preview, data: LocalData
     floors = Floors.of(settings)
     parts = [[*what_leaves.member_lines(preview.members, _fingerprint(settings), floors)]]
     if (plan := known_plan(settings, preview)) is not None:
-        parts.append([*what_leaves.content_lines(plan)])
+        as_run = plan.model_copy(update={"model": FLOWER}) if settings.flower else plan
+        parts.append([*what_leaves.content_lines(as_run)])
         parts.append([*what_leaves.name_lines(data)])
         parts.append(what_leaves.promise_lines(plan, floors))
     for lines in filter(None, parts):

@@ -34,9 +34,9 @@ OUTLINE = Outline(
         },
     },
     everyday={
-        "": "--bootstrap --data --state --share",
+        "": "--bootstrap --data --flower --state --share",
         "inspect": "--label --positive --omit --categorical --subject --state",
-        "doctor": "--bootstrap --data --state --share --epsilon",
+        "doctor": "--bootstrap --data --flower --state --share --epsilon",
         "predict": "--state --out --csv --keep --interval --threshold --text",
         "status": "--state --local --json",
         "watch": "--state --local --web",

@@ -555,9 +555,7 @@ def model_in(
     if LAYOUT in checkpoint.local:
         raise UserError(
             f"{state} has the arrays of a Flower app, and only the app's code can use them",
-            either(
-                "write them by peer export --out model.npz", python="write them by export_model"
-            ),
+            "peer export writes them to a .npz or .safetensors file, as does export_model",
         )
     try:
         card = read_card((state / MODEL_CARD).read_bytes(), state / MODEL_CARD)

@@ -309,8 +309,9 @@ class AppLearner(ABC):
         """Let the next evaluation be that of round t, in which it may not have trained."""
 
     @abstractmethod
-    def scores_of(self, tensors: LocalState, t: int) -> tuple[Scores, float]:
-        """Return the scores of another peer's `exported` tensors, and the number of examples."""
+    def scores_of(self, tensors: LocalState, t: int) -> tuple[Scores, float] | None:
+        """Return the scores of another peer's `exported` tensors and the number of examples, if
+        these tensors are a whole model."""
 
     @abstractmethod
     def exported(self, model: Vector, state: LocalState) -> LocalState:

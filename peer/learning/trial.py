@@ -12,7 +12,7 @@ from peer.errors import UserError
 from peer.learning.learner import Learner
 from peer.plan import Plan
 from peer.plan.plan import LEAST_GATED
-from peer.wording import option
+from peer.wording import flag, option
 
 SCALE_HINT = (
     "inputs far from unit scale should be standardised: add "
@@ -20,6 +20,11 @@ SCALE_HINT = (
     + " to the data; a smaller training.lr helps as well"
 )
 """What to do where a loss or a model is not finite, at the start or when training diverges."""
+
+APP_HINT = (
+    "lower the app's learning rate, perhaps by " + flag("run_config") + ", or scale its inputs"
+)
+"""The same for a Flower app."""
 
 MADE_ANEW = (
     "a factory must make the same model every time: let it draw from torch's generator, which is "

@@ -8,8 +8,10 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Protocol
 
 from peer.base.names import printable
+from peer.metrics.app_names import is_an_error
 from peer.metrics.formatting import human_bytes, percent, ratio, significant
 from peer.metrics.verdict import MAX_SCORE
+from peer.plan.catalog import FLOWER
 
 if TYPE_CHECKING:
     from peer.metrics.rows import MetricRow
@@ -184,7 +186,9 @@ def headline_named(name: str, direction: str | None = None) -> Headline:
 
 def headline_of(plan: Plan) -> Headline:
     """Return the metric that a plan names, else the usual one of its task."""
-    return headline_named(plan.task.metric or _DEFAULTS[plan.task.kind], plan.task.direction)
+    name = plan.task.metric or _DEFAULTS[plan.task.kind]
+    by_name = "min" if plan.model == FLOWER and is_an_error(name) else None
+    return headline_named(name, plan.task.direction or by_name)
 
 
 def positive_of(plan: Plan, names: Sequence[str] | None = None) -> str | None:

@@ -12,7 +12,7 @@ import numpy.typing as npt
 from peer.base.files.user_files import user_path
 from peer.errors import UserError
 from peer.learning.learner import Scores, Vector, columns_of
-from peer.learning.trial import SCALE_HINT
+from peer.learning.trial import APP_HINT, SCALE_HINT
 from peer.metrics.headline import ACCURACY, Headline
 from peer.metrics.rows import MetricRow
 
@@ -74,4 +74,5 @@ def check_trained(results: Sequence[Result]) -> None:
     lost = [result.index for result in results if result.untrained]
     if lost:
         peers = f"peer {lost[0]}" if len(lost) == 1 else f"peers {', '.join(map(str, lost))}"
-        raise UserError(f"training diverged in every round of {peers}", SCALE_HINT)
+        hint = APP_HINT if results[0].scores.by_app else SCALE_HINT
+        raise UserError(f"training diverged in every round of {peers}", hint)

@@ -24,12 +24,14 @@ def app_learner(settings: PeerSettings, plan: Plan, index: int) -> Learner:
     if opened is None or opened.plan != plan:
         opened = OpenApp(sources.flower, plan, is_simulated=settings.dealt, first=index)
         sources.scans[OpenApp] = opened
-    has_keys = settings.is_invited or settings.federation is not None
-    learner = opened.learner(index, threads=settings.threads, has_keys=has_keys)
+    meets_strangers = settings.is_invited or settings.federation or settings.insecure
+    is_device = bool(meets_strangers) and not settings.dealt
+    learner = opened.learner(index, threads=settings.threads, is_device=is_device)
     said = opened.introduction(plan.method, None if plan.until == OPEN else plan.last)
     if said not in sources.scans:
         sources.scans[said] = True
         tell(said)
+    opened.warn_of_schedule(plan.last)
     if opened.sets_partition and not settings.dealt:
         log.info("no node config is given: partition-id is %d of %d partitions", index, plan.n)
     if plan.matching.weighting == "uniform" and plan.traits.reads("matching.weighting"):
@@ -41,7 +43,9 @@ def app_learner(settings: PeerSettings, plan: Plan, index: int) -> Learner:
 
 
 def rehearse_app(settings: PeerSettings, plan: Plan | None, index: int) -> str:
-    """Train and evaluate once, keep nothing, and say what was done. Raises UserError."""
+    """Train once and evaluate, keep nothing, and say what was done. Raises UserError."""
     learner = app_learner(settings, plan or Plan(model=FLOWER), index)
-    learner.evaluate(learner.fit(learner.initial(), 1))
+    model = learner.fit(learner.initial(), 1)
+    learner.evaluate(model)
+    learner.train_losses([model], 1)  # it refuses an app whose losses the method cannot use
     return f"it has trained {learner.manifest.size:,} weights on {learner.samples:,} examples"

@@ -46,17 +46,19 @@ def with_last_data(settings: PeerSettings, plan: Plan | None) -> PeerSettings:
 
 
 def _with_last_app(settings: PeerSettings) -> PeerSettings:
-    """Return the settings with the last Flower app, if they name nothing to learn with. A config
-    that they give replaces the last one. Raises UserError for a config without an app."""
+    """Return the settings with the last Flower app, if they name nothing to learn with, and with
+    its configs unless they give others. Raises UserError for a config without an app."""
     last = _last_code(settings.state)
-    if last.flower is None or settings.flower or any(settings.sources.texts):
+    if last.flower is None or any(settings.sources.texts):
         FlowerApp.of(settings.flower, settings.run_config, settings.node_config)
         return settings
+    if settings.flower and settings.flower.resolve() != Path(last.flower.folder):
+        return settings
     recalled = {
-        "flower": Path(last.flower.folder),
+        "flower": settings.flower or Path(last.flower.folder),
         "run_config": settings.run_config or [*last.flower.run_config],
         "node_config": settings.node_config or [*last.flower.node_config],
-        "dealt": last.dealt,
+        "dealt": settings.dealt or last.dealt,
     }
     return settings.model_copy(update=recalled)
 
@@ -106,7 +108,7 @@ def remember_data(settings: PeerSettings, plan: Plan) -> PeerSettings:
     warn_of_columns_let_in(used, plan)
     if used.data != settings.data:
         log.info("reading the data of the last start, %s", used.data)
-    for part in ("model", "task", "train", "flower"):
+    for part in ("model", "task", "train", "flower", "run_config", "node_config"):
         if getattr(used, part) != getattr(settings, part):
             log.info("%s is that of the last start, %s", flag(part), getattr(used, part))
     if used.data is not None or (used.state / REMEMBERED).exists():

@@ -12,7 +12,7 @@ from typing import Any
 from peer.data.dataset.schema import Schema
 from peer.learning.learner import Learner, Manifest, Scores, Vector, columns_of, tensors_of
 from peer.learning.training.budget import Budget, SharedBudget
-from peer.learning.trial import SCALE_HINT
+from peer.learning.trial import APP_HINT, SCALE_HINT
 from peer.metrics.difference import Overall
 from peer.metrics.headline import ACCURACY, headline_of
 from peer.metrics.rows import (
@@ -26,6 +26,7 @@ from peer.metrics.rows import (
 from peer.network.wire.counters import Counters
 from peer.network.wire.messages import Status
 from peer.plan import Plan
+from peer.plan.catalog import FLOWER
 from peer.storage.checkpoint import Checkpoint, PeerState
 from peer.storage.generations import keep_for_rollback
 from peer.storage.journal import Journal
@@ -154,7 +155,7 @@ class Recorder:
             self._name_remedy(t)
         elif not self._hinted:
             self._hinted = True
-            log.warning("hint: %s", SCALE_HINT)
+            log.warning("hint: %s", APP_HINT if self.plan.model == FLOWER else SCALE_HINT)
 
     def _name_remedy(self, t: int) -> None:
         if t < self._next_remedy:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from peer.errors import UserError
-from peer.learning.trial import SCALE_HINT
+from peer.learning.trial import APP_HINT, SCALE_HINT
 
 
 def _print(line: str) -> None:
@@ -33,4 +33,5 @@ def tell_divergence(
         "(diverged in metrics.jsonl)"
     )
     if all(summary.get("untrained_peers") == summary["peers"] for summary in summaries):
-        raise UserError("training diverged in every round of every peer", SCALE_HINT)
+        hint = APP_HINT if "by_app" in summaries[0] else SCALE_HINT
+        raise UserError("training diverged in every round of every peer", hint)

@@ -10,7 +10,8 @@ import numpy as np
 
 from peer.base.flower_app import FlowerApp
 from peer.learning.flower.build import OpenApp
-from peer.learning.flower.running import import_app, import_flower
+from peer.learning.flower.importing import import_app
+from peer.learning.flower.running import import_flower
 from peer.plan import Plan
 
 PROJECT = """
@@ -165,9 +166,9 @@ def calls(app, kind, index):
     return [call for call in noted if (call["kind"], call["partition-id"]) == (kind, index)]
 
 
-def learner_of(app, index=0, *, run_config=None, has_keys=False, **keys):
+def learner_of(app, index=0, *, run_config=None, is_device=False, **keys):
     plan = Plan(n=4, model="flower", **keys)
-    return OpenApp(FlowerApp.of(app, run_config), plan).learner(index, has_keys=has_keys)
+    return OpenApp(FlowerApp.of(app, run_config), plan).learner(index, is_device=is_device)
 
 
 def by_flower(folder, n):
@@ -176,7 +177,7 @@ def by_flower(folder, n):
     from flwr.app import Context, RecordDict
 
     app = FlowerApp.of(folder)
-    server, client = import_app(app)
+    server, client = (own.app for own in import_app(app))
     config = app.whole_run_config()
     nodes = {10 + i: {"partition-id": i, "num-partitions": n} for i in range(n)}
     contexts = {node: Context(1, node, own, RecordDict(), config) for node, own in nodes.items()}

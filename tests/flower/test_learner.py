@@ -9,8 +9,10 @@ import pytest
 from peer.base.logs import collected_warnings
 from peer.errors import StateError, UserError
 from peer.learning.flower.arrays import Layout
-from peer.learning.flower.replies import accuracy_name, loss_name
 from peer.learning.learner import tensors_of
+from peer.metrics.app_names import accuracy_name, loss_name
+from peer.metrics.headline import headline_of
+from peer.plan import Plan
 from tests.flower.apps import calls, learner_of, write_app
 
 METRICS = '"eval_loss": loss, "eval_acc": accuracy'
@@ -94,7 +96,7 @@ def test_noise_never_comes_from_the_seed_that_all_know(tmp_path, secret):
     edits = {"client = ClientApp(mods=[counting])": noise} if secret == "noise" else {}
     app = write_app(tmp_path, edits=edits)
     config = {"jitter": float(secret != "noise")}
-    learners = [learner_of(app, run_config=config, has_keys=secret == "keys") for _ in range(2)]
+    learners = [learner_of(app, run_config=config, is_device=secret == "keys") for _ in range(2)]
     assert np.array_equal(*(own.fit(own.initial(), 1) for own in learners)) == (secret is None)
 
 
@@ -104,6 +106,7 @@ def test_noise_never_comes_from_the_seed_that_all_know(tmp_path, secret):
         (["test_logloss", "accuracy"], "test_logloss", "accuracy"),
         (["kl_loss", "val/loss", "top5_acc", "val/acc"], "val/loss", "val/acc"),
         (["train_loss", "train_acc", "MSE", "accepted"], "MSE", None),
+        (["top5_acc", "acc_class_0", "top1_acc"], None, "top1_acc"),
         (["evalLoss", "acc[0]"], "evalLoss", None),
     ],
 )
@@ -213,3 +216,57 @@ def test_arrays_that_change_their_shape_are_refused(tmp_path):
     learner = learner_of(write_app(tmp_path, edits={"size=5), b]": "size=5), w]"}))
     with pytest.raises(UserError, match=r"'b' as float32\[1\], and returns it as float64\[5\]"):
         learner.fit(learner.initial(), 1)
+
+
+@pytest.mark.parametrize(("name", "is_maximised"), [("eval_loss", False), ("dice", True)])
+def test_a_loss_as_the_headline_is_minimised(name, is_maximised):
+    assert headline_of(Plan(model="flower", task={"metric": name})).maximise == is_maximised
+
+
+@pytest.mark.parametrize(
+    ("seeding", "draw"),
+    [
+        ("np.random.seed(42)", "np.random.rand(5)"),
+        ("import random; random.seed(42)", "np.full(5, random.random())"),
+        ("import torch; torch.manual_seed(42)", "torch.rand(5).numpy()"),
+    ],
+)
+def test_a_seed_that_the_app_sets_on_import_decides(tmp_path, seeding, draw):
+    edits = {"np.linspace(-0.1, 0.1, 5)": draw, "def initial": f"{seeding}\ndef initial"}
+    edits |= {"record(arrays), ": "record(initial()), ", "np.random.normal(size=5)": "0"}
+    learner = learner_of(write_app(tmp_path, edits=edits), is_device=True)
+    found = [learner.initial(), *(learner.fit(learner.initial(), t) for t in (1, 2))]
+    exec(f"{seeding}; expected = {draw}", names := {"np": np})
+    for model in found:
+        np.testing.assert_allclose(model[:5], names["expected"], rtol=1e-6)
+
+
+def test_an_app_that_can_be_imported_only_once_runs_twice(tmp_path):
+    app = write_app(tmp_path, edits={"def initial": "pathlib.Path('once').mkdir()\ndef initial"})
+    assert np.array_equal(learner_of(app).initial(), learner_of(app).initial())
+
+
+def test_a_folder_that_is_named_by_the_time_is_waited_for(tmp_path, monkeypatch):
+    Path("now").write_text("first")
+    monkeypatch.setattr("time.sleep", lambda _: Path("now").write_text("second"))
+    making = "    pathlib.Path(pathlib.Path('now').read_text()).mkdir()\n    Slowing()"
+    app = write_app(tmp_path, edits={"    Slowing()": making})
+    assert np.array_equal(learner_of(app).initial(), learner_of(app).initial())
+    with pytest.raises(UserError, match="FileExistsError"):
+        learner_of(app)
+
+
+def test_an_aggregation_of_the_app_s_own_is_not_dropped_in_silence(tmp_path):
+    edits = {"    def configure": "    def aggregate_train(self): pass\n    def configure"}
+    with collected_warnings() as notes:
+        learner_of(write_app(tmp_path, edits=edits))
+    assert "Slowing.aggregate_train never runs" in notes[0]
+
+
+def test_a_device_without_end_outlives_three_failed_rounds(tmp_path):
+    app = write_app(tmp_path, edits={"    for _ in": "    assert t in (1, 5)\n    for _ in"})
+    learner = learner_of(app, until="open")
+    model = learner.initial()
+    assert [t for t in range(1, 9) if not np.array_equal(learner.fit(model, t), model)] == [1, 5]
+    with pytest.raises(UserError, match="round 9: AssertionError"):
+        learner.fit(model, 9)

@@ -18,6 +18,7 @@ from typer.testing import CliRunner
 import panmesh
 from panmesh import run as _  # noqa: F401 - this import lets `hosted.run` start coordinators
 from peer.base.flower_app import FlowerApp
+from peer.cli.main import app as peer_app
 from peer.errors import UserError
 from peer.plan import Plan
 from peer.plan.methods import METHODS
@@ -97,7 +98,8 @@ def test_a_power_cut_changes_nothing_and_the_app_is_remembered(app, tmp_path, me
     plan = Plan(n=4, rounds=5, method=method, data="own", matching={"k": 1, "l": 2})
     with power_cut(2, tmp_path / "cut"):
         whole = federate(plan, tmp_path / "whole", flower=app, run_config=DRAWN)
-    for before, after in zip(whole, federate(plan, tmp_path / "cut"), strict=True):
+    again = {"flower": app} if method == "cfl" else {}
+    for before, after in zip(whole, federate(plan, tmp_path / "cut", **again), strict=True):
         assert np.array_equal(before.model, after.model)
         assert after.scores.metrics["train_calls"] == 5
 
@@ -231,3 +233,20 @@ def test_the_app_of_the_guide_runs_by_its_commands():
     for line in blocks["console"].splitlines():
         simulate(*shlex.split(line)[2:])
     assert json.loads(Path("runs/my-app-panm-grad/summary.json").read_bytes())["score_mean"] > 0.8
+
+
+def test_layers_in_the_state_leave_no_common_score(tmp_path):
+    edits = {
+        "    arrays, count =": "    context.state['head'] = ArrayRecord([b])\n    arrays, count ="
+    }
+    result = panmesh.simulate_topology(nx.cycle_graph(4), flower=write_app(tmp_path, edits=edits))
+    assert (result.summary[0]["common_mean"], result.rows[-1]["round"]) == (None, 4)
+
+
+def test_the_doctor_tries_the_app_and_names_its_metrics_as_leaving(tmp_path):
+    app = write_app(tmp_path, edits={"def trained(": 'SCHEDULED = "rounds"\ndef trained('})
+    Path("plan.toml").write_text('n = 2\ndata = "own"\n')
+    words = ["doctor", "--plan", "plan.toml", "--index", "1", "--flower", str(app)]
+    printed = " ".join(CliRunner().invoke(peer_app, words).output.split())
+    for said in ("6 weights on 50 examples", "every metric", "longer than the app's rounds = 4"):
+        assert said in printed

@@ -45,6 +45,11 @@ class Layout:
         for name, own in arrays.items():
             if own.dtype.kind not in "fiub" or own.dtype.itemsize > 8:
                 raise UserError(f"the app's array {name!r} has the type {own.dtype}", NEEDS_WEIGHTS)
+            if not np.isfinite(own).all():
+                raise UserError(
+                    f"the app's initial array {name!r} is not finite, so it cannot be averaged",
+                    "leave a constant out of the arrays, in torch by persistent=False",
+                )
         statistics = _statistics(arrays)
         slots = (Slot(n, own.shape, own.dtype.name, n in statistics) for n, own in arrays.items())
         return cls(tuple(slots))

@@ -64,3 +64,8 @@ class Node:
         content = RecordDict({"getparametersins.config": ConfigRecord()})
         message = Message(content, FIRST_NODE + self.index, "get_parameters", group_id="0")
         return weights_in(self.answer(message, b"")[0])
+
+
+def holds_arrays(state: bytes) -> bool:
+    """Tell whether a stored `context.state` has arrays, such as personal layers."""
+    return bool(recorddict_from_proto(StoredRecords.FromString(state)).array_records)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import math
 from typing import Any, NamedTuple
 
@@ -15,21 +16,30 @@ from peer.base.rng import Purpose, integer_seed
 from peer.errors import StateError, UserError
 from peer.learning.flower import replies
 from peer.learning.flower.arrays import Layout
-from peer.learning.flower.client import Node, NotImplementedByAppError
+from peer.learning.flower.client import Node, NotImplementedByAppError, holds_arrays
 from peer.learning.flower.instructions import EVALUATE, TRAIN
-from peer.learning.flower.running import seeded
+from peer.learning.flower.running import Generators, seeded
 from peer.learning.flower.server import ServerSide
 from peer.learning.learner import STEP, AppLearner, LocalState, Scores, Vector
+from peer.metrics.app_names import accuracy_name, is_of_training, loss_name
 from peer.metrics.headline import headline_of
 from peer.metrics.rows import MetricRow
 from peer.plan import Plan
 from peer.wording import flag
 
+log = logging.getLogger(__name__)
+
+FAILED_ROUNDS = 3
+"""[choice] A device that learns without end outlives a failing app for so many rounds in a row."""
 _CONTEXT, _FACTS = f"{STEP}flower.context", f"{STEP}flower.facts"
 _MOST_SAMPLES = 2**40
 _COLUMNS = {*MetricRow.model_fields, "round", "node", "graph", "method", "seed"}
 """Names that exported tables use already."""
 _WITHOUT_LOSSES = "take a method that needs no losses, such as panm-grad, cfl or fedavg"
+
+
+class _SkippedError(Exception):
+    """A call has failed, and the peer goes on without its reply."""
 
 
 class _Facts(BaseModel):
@@ -56,15 +66,25 @@ class FlowerLearner(AppLearner):
 
     `samples` is the `num-examples` of the last training, and 1 before the first. With
     `has_secret_draws`, a training is seeded by the system, so that nobody can repeat its noise.
+    Each call begins with the `own_generators` that the app has seeded on import, as in a process
+    of its own; a split of its data may rest on that.
     """
 
     def __init__(
-        self, node: Node, server: ServerSide, plan: Plan, *, has_secret_draws: bool
+        self,
+        node: Node,
+        server: ServerSide,
+        plan: Plan,
+        *,
+        has_secret_draws: bool,
+        own_generators: Generators,
     ) -> None:
         self._node = node
         self._server = server
         self._plan = plan
         self._has_secret_draws = has_secret_draws
+        self._own_generators = own_generators
+        self._failed_in: dict[str, set[int]] = {}  # by kind of message, since its last success
         self._layout = Layout.of(server.initial)
         self.manifest = self._layout.manifest
         self._facts = _Facts()
@@ -85,7 +105,12 @@ class FlowerLearner(AppLearner):
         if self._before_training[0] != t:
             self._before_training = t, self._kept
         self._kept = self._before_training[1]
-        content, context = self._ask(TRAIN, model, t)
+        try:
+            content, context = self._ask(TRAIN, model, t)
+        except _SkippedError:
+            self._facts.samples = 1
+            self._facts.of_training = {}
+            return model.copy()
         arrays = self._layout.matched(replies.weights_in(content))
         local = {name: arrays[name].astype(own.dtype) for name, own in self._kept.local.items()}
         self._kept = _Kept(context, local)
@@ -93,7 +118,7 @@ class FlowerLearner(AppLearner):
         self._facts.t = t
         self._facts.samples = self._as_samples(weight)
         self._facts.of_training = {
-            name if replies.is_of_training(name) else f"train_{name}": value
+            name if is_of_training(name) else f"train_{name}": value
             for name, value in metrics.items()
         }
         with np.errstate(over="ignore"):  # the round deals with a model that has diverged
@@ -120,10 +145,13 @@ class FlowerLearner(AppLearner):
         return self.train_losses(models, self._facts.t)
 
     def _loss_to_choose_by(self, model: Vector, t: int) -> float:
-        metrics, _, _ = self._evaluation(model, t)
+        try:
+            metrics, _, _ = self._evaluation(model, t)
+        except _SkippedError:
+            return math.inf
         traits = self._plan.traits
         is_needed = traits.chooses_by_loss or traits.gate or self._plan.gated
-        if (name := replies.loss_name(metrics)) is not None:
+        if (name := loss_name(metrics)) is not None:
             if metrics[name] < 0 and is_needed:
                 raise UserError(
                     f"{self._plan.method} compares ratios of losses, and the app's {name} is "
@@ -148,18 +176,24 @@ class FlowerLearner(AppLearner):
 
     def evaluate(self, model: Vector) -> Scores:
         """Return the app's metrics of `model` [e], with those of the last training."""
-        metrics, _, context = self._evaluation(model, self._facts.t)
+        try:
+            metrics, _, context = self._evaluation(model, self._facts.t)
+        except _SkippedError:
+            return self._scores({})
         self._kept = self._kept._replace(context=context)
         scores = self._scores(metrics | self._facts.of_training)
-        known = [*(["loss"] if replies.loss_name(metrics) else []), *scores.metrics]
+        known = [*(["loss"] if loss_name(metrics) else []), *scores.metrics]
         if not metrics:
             warn_once("the app's ClientApp evaluates nothing, so the peers have no test scores")
         elif self._before_training[0] and (wanted := headline_of(self._plan).name) not in known:
             warn_once(f"the app reports no {wanted}; the plan's task.metric may be {shown(known)}")
         return scores
 
-    def scores_of(self, tensors: LocalState, t: int) -> tuple[Scores, float]:
-        """Return the scores of another peer's arrays, and the number of examples."""
+    def scores_of(self, tensors: LocalState, t: int) -> tuple[Scores, float] | None:
+        """Return the scores of another peer's arrays, and the number of examples. None if this
+        peer's state has arrays: its own layers might answer in their place."""
+        if holds_arrays(self._kept.context):
+            return None
         metrics, examples, _ = self._evaluation(self.manifest.flatten(tensors), t)
         return self._scores(metrics), examples or 1
 
@@ -169,16 +203,18 @@ class FlowerLearner(AppLearner):
             for name, value in metrics.items()
             if name not in ("accuracy", "loss")
         }
-        loss = replies.loss_name(metrics)
+        loss = loss_name(metrics)
         scores = Scores(self._accuracy(metrics), metrics[loss] if loss else math.nan, named=named)
         scores.by_app = "optimistic" if self._facts.has_chosen_by_loss else "fair"
         return scores
 
     def _accuracy(self, metrics: dict[str, float]) -> float | None:
-        name = replies.accuracy_name(metrics)
+        name = accuracy_name(metrics)
         if name is None or not 0 <= metrics[name] <= 100:
             return None
-        self._facts.counts_in_percent |= metrics[name] > 1.001
+        if metrics[name] > 1.001:
+            self._facts.counts_in_percent = True
+            warn_once(f"the app's {name} exceeds 1, so it is read as percent from now on")
         return min(1.0, metrics[name] / (100 if self._facts.counts_in_percent else 1))
 
     def _evaluation(self, model: Vector, t: int) -> tuple[dict[str, float], float | None, bytes]:
@@ -194,8 +230,19 @@ class FlowerLearner(AppLearner):
         arrays = self._layout.arrays(model, self._kept.local)
         message = self._server.instructions.of(kind, index, t).message(arrays, index, t)
         seed = integer_seed(self._plan.seed, Purpose.BATCHES, index=index, t=t)
-        with seeded(None if self._has_secret_draws else seed):
-            return self._node.answer(message, self._kept.context)
+        try:
+            with seeded(None if self._has_secret_draws else seed, self._own_generators):
+                answer = self._node.answer(message, self._kept.context)
+        except UserError as error:
+            if self._plan.until is None or kind not in self._failed_in:
+                raise
+            self._failed_in[kind].add(t)
+            if len(self._failed_in[kind]) > FAILED_ROUNDS:
+                raise
+            log.error("%s; the round goes on without that", error.message)
+            raise _SkippedError from None
+        self._failed_in[kind] = set()
+        return answer
 
     def predict(self, model: Vector, inputs: npt.NDArray[Any]) -> npt.NDArray[Any]:  # noqa: ARG002
         """Raise UserError: Flower has no message for it."""

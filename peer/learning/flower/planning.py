@@ -12,6 +12,7 @@ from peer.base.logs import warn_once
 from peer.base.progress import tell
 from peer.errors import UserError
 from peer.learning.flower.build import OpenApp
+from peer.metrics.app_names import is_of_training
 from peer.plan import Plan
 from peer.plan.catalog import FLOWER, OWN
 from peer.plan.module_settings import app_weighting
@@ -51,7 +52,13 @@ def app_changes(app: FlowerApp, stated: Mapping[str, Any], *, method: str | None
         warn_once("the plan's partition changes no data: a Flower app divides its own")
     if "task.metric" not in stated and (metric := _headline(opened)) is not None:
         changes["task.metric"] = metric
-    if method is not None:
+        if metric not in ("accuracy", "loss") and "task.direction" not in stated:
+            warn_once(
+                f"the app reports no accuracy or loss, so peers are judged by its {metric}, where "
+                "more is better; the plan's task.metric and task.direction can change that"
+            )
+    if method is not None and isinstance(changes["rounds"], int):
+        opened.warn_of_schedule(changes["rounds"])
         tell(opened.introduction(method, changes["rounds"]))
     return changes
 
@@ -67,4 +74,5 @@ def _headline(opened: OpenApp) -> str | None:
         return "accuracy"
     if not math.isnan(scores.loss):
         return "loss"
-    return next((name for name in scores.named if re.match(METRIC_NAME, name)), None)
+    tested = (name for name in scores.named if not is_of_training(name))
+    return next((name for name in tested if re.match(METRIC_NAME, name)), None)

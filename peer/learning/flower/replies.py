@@ -2,21 +2,18 @@
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 from peer.base.names import printable
 from peer.errors import UserError
 from peer.learning.flower.arrays import NEEDS_WEIGHTS
 from peer.learning.learner import LocalState
+from peer.metrics.app_names import accuracy_name, loss_name
 
 WEIGHT = "num-examples"
 MOST_METRICS = 32
 """[choice] Of each reply. They go into every row, and to every observer."""
-_LOSSES = (r"\w*loss", "mse|rmse|mae|nll|perplexity|error")
-_PLAIN_WORDS = {"eval", "evaluate", "evaluation", "test", "val", "valid", "validation", "total"}
-_TRAINING = {"train", "training", "fit"}
 
 
 def arrays_in(record: Mapping[str, Any]) -> LocalState:
@@ -65,33 +62,3 @@ def metrics_in(content: Any, weight_key: str) -> tuple[dict[str, float], float |
     names = dict.fromkeys(filter(None, (accuracy_name(found), loss_name(found), *found)))
     kept = {printable(name, 64): found[name] for name in [*names][:MOST_METRICS]}
     return kept, weights[0] if weights else None
-
-
-def loss_name(names: Iterable[str]) -> str | None:
-    """Return which of an evaluation's metrics is its loss: loss, eval_loss, test_logloss, mse."""
-    return _plainest(names, _LOSSES[0]) or _plainest(names, _LOSSES[1])
-
-
-def accuracy_name(names: Iterable[str]) -> str | None:
-    """Return which of an evaluation's metrics is its accuracy: accuracy, eval_acc, val/acc."""
-    return _plainest(names, "acc|accuracy")
-
-
-def is_of_training(name: str) -> bool:
-    """Tell whether a metric's name says that it is measured on the training data."""
-    return not _TRAINING.isdisjoint(_words(name))
-
-
-def _plainest(names: Iterable[str], pattern: str) -> str | None:
-    """Return the name with such a word and the fewest others, so val_loss and not kl_loss."""
-    fitting = [
-        name
-        for name in names
-        if not (is_of_training(name) or name.endswith("]"))
-        and any(re.fullmatch(pattern, word) for word in _words(name))
-    ]
-    return min(fitting, key=lambda name: len(_words(name) - _PLAIN_WORDS), default=None)
-
-
-def _words(name: str) -> set[str]:
-    return set(re.findall("[a-z]+", re.sub("([a-z])([A-Z])", r"\1 \2", name).lower()))

@@ -168,6 +168,14 @@ class _Listener:
                 )
             if "FedXgb" in names:
                 raise UserError("the app learns trees, which cannot be averaged", NEEDS_WEIGHTS)
+            for name in ("aggregate_train", "aggregate_fit"):
+                if not getattr(getattr(strategy, name, None), "__module__", "flwr.").startswith(
+                    "flwr."
+                ):
+                    warn_once(
+                        f"{type(strategy).__name__}.{name} never runs: peers take the arrays of a "
+                        "reply as the whole trained model, and no config can depend on replies"
+                    )
             for key, least in vars(strategy).items():
                 if key.startswith("min_") and key.endswith(("nodes", "clients")):
                     self.grid.nodes = max(self.grid.nodes, int(least))
@@ -211,7 +219,7 @@ def server_side(
         if heard.is_legacy:
             return _of_legacy(heard, seed, ask_client)
     if not heard.grid.sent.get(TRAIN):
-        raise UserError("the app's ServerApp asks nobody to train", NEEDS_WEIGHTS)
+        raise UserError("the app's ServerApp asks nobody to train", "let it run at least one round")
     return _of_messages(heard, seed)
 
 
@@ -224,8 +232,9 @@ def _of_messages(heard: _Listener, seed: int) -> ServerSide:
     configs = {k: heard.arguments.get(f"{k}_config", ConfigRecord()) for k in (TRAIN, EVALUATE)}
     if not has_configs:
         warn_once(
-            "the app's ServerApp has a loop of its own, so every round gets the config of the "
-            "first, with its round counted on; a Strategy would be asked in every round"
+            "the app's ServerApp has a loop of its own, so every training and evaluation gets the "
+            "config of its first message, with the round counted on; a Strategy would be asked for "
+            "each"
         )
 
     def configure(kind: str, t: int) -> Iterable[Message]:

@@ -15,6 +15,7 @@ from peer.network.wire.messages import (
     TellCondition,
 )
 from peer.plan import Plan
+from peer.plan.catalog import FLOWER
 from peer.plan.safety import GROUPS_REVEAL
 
 MASKED = "masked-sum"
@@ -106,6 +107,8 @@ def contents_of(plan: Plan) -> dict[str, Content]:
 
 
 def _columns(plan: Plan) -> str:
+    if plan.model == FLOWER:
+        return "nothing, since only the app reads the data"
     if plan.has_noise or plan.encoding.columns or plan.start:
         return "the names of the columns and classes that it uses"
     names = "the names and kinds of its columns, and the names of its categories and classes"
@@ -120,6 +123,8 @@ def _progress(plan: Plan) -> str:
     if plan.finds_groups:
         rounds += ", who is in which group and how the groups differ"
         rounds += ", how well each group's models suit this site" * (not plan.hides_scores)
+    if plan.model == FLOWER and not plan.hides_scores:
+        return f"{rounds}, and every metric that the app reports of training and evaluation"
     if not plan.hides_scores:
         return f"{rounds}, its scores on its test rows, and its verdict"
     return (

@@ -22,11 +22,12 @@ from peer.base.flower_app import FlowerApp, GivenConfig
 from peer.compute.surroundings import plain_torch
 from peer.data.pretrained.base import planned_model
 from peer.errors import UserError
+from peer.learning.flower.build import OpenApp
 from peer.learning.flower.planning import app_changes
 from peer.learning.task_check import task_kind
 from peer.learning.training.tasks import Task
 from peer.plan import Plan
-from peer.plan.catalog import CUSTOM, MODELS, OWN
+from peer.plan.catalog import CUSTOM, FLOWER, MODELS, OWN
 from peer.runtime.python.calls import python_call
 from peer.runtime.python.objects import DATA_OPTIONS, checked_device, sources_of
 from peer.runtime.python.progress import call_progress
@@ -117,6 +118,9 @@ def simulate_topology(
             hint = f"did you mean {near[0]}?" if near else "keys of the plan go into plan={...}"
             raise UserError(f"there is no argument {unknown[0]}", hint)
         rounds = arguments.rounds_of(plan)
+        app = FlowerApp.of(flower, run_config, node_config)
+        if app is not None and "rounds" not in arguments.keys_of(plan):
+            rounds = OpenApp(app, Plan(n=2, model=FLOWER)).server.rounds or rounds
         named = named_graphs(graphs, rounds)
         scripts = arguments.events_by_graph(events, named)
         variants = _variants(methods, seeds, len(named))
@@ -131,7 +135,7 @@ def simulate_topology(
         sources = sources_of(data, options, model=model, task=task, step=train)
         if sources.texts.model is not None:
             changes["model"] = planned_model(sources.texts.model) or CUSTOM
-        if (app := FlowerApp.of(flower, run_config, node_config)) is not None:
+        if app is not None:
             sources = sources.with_flower(app)
             stated = {"data": OWN, **arguments.keys_of(plan)}
             stated |= {"n": len(named[0].nodes), "rounds": rounds}

@@ -61,14 +61,17 @@ class AppLearning:
             if own.t == self._last_rounds.get(own.index, self._plan.rounds):
                 own.common = self._commonly(own)
 
-    def _commonly(self, own: Judgement) -> Scores:
+    def _commonly(self, own: Judgement) -> Scores | None:
         """Return the mean of a model's scores at the peers of its cluster, by their examples."""
         plan = self._plan
         alike = [i for i in range(plan.n) if plan.cluster_of(i) == plan.cluster_of(own.index)]
         drawn = generator(plan.seed, Purpose.TEST_SPLIT).permutation(alike)[:COMMON_PEERS]
         arrays = tensors_of(self.learners[own.index], own.model)
         apps = (app_in(self.learners[i]) for i in sorted(drawn))
-        scores, weights = zip(*(app.scores_of(arrays, own.t) for app in apps if app), strict=True)
+        found = [app.scores_of(arrays, own.t) for app in apps if app]
+        if None in found:
+            return None
+        scores, weights = zip(*filter(None, found), strict=True)
         means = {
             name: float(np.average(values, weights=weights))
             for name in scores[0].metrics

@@ -1,0 +1,111 @@
+"""Imports an app for a run, and finds out which generators it seeds by itself."""
+
+from __future__ import annotations
+
+import importlib
+import sys
+from contextlib import suppress
+from operator import attrgetter
+from pathlib import Path
+from types import ModuleType
+from typing import Any, NamedTuple
+
+from peer.base.flower_app import FlowerApp
+from peer.base.logs import warn_once
+from peer.base.user_code import first_line
+from peer.errors import UserError
+from peer.learning.flower.running import Generators, app_errors, generator_states, seeded
+
+_OWN_PACKAGES = ("peer", "bootstrap", "simulations", "panmesh")
+_last_import: dict[str, set[str]] = {}
+"""The folder of the last app, and the modules that were there before it was imported."""
+_imported: set[tuple[str, bytes]] = set()
+"""The folder and the code of each app whose import has succeeded."""
+
+
+class Component(NamedTuple):
+    """A ServerApp or a ClientApp, with the generators as its import has left them."""
+
+    app: Any
+    generators: Generators
+
+
+def import_app(app: FlowerApp, seed: int = 0) -> list[Component]:
+    """Return the ServerApp and the ClientApp, with only the generators that the app has seeded.
+
+    What else it draws on import follows the `seed`. An import that touches a generator is repeated
+    under another seed, which tells the two apart. Raises UserError.
+    """
+    with seeded(seed + 1):
+        untouched = generator_states()
+        trial = _import_anew(app)
+    if trial[-1].generators == untouched:
+        return [Component(own.app, {}) for own in trial]
+    with seeded(seed):
+        found = _import_anew(app)
+    return [
+        Component(own, {name: now for name, now in states.items() if now == before.get(name)})
+        for (own, states), (_, before) in zip(found, trial, strict=True)
+    ]
+
+
+def _import_anew(app: FlowerApp) -> list[Component]:
+    """Apps keep their partitions in global variables, which would be wrong for the next run's
+    number of peers. Modules that the user's program has imported before stay as they are."""
+    was_last = app.folder in _last_import
+    forgotten = _forget_last_app()
+    _last_import[app.folder] = set(sys.modules)
+    sys.path.insert(0, app.folder)
+    importlib.invalidate_caches()
+    try:
+        found = _components(app)
+    except UserError as error:
+        if not was_last or (app.folder, app.code) not in _imported:
+            raise
+        # Some calls, such as torch.set_num_interop_threads, work only once in a process.
+        cause = first_line(error.__cause__ or error)
+        warn_once(f"the app can be imported only once, so runs share its global variables: {cause}")
+        sys.modules.update(forgotten)
+        found = _components(app)
+    _imported.add((app.folder, app.code))
+    return found
+
+
+def _components(app: FlowerApp) -> list[Component]:
+    found = []
+    for component in ("serverapp", "clientapp"):
+        module, _, attribute = app.component(component).partition(":")
+        package = module.partition(".")[0]
+        is_here = any(Path(app.folder, name).exists() for name in (package, f"{package}.py"))
+        if is_here and package in sys.modules and not _is_in(package, app.folder):
+            raise UserError(
+                f"this program has imported another {package} than the Flower app's",
+                "rename the app's package",
+            )
+        with app_errors(f"cannot import the {component} of {app.name}"):
+            own = attrgetter(attribute)(importlib.import_module(module))
+        found.append(Component(own, generator_states()))
+    return found
+
+
+def _forget_last_app() -> dict[str, ModuleType]:
+    if not _last_import:
+        return {}
+    folder, before = _last_import.popitem()
+    new = sys.modules.keys() - before
+    packages = {name for name in new if "." not in name and _is_in(name, folder)}
+    packages.difference_update(_OWN_PACKAGES)
+    with suppress(ValueError):
+        sys.path.remove(folder)
+    return {name: sys.modules.pop(name) for name in new if name.partition(".")[0] in packages}
+
+
+def _is_in(package: str, folder: str) -> bool:
+    """Tell whether an imported package lies directly in a folder, and not in a .venv below it."""
+    spec = getattr(sys.modules[package], "__spec__", None)
+    places = [] if spec is None else spec.submodule_search_locations or [spec.origin]
+    return any(Path(place).parent.resolve() == Path(folder) for place in places if _is_path(place))
+
+
+def _is_path(place: str | None) -> bool:
+    return place not in (None, "built-in", "frozen")
