@@ -34,7 +34,7 @@ OUTLINE = Outline(
         },
     },
     everyday={
-        "": "--bootstrap --data --flower --state --share",
+        "": "--bootstrap --data --state --share",
         "inspect": "--label --positive --omit --categorical --subject --state",
         "doctor": "--bootstrap --data --flower --state --share --epsilon",
         "predict": "--state --out --csv --keep --interval --threshold --text",

@@ -22,7 +22,10 @@ _INSPECT = "write peer inspect FILE --label COLUMN, or peer inspect --state DIR"
 _OF_DATA = ("data", "model", "task", "imports", "dealt", "share", "epsilon", "members")
 _OF_JOINING = ("bootstrap", "state", "listen", "federation", "plan", "index", "peer")
 _OF_BROKER = ("mqtt", "mqtt_ca", "mqtt_password_file")
-DoctorFlags = Annotated[Flags, setting_flags(*_OF_DATA, *_OF_JOINING, *_OF_BROKER, "secret_file")]
+_OF_APP = ("flower", "run_config", "node_config")
+DoctorFlags = Annotated[
+    Flags, setting_flags(*_OF_DATA, *_OF_APP, *_OF_JOINING, *_OF_BROKER, "secret_file")
+]
 
 
 def health(
