@@ -110,6 +110,10 @@ class Registry:
         self.hold(record, now)
         self._holders[record.peer].announced = True
 
+    def differs(self, record: PeerRecord) -> bool:
+        """Tell whether a peer has another schema or model than the federation so far."""
+        return record.schema_digest not in ("", self.schema) or record.model != self._model
+
     def withdraw(self, peer: str) -> None:
         """Note that a holder has no model any more: it binds nobody to the one it announced."""
         self._holders[peer].announced = False

@@ -211,8 +211,8 @@ class Peers:
         """Take in what a peer says of itself. Raises RefusedError."""
         record = said.record
         self._check_own(sender, said)
-        if record.schema_digest not in ("", self.registry.schema):
-            # Only a finished round stores a schema, so these could not give theirs to anybody.
+        if self.registry.differs(record):
+            # Only a finished round stores schema and model, so these have nothing to lose.
             for peer, index in self.registry.holders().items():
                 if self.devices.ended_before_learning(index):
                     self.registry.withdraw(peer)

@@ -54,3 +54,16 @@ async def test_devices_join_crash_and_follow_a_change(tmp_path, method, model):
 
         world.change()
         await world.until(lambda: first.generation == 2 and first.has_model, 9000)
+
+
+@pytest.mark.parametrize("method", ["panm-grad", "cfl"])
+@simulated
+async def test_a_first_device_with_the_wrong_app_binds_nobody_once_it_has_stopped(tmp_path, method):
+    wrong = write_app(tmp_path / "wrong", edits={"np.zeros(1,": "np.zeros(2,"})
+    async with World(tmp_path, model="flower", method=method, roles=TablePlan()) as world:
+        first = join(world, wrong, 0)
+        await world.wait(20)
+        await first.stop()
+        others = [join(world, write_app(tmp_path), place) for place in (1, 2)]
+        await world.until(lambda: all(site.has_model for site in others))
+        assert all(site.row.accuracy > 0.8 for site in others)

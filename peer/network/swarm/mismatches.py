@@ -51,8 +51,8 @@ MISFITS = {
 }
 MISFIT_HINT = "plan, model and index must fit those of the federation"
 MODEL_HINT = (
-    "give it the members' module and classes; another kind of processor can join once a member "
-    "runs release 0.6.0 or later"
+    "give it the members' module and classes, or their Flower app and run config; another kind "
+    "of processor can join once a member runs release 0.6.0 or later"
 )
 _SCHEMA_HINT = (
     "column names, class names, image size and colour mode, vocabulary and scale must be the same "

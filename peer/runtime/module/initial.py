@@ -94,6 +94,11 @@ class InitialWeights:
             alive = (update.record for update in known.updates if update.state is State.ALIVE)
             members = [record for record in alive if record.model not in ("", self.digest)]
             self._refusals[address] += 1
+            if is_node and not members and self._refusals[address] == 1:
+                log.warning(
+                    "the federation has another model or other initial weights than this device; "
+                    "waiting for a member to compare them with"
+                )
             for member in members:
                 defers = not is_node and self._refusals[address] <= _DEFERRALS
                 await self._take_from(member, defers=defers and self.digest < member.model)
