@@ -119,6 +119,15 @@ class FlowerApp:
                 )
         return own | given
 
+    @property
+    def summary(self) -> dict[str, Any]:
+        """What the summary of a simulation notes of the app, since its plan says nothing of it."""
+        configs = {
+            "run_config": self.whole_run_config(),
+            "node_config": config_of(self.node_config),
+        }
+        return {"flower": {"app": self.name, **configs}}
+
     @cached_property
     def code(self) -> bytes:
         """Its pyproject.toml and its Python files, joined. Raises UserError."""

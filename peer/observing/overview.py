@@ -23,6 +23,7 @@ from peer.metrics.headline import positive_of, row_cells
 from peer.observing.federation_log import Event, FederationLog
 from peer.observing.findings import PAUSED
 from peer.observing.presence import FORMER, GONE, Presence
+from peer.plan.catalog import FLOWER
 from peer.plan.tables.common import LEAST_MEMBERS
 
 MOST_PROBLEMS = 8
@@ -116,7 +117,10 @@ def health_cells(log: FederationLog, index: int) -> dict[str, str]:
     """Return a peer's line of a table; a dash where there is nothing."""
     seen, cells = log.sighting(index), row_cells(log.plan, log.last(index))
     is_usable = shows_score(log, index)
-    mark = app_text.mark(row.by_app) if (row := log.last(index)) and seen.score is not None else ""
+    by_app = row.by_app if (row := log.last(index)) else None
+    if row is None and log.plan.model == FLOWER:  # the node knows a score, but not its mark
+        by_app = "optimistic" if log.plan.traits.chooses_by_loss or log.plan.gated else "fair"
+    mark = "" if seen.score is None else app_text.mark(by_app)
     return {
         "peer": site_name(log.plan, index),
         "state": seen.word,

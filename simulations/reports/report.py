@@ -127,6 +127,8 @@ def _report_run(run: Path, animate: bool) -> list[Path]:
     if not summary:
         summary = summarise(stated, rows, topology, wall_s=rows[-1].time - rows[0].time)
     notes += app_text.summary_lines(summary)
+    if "by_app" in summary:
+        notes.append("The Flower app has set the rate, batches and epochs, whatever the plan says.")
     if attackers := sorted({row.index for row in rows if row.attacker}):
         names = ", ".join(map(str, attackers))
         notes.append(f"Peers {names} attack ({summary.get('attack', '')}); figures are of others.")

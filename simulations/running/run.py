@@ -205,7 +205,8 @@ def run_processes(
         federation.on_present = view.present
         with keeping_rounds(federation, out), view, federation:
             federation.wait(time_allowed(plan), on_row=tell)
-    return federation.collect(out, extra=extra)
+    of_app = inputs.flower.summary if inputs.flower else {}
+    return federation.collect(out, extra={**of_app, **(extra or {})})
 
 
 @contextmanager
@@ -271,6 +272,7 @@ def run_population(
                 writer.write_model(i, population.tensors(i, model), marks)
         extra: dict[str, Any] = {**traffic(plan, last), "products": compute.precision}
         extra |= making.crossing
+        extra |= compute.flower.summary if compute.flower else {}
         if threat is not None:
             extra |= {"attack": threat.label, "attackers": attackers, "chosen": chosen.share}
             extra |= _harm(plan, threat, population, compute)

@@ -111,6 +111,7 @@ def run_scenario(
             **_honest(scenario.plan, [*last.values()]),
             **_agreement(federation, [*last.values()]),
         }
+        extra |= compute.flower.summary if compute.flower else {}
         origin = {"compute": compute.label(plan), "graph": graph_digest(scenario)}
         extra |= {key: value for key, value in origin.items() if value}
         return writer.write_summary(wall_s=time.monotonic() - began, extra=extra)
@@ -232,6 +233,7 @@ def run_real(
     extra = {
         "real_s": round(max(row.time for row in rows), 3),
         **_honest(scenario.plan, final_rows(rows)),
+        **(inputs.flower.summary if inputs.flower else {}),
     }
     write_json(out / SUMMARY, summary | extra)
     write_atomically(out / SCENARIO, scenario.to_toml())

@@ -130,6 +130,7 @@ def test_an_app_without_accuracy_is_judged_by_its_loss(tmp_path):
     printed = simulate("run", "demo", "--flower", app, "--rounds", 2, "--out", "run")
     summary = json.loads(Path("run/summary.json").read_bytes())
     assert (summary["metric"], summary["dataset"], summary["precision"]) == ("loss", "own", None)
+    assert summary["flower"]["run_config"]["optimiser.lr"] == 0.5
     assert "eval_loss" in printed
     assert "train_calls 2" in Path("run/report.html").read_text(encoding="utf-8")
 

@@ -121,7 +121,7 @@ class OpenApp:
         text = f"Flower app {self.app.name}: {method} takes the place of its {self.server.strategy}"
         if self.server.rounds not in (None, rounds):
             text += f", for {rounds or 'open'} rounds instead of its {self.server.rounds}"
-        return f"{text}. The app decides on data, model and training."
+        return f"{text}. Its ClientApp trains and evaluates; no central evaluation runs."
 
 
 def _in_turn(listen: Callable[[], ServerSide]) -> ServerSide:

@@ -69,6 +69,10 @@ def hosted_for(plan: Any, arguments: Mapping[str, Any]) -> Iterator[Hosted]:
             plan = with_site_column(plan, settings)
             settings = PeerSettings.gather(config=None, **given, index=0, replicas=_size(plan))
         if plan is None:
+            joins = settings.bootstrap or settings.is_invited or settings.plan or settings.mqtt
+            if settings.flower and not joins:
+                hint = 'give a plan, as in run({"n": 8}, flower=...), or a ticket as bootstrap'
+                raise UserError("no federation to run or to join", hint)
             settings.check()
         else:
             warn_of_choice(plan)

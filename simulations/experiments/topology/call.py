@@ -19,6 +19,7 @@ from typing import Any, NamedTuple
 import networkx as nx
 
 from peer.base.flower_app import FlowerApp, GivenConfig
+from peer.base.user_code import takes
 from peer.compute.surroundings import plain_torch
 from peer.data.pretrained.base import planned_model
 from peer.errors import UserError
@@ -29,7 +30,7 @@ from peer.learning.training.tasks import Task
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM, FLOWER, MODELS, OWN
 from peer.runtime.python.calls import python_call
-from peer.runtime.python.objects import DATA_OPTIONS, checked_device, sources_of
+from peer.runtime.python.objects import DATA_OPTIONS, by_site, checked_device, sources_of
 from peer.runtime.python.progress import call_progress
 from peer.storage.run_directory import read_metrics, read_topology
 from simulations.experiments.topology import arguments
@@ -87,7 +88,8 @@ def simulate_topology(
         seeds: seeds, instead of the plan's. A seed has the same churn on all graphs of one size.
         links: a scenario's `[links]`, for what the edges do not say.
         peers: a scenario's `[peers]`, such as their speed.
-        data: a frame, loaders or a file to divide among the peers, or a dict of each node's data.
+        data: a frame, loaders or a file to divide among the peers; a dict of each node's data; or
+            a function that gives those of the peer 0, 1, ...
         model: a callable that returns a torch module, or the name of a built-in model.
         task: a `Task`, its class, or a name such as "regression". The plan then needs no task.kind.
         train: your own training step, which is called as train(module, batches, t) once a round.
@@ -125,6 +127,9 @@ def simulate_topology(
         scripts = arguments.events_by_graph(events, named)
         variants = _variants(methods, seeds, len(named))
         changes: dict[str, Any] = {} if data is None else {"data": OWN}
+        if callable(data) and not takes(data, 0):
+            nodes = named[0].nodes
+            data = dict(zip(nodes, by_site(data, len(nodes)).values(), strict=True))
         if isinstance(data, Mapping | list):
             by_node = dict(enumerate(data)) if isinstance(data, list) else data
             data = arguments.sites_by_index(by_node, named)

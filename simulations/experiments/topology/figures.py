@@ -64,6 +64,8 @@ def scores_figure(trials: Sequence[Trial]) -> NotebookFigure:
         note = f"Each peer is tested on {topology_text.own_test(plan)}."
         figure.supxlabel(note, fontsize=9, color=MUTED)
         figure.legend(handles=[*by_round.lines], loc="outside upper left", ncols=COLUMNS)
+        for line in by_time.lines:  # a score holds until the next round ends
+            line.set_drawstyle("steps-post")
         score_axis(by_round, headline, scaled=False)
         round_axis(by_round, (1, max(2, plan.rounds)))
         by_time.set_xlabel("virtual seconds")

@@ -179,3 +179,17 @@ def test_a_wrong_argument_is_named(arguments: dict[str, Any], message: str) -> N
         simulate_topology(**{"graphs": RING, **arguments})
     assert str(raised.value).startswith(message)
     assert "--" not in str(raised.value)
+
+
+@pytest.mark.long
+def test_data_may_be_a_function_of_the_peer():
+    def arrays(index):
+        x = np.random.default_rng(index).normal(size=(40, 3)).astype("float32")
+        return x, (x[:, 0] > 0).astype(int)
+
+    by_node = {node: arrays(index) for index, node in enumerate("abc")}
+    plan = {"rounds": 2, "method": "dpsgd"}
+    first, second = (
+        simulate_topology(nx.path_graph("abc"), plan, data=data).rows for data in (arrays, by_node)
+    )
+    assert first == second
