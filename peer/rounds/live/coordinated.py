@@ -23,7 +23,7 @@ from peer.errors import (
     UnreachableError,
     UserError,
 )
-from peer.learning.learner import Scores, Vector, enter_round, local_state, restore
+from peer.learning.learner import Scores, Vector, app_in, enter_round, local_state, restore
 from peer.network.security.limits import Allowance
 from peer.network.wire.address import HostPort, key_of, parse_address, shown_address, with_key
 from peer.network.wire.counters import Fault
@@ -361,7 +361,10 @@ class Coordinated(LiveRounds):
         before = await self._model_of(task, task.model)
         self.learner = await self._refreshed(self.learner)
         await self.service.before(self.status.finished, task.round)
-        start = faded(self.plan, task.round, before, self._initial, self.learner.manifest.trainable)
+        start = before
+        if app_in(self.learner) is None:  # as in `LocalWork`, an app's model never fades
+            trainable = self.learner.manifest.trainable
+            start = faded(self.plan, task.round, before, self._initial, trainable)
         if task.version == 0 and self._context.carried is not None:
             start = self._context.carried
         trained: Vector = await self._in_worker(self.learner.fit, start, task.round)
