@@ -27,6 +27,7 @@ Config = dict[str, bool | int | float | str]
 GivenConfig = Mapping[str, Any] | Sequence[str] | str | os.PathLike[str] | None
 """A dict, texts such as 'lr=0.1 name="a b"', or the path of a TOML file."""
 
+_SECRET = re.compile("token(?!i)|secret|passw|key|credential", re.IGNORECASE)
 _QUOTED = r"\"(?:[^\"\\]|\\.)*\""
 _PAIR = re.compile(rf"""({_QUOTED}|[^\s="']+)\s*=\s*({_QUOTED}|'[^']*'|[^\s"']+)""")
 
@@ -126,6 +127,9 @@ class FlowerApp:
             "run_config": self.whole_run_config(),
             "node_config": config_of(self.node_config),
         }
+        for config in configs.values():  # a report is passed on
+            texts = [key for key, value in config.items() if isinstance(value, str)]
+            config.update(dict.fromkeys(filter(_SECRET.search, texts), "***"))
         return {"flower": {"app": self.name, **configs}}
 
     @cached_property

@@ -22,10 +22,12 @@ from simulations.cli.options import (
     InPrecision,
     OnDevice,
     Overrides,
+    Peers,
     PlanFile,
     PlanOrScenario,
     Precision,
     RayFlags,
+    Rounds,
     Seeds,
     Track,
     app,
@@ -45,6 +47,8 @@ def compare(
         ),
     ] = None,
     seeds: Seeds = "0",
+    rounds: Rounds = None,
+    peers: Peers = None,
     variations: Annotated[
         list[str] | None,
         typer.Option(
@@ -79,6 +83,7 @@ def compare(
     from simulations.scenarios.spec.scenario import find, is_scenario, load
 
     compute, changes = flags.resolve(attack)
+    changes |= {"rounds": rounds, "n": peers}
     targets = [Target.parse(text) for text in track or []]
     if plan is not None and is_scenario(found := find(plan)):
         if targets:

@@ -81,3 +81,8 @@ def test_a_plan_for_an_app_weighs_by_examples(keys, weighting):
     plan = Plan(model="flower", **keys)
     assert (plan.data, plan.matching.weighting) == ("own", weighting)
     assert Plan.from_toml(plan.to_toml()).digest == plan.digest
+
+
+def test_a_summary_leaves_out_what_is_named_as_a_secret(tmp_path):
+    app = FlowerApp.of(write_app(tmp_path), None, "wandb-token=abc tokenizer=bpe")
+    assert app.summary["flower"]["node_config"] == {"wandb-token": "***", "tokenizer": "bpe"}

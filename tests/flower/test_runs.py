@@ -113,7 +113,17 @@ def test_masked_sums_give_the_plain_mean(tmp_path):
 
 
 def test_a_comparison_marks_what_has_chosen_by_loss(tmp_path):
-    words = ["compare", "--flower", write_app(tmp_path), "--run-config", "groups=2 rounds=12"]
+    words = [
+        "compare",
+        "--flower",
+        write_app(tmp_path),
+        "--run-config",
+        "groups=2",
+        "--rounds",
+        12,
+        "--peers",
+        8,
+    ]
     printed = simulate(*words, "--methods", "fedavg,panm-grad,auto", "--out", "all")
     with Path("all/comparison.csv").open() as file:
         lines = {line["method"]: line for line in csv.DictReader(file)}
@@ -251,3 +261,11 @@ def test_the_doctor_tries_the_app_and_names_its_metrics_as_leaving(tmp_path):
     printed = " ".join(CliRunner().invoke(peer_app, words).output.split())
     for said in ("6 weights on 50 examples", "every metric", "longer than the app's rounds = 4"):
         assert said in printed
+
+
+@pytest.mark.parametrize("method", ["panm-grad", "fedavg"])
+def test_a_long_run_forgets_nothing_that_a_falling_rate_could_not_learn_again(tmp_path, method):
+    app = write_app(tmp_path, edits={"*= 0.9": "*= float(server_round <= 4)"})
+    keys = {"n": 2, "rounds": 4, "method": method, "model": "flower", "rolling": True}
+    short, long = (federate(Plan(**keys, until=t), tmp_path / str(t), flower=app) for t in (4, 12))
+    np.testing.assert_allclose(long[0].model, short[0].model, atol=1e-6)

@@ -57,6 +57,7 @@ def export(
 
     A peer that keeps learning makes its model anew from time to time, which is called a renewal.
     This writes the model of the last renewal. Later renewals do not change the file.
+    The arrays of a Flower app go to a .npz or .safetensors file.
     """
     from peer.export.app_arrays import app_arrays, write_arrays
     from peer.export.handing_on import common_model, risk_of
@@ -68,6 +69,11 @@ def export(
         print(f"wrote {out} ({write_arrays(arrays, user_path(out), form)})")
         print(f"it has the app's {len(arrays)} arrays, which can reveal what they were trained on")
         return
+    if out.suffix == ".npz" and form is None:
+        raise UserError(
+            f"npz is for the model of a Flower app, and {path} holds none",
+            "give that peer's --state; other models go to .safetensors, .pt2 or .onnx",
+        )
     if out.suffix:  # a mistake here is told before a large model is loaded
         format_of(out, form)
     if network and (common or threshold is not None or format_of(out, form) != "safetensors"):

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from peer.learning.flower.client import Node
     from peer.learning.flower.server import ServerSide
 
+_MOST_TURNS = 120
 _ADDS_NOISE = re.compile(rb"\b(LocalDpMod|opacus|tensorflow_privacy)\b")
 
 
@@ -107,10 +108,8 @@ class OpenApp:
         for key, value in self._run_config.items():
             is_passed = "round" in key and value == self.server.rounds and rounds > int(value)
             # The ServerApp reads the key once, for its own loop.
-            if (
-                is_passed
-                and len(re.findall(rf"['\"]{re.escape(key)}['\"]".encode(), self.app.code)) > 1
-            ):
+            readings = re.findall(rf"['\"]{re.escape(key)}['\"]".encode(), self.app.code)
+            if is_passed and len(readings) > 1:
                 warn_once(
                     f"the plan runs longer than the app's {key} = {value}; if a rate's schedule "
                     "reads that, raise it by " + flag("run_config")
@@ -120,7 +119,8 @@ class OpenApp:
         """Return what a start says: what `method` replaces, and whose number of `rounds` counts."""
         text = f"Flower app {self.app.name}: {method} takes the place of its {self.server.strategy}"
         if self.server.rounds not in (None, rounds):
-            text += f", for {rounds or 'open'} rounds instead of its {self.server.rounds}"
+            length = f"for {rounds} rounds" if rounds else "for rounds without end"
+            text += f", {length} instead of its {self.server.rounds}"
         return f"{text}. Its ClientApp trains and evaluates; no central evaluation runs."
 
 
@@ -132,7 +132,8 @@ def _in_turn(listen: Callable[[], ServerSide]) -> ServerSide:
         try:
             return listen()
         except UserError as error:
-            if not isinstance(error.__cause__, FileExistsError) or error.message in taken:
+            is_hopeless = error.message in taken or len(taken) >= _MOST_TURNS
+            if is_hopeless or not isinstance(error.__cause__, FileExistsError):
                 raise
             taken.add(error.message)
             time.sleep(1)

@@ -137,7 +137,12 @@ class FlowerLearner(AppLearner):
     def train_losses(self, models: list[Vector], t: int) -> list[float]:
         """Return the loss of each model [e] on the app's evaluation data, which marks all later
         scores. Flower has no other way to ask for a loss. `context.state` stays as it is."""
-        self._facts.has_chosen_by_loss |= bool(models)
+        if models:
+            self._facts.has_chosen_by_loss = True
+            warn_once(
+                "models are chosen by their loss on the app's evaluation data, so the scores that "
+                "follow are marked as optimistic, and give no verdict"
+            )
         return [self._loss_to_choose_by(model, max(1, t)) for model in models]
 
     def held_losses(self, models: list[Vector]) -> list[float]:
@@ -186,7 +191,10 @@ class FlowerLearner(AppLearner):
         if not metrics:
             warn_once("the app's ClientApp evaluates nothing, so the peers have no test scores")
         elif self._before_training[0] and (wanted := headline_of(self._plan).name) not in known:
-            warn_once(f"the app reports no {wanted}; the plan's task.metric may be {shown(known)}")
+            warn_once(
+                f"the app reports no {wanted}; the plan's task.metric, which bootstrap init "
+                f"--metric writes, may be {shown(known)}"
+            )
         return scores
 
     def scores_of(self, tensors: LocalState, t: int) -> tuple[Scores, float] | None:
