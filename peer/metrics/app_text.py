@@ -39,7 +39,7 @@ def round_text(headline: Headline, row: MetricRow) -> str:
     score = headline.of(row)
     others = {name: value for name, value in row.metrics.items() if name != headline.name}
     parts = [] if score is None else [headline.text(score)]
-    parts.append(metrics_text(None if headline.name == "loss" else row.loss, others))
+    parts.append(metrics_text(None if row.loss == score else row.loss, others))
     return (", ".join(filter(None, parts)) or "no scores") + " (optimistic)" * bool(
         mark(row.by_app)
     )

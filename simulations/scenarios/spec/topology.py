@@ -207,7 +207,7 @@ class Edges(Shape):
     kind: Literal["edges"]
     edges: list[tuple[int, int, EdgeValues] | tuple[int, int]] | None = Field(
         default=None,
-        description="pairs of peers, with their latency, bandwidth, loss and weight if wanted",
+        description="pairs of peers, with their latency, bandwidth, loss and `weight` if wanted",
     )
     directed: bool = Field(
         default=False,
