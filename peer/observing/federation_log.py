@@ -67,6 +67,7 @@ class FederationLog:
         self.renewals: dict[int, tuple[float, float]] = {}
         """The federated error and the error alone of such verdicts, by round."""
         self.events: deque[Event] = deque(maxlen=EVENTS)
+        self._gone: dict[int, Presence] = {}
         self.trouble = ""
         """Why the source tells less than it should at the moment; empty if it does not."""
         self.is_settled = False
@@ -124,6 +125,7 @@ class FederationLog:
                 self._topology.pop(t, None)
         for own in (self._last, self._choices, self._seen):
             own.pop(index, None)
+        self._gone.pop(index, None)
         self.events = deque((e for e in self.events if e.peer != index), maxlen=EVENTS)
         self.version += 1
 
@@ -183,7 +185,12 @@ class FederationLog:
         if since is not None and not abs(since - time.time()) < _YEARS:
             since = None
         if presence is not seen.presence:
-            if text := change_text(seen.presence, presence):
+            before = seen.presence
+            if presence in (Presence.DEAD, Presence.LEFT):
+                self._gone[index] = presence
+            elif presence is Presence.ALIVE:  # a slow restart is seen joining on its way back
+                before = self._gone.pop(index, before)
+            if text := change_text(before, presence):
                 self._tell(since or time.time(), index, text)
             seen.presence, seen.since = presence, since
             self.version += 1
