@@ -119,7 +119,7 @@ def health_cells(log: FederationLog, index: int) -> dict[str, str]:
     is_usable = shows_score(log, index)
     by_app = row.by_app if (row := log.last(index)) else None
     if row is None and log.plan.model == FLOWER:  # the node knows a score, but not its mark
-        by_app = "optimistic" if log.plan.traits.chooses_by_loss or log.plan.gated else "fair"
+        by_app = "optimistic" if log.plan.judges_by_loss else "fair"
     mark = "" if seen.score is None else app_text.mark(by_app)
     return {
         "peer": site_name(log.plan, index),

@@ -404,6 +404,11 @@ class Plan(PlanTable):
         return self._has_gate and not self.traits.is_alone
 
     @property
+    def judges_by_loss(self) -> bool:
+        """Whether the method or a gate asks a learner for the losses of other peers' models."""
+        return self.traits.chooses_by_loss or self.traits.gate is not None or self.gated
+
+    @property
     def _has_gate(self) -> bool:
         if self.defence.gate is None:
             # A method's own blend has validation samples, which serve it in the gate's place.

@@ -9,7 +9,7 @@ from typing import Any
 
 from peer.aggregation import defence
 from peer.aggregation.mean import average, with_own_statistics
-from peer.learning.learner import Learner, Vector, app_in, local_state, proximal, restore
+from peer.learning.learner import Learner, Vector, local_state, proximal, restore
 from peer.matching.base import Choice, Matcher, PulledModels
 from peer.matching.by_gain import ByGain
 from peer.network.wire.vectors import is_sound
@@ -235,8 +235,7 @@ class LocalWork:
         return self.learner.train_losses(models, t)
 
     def _fit(self, t: int, model: Vector) -> Vector:
-        if app_in(self.learner) is None:  # an app's rate may have fallen too far to learn again
-            model = rules.faded(self.plan, t, model, self.initial, self._trainable)
+        model = rules.model_to_train(self.plan, t, self.learner, model, self.initial)
         return self.learner.fit(model, t)
 
     def _fit_near(self, t: int, model: Vector, anchor: Vector) -> Vector:

@@ -15,7 +15,7 @@ import numpy as np
 from peer.aggregation.defence import admitted, refusals
 from peer.base.rng import Purpose, generator
 from peer.errors import UserError
-from peer.learning.learner import Manifest, Vector
+from peer.learning.learner import Learner, Manifest, Vector, app_in
 from peer.matching.base import Choice, Evidence, Losses, Matcher, PulledModels, choice_of
 from peer.matching.selection import draw
 from peer.matching.similarity import (
@@ -103,6 +103,16 @@ def faded(plan: Plan, t: int, model: Vector, initial: Vector, trainable: int) ->
     memory = plan.rounds * (4 if plan.tailored else 1)
     model[:trainable] += (initial[:trainable] - model[:trainable]) / np.float32(memory)
     return model
+
+
+def model_to_train(plan: Plan, t: int, learner: Learner, model: Vector, initial: Vector) -> Vector:
+    """Return the `model` [e] as a learner gets it in round t: `faded` towards `initial` [e].
+
+    [choice] A Flower app's model never fades, as its rate may have fallen too far to learn again.
+    """
+    if app_in(learner) is not None:
+        return model
+    return faded(plan, t, model, initial, learner.manifest.trainable)
 
 
 def quantised(

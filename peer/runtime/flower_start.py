@@ -47,7 +47,7 @@ def rehearse_app(settings: PeerSettings, plan: Plan | None, index: int) -> str:
     learner = app_learner(settings, plan or Plan(model=FLOWER), index)
     model = learner.fit(learner.initial(), 1)
     learner.evaluate(model)
-    if plan is not None and (plan.traits.chooses_by_loss or plan.traits.gate or plan.gated):
+    if plan is not None and plan.judges_by_loss:
         learner.train_losses([model], 1)  # it refuses an app whose losses the method cannot use
     return (
         f"it has trained {learner.manifest.size:,} weights on {learner.samples:,} examples; only "

@@ -154,8 +154,7 @@ class FlowerLearner(AppLearner):
             metrics, _, _ = self._evaluation(model, t)
         except _SkippedError:
             return math.inf
-        traits = self._plan.traits
-        is_needed = traits.chooses_by_loss or traits.gate or self._plan.gated
+        is_needed = self._plan.judges_by_loss
         if (name := loss_name(metrics)) is not None:
             if metrics[name] < 0 and is_needed:
                 raise UserError(

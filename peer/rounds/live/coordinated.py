@@ -23,7 +23,7 @@ from peer.errors import (
     UnreachableError,
     UserError,
 )
-from peer.learning.learner import Scores, Vector, app_in, enter_round, local_state, restore
+from peer.learning.learner import Scores, Vector, enter_round, local_state, restore
 from peer.network.security.limits import Allowance
 from peer.network.wire.address import HostPort, key_of, parse_address, shown_address, with_key
 from peer.network.wire.counters import Fault
@@ -50,7 +50,7 @@ from peer.rounds.live.lateness import Stage, in_the_rounds
 from peer.rounds.live.snapshots import PATIENCE, RESTING_PATIENCE
 from peer.rounds.permutation import Permutation
 from peer.rounds.result import Result
-from peer.rounds.rules import faded
+from peer.rounds.rules import model_to_train
 from peer.rounds.waiting import missed_renewal
 from peer.storage.checkpoint import Checkpoint, PeerState
 from peer.storage.recorder import Stopwatch
@@ -361,10 +361,7 @@ class Coordinated(LiveRounds):
         before = await self._model_of(task, task.model)
         self.learner = await self._refreshed(self.learner)
         await self.service.before(self.status.finished, task.round)
-        start = before
-        if app_in(self.learner) is None:  # as in `LocalWork`, an app's model never fades
-            trainable = self.learner.manifest.trainable
-            start = faded(self.plan, task.round, before, self._initial, trainable)
+        start = model_to_train(self.plan, task.round, self.learner, before, self._initial)
         if task.version == 0 and self._context.carried is not None:
             start = self._context.carried
         trained: Vector = await self._in_worker(self.learner.fit, start, task.round)
