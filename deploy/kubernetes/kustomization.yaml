@@ -17,7 +17,7 @@ configMapGenerator:
 images:
   - name: panmesh
     newName: panmesh
-    newTag: 0.6.0
+    newTag: 0.7.0
 labels:
   - pairs:
       app.kubernetes.io/name: panmesh
