@@ -49,13 +49,18 @@ class _SavedDay(Checksummed):
     used: int = 0
     age: float = 0.0
     began: float | None = None
+    behind: float = 0.0
 
 
 class Day:
     """The `meter` of a device's present day, which is kept in its `state` directory.
 
     A day is 24 hours by the monotonic clock, of which `age` seconds have passed. The wall clock
-    only tells, once after each start, for how long the device was off.
+    only tells for how long the device was off: at a start, and by its first jump ahead after that,
+    since a board without a battery boots with an old time and is set later.
+
+    Only what the clock shows beyond the latest time that the day has reached counts as time off.
+    So a clock that jumps back and forth counts no hour twice.
     """
 
     def __init__(self, state: Path, cap: int) -> None:
@@ -70,7 +75,9 @@ class Day:
         self.meter.used = self._saved.used
         self.age = self._saved.age
         self._began = self._saved.began  # by the wall clock, if that was ever set
-        self._knows_time_off = False
+        self._behind = self._saved.behind  # seconds of running with a clock that is set back
+        self._awaits_time_off = self._began is not None
+        self._is_first_look = True
         self._looked = time.monotonic()
 
     def update(self) -> None:
@@ -89,7 +96,9 @@ class Day:
     def save(self, advance: int = 0) -> None:
         """Write the file, with an `advance` of bytes that are not used yet. Raises StateError."""
         self._follow_clocks()
-        self._saved = _SavedDay(used=self.meter.used + advance, age=self.age, began=self._began)
+        self._saved = _SavedDay(
+            used=self.meter.used + advance, age=self.age, began=self._began, behind=self._behind
+        )
         try:
             self._saved.write(self._path)
         except OSError as error:
@@ -98,22 +107,43 @@ class Day:
     def _follow_clocks(self) -> None:
         looked_before = self._looked
         self._looked = time.monotonic()
-        self.age += self._looked - looked_before
-        now = time.time()
-        if self._began is None:
-            self._knows_time_off = True
-        elif not self._knows_time_off and now - self._began > self.age - LOOK:
-            # A clock that is behind the file has yet to be set.
-            self.age = max(self.age, now - self._began)
-            self._knows_time_off = True
+        elapsed = self._looked - looked_before
+        self.age += elapsed
+        if (now := time.time()) >= _EARLIEST:
+            self._follow_wall_clock(now, elapsed)
+        self._is_first_look = False
         if self.age >= DAY:
-            self.age = 0.0
-            self.meter.used = 0
-            self._began = None
-            self._knows_time_off = True
-            self._saved = _SavedDay()
-        if self._knows_time_off and now >= _EARLIEST:
+            self._begin_next_day()
+
+    def _follow_wall_clock(self, now: float, elapsed: float) -> None:
+        """Take up the Unix time `now`, which is read `elapsed` seconds after the last look."""
+        if self._began is None:
             self._began = now - self.age
+        lead = now - (self._began + self.age)
+        if lead < -LOOK:
+            self._behind += elapsed
+            # A clock that stays back was wrong before. Else no time off might count for years.
+            if self._behind >= DAY:
+                self._began = now - self.age
+                self._behind = 0.0
+            return
+        self._behind = 0.0
+        if lead <= 0:
+            return
+        if self._awaits_time_off:
+            self.age += lead
+        else:
+            self._began += lead
+        if lead > LOOK and not self._is_first_look:
+            self._awaits_time_off = False
+
+    def _begin_next_day(self) -> None:
+        if self._began is not None:
+            self._began += self.age
+        self.age = 0.0
+        self.meter.used = 0
+        self._awaits_time_off = False  # whatever is still to be told lies before this day
+        self._saved = _SavedDay()
 
 
 class DailyBytes:
