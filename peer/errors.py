@@ -11,6 +11,7 @@ import shlex
 import sys
 from pathlib import Path
 
+from peer.text.characters import harmless
 from peer.wording import options_in
 
 _ROOT = Path(__file__).parents[1]
@@ -18,6 +19,9 @@ _ROOT = Path(__file__).parents[1]
 
 class PanmeshError(Exception):
     """Base of all errors that panmesh raises on purpose."""
+
+    def __str__(self) -> str:
+        return harmless(super().__str__())
 
 
 class PanmeshWarning(UserWarning):
@@ -27,6 +31,9 @@ class PanmeshWarning(UserWarning):
         >>> import warnings, panmesh
         >>> warnings.filterwarnings("ignore", "left out rownames", panmesh.PanmeshWarning)
     """
+
+    def __str__(self) -> str:
+        return harmless(super().__str__())
 
 
 class _HintedError(PanmeshError):

@@ -22,6 +22,7 @@ from peer.plan.omissions import kept_out, let_in
 from peer.plan.safety import GROUPS_REVEAL
 from peer.plan.tables.data import Encoding
 from peer.storage.run_directory import PLAN
+from peer.text.terminal import print
 
 if TYPE_CHECKING:
     from bootstrap.tickets.rollout import Rollout

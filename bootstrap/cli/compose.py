@@ -29,6 +29,7 @@ from peer.plan.catalog import CUSTOM, HUB, OWN
 from peer.plan.module_settings import ROUNDS
 from peer.runtime.plan_check import check_plan
 from peer.settings import PeerSettings
+from peer.text.terminal import print
 
 PLAN: Final = Path("/plan.toml")
 FOLDER: Final = Path("/own")

@@ -22,6 +22,7 @@ from peer.plan.periods import OPEN, seconds_of
 from peer.plan.safety import GROUPS_REVEAL
 from peer.runtime.plan_check import warn_of_choice
 from peer.storage.run_directory import PLAN
+from peer.text.terminal import print
 
 if TYPE_CHECKING:
     from bootstrap.tickets.directory import Addresses, FederationDirectory

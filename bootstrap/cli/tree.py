@@ -10,6 +10,7 @@ import typer
 
 from peer.base.files.user_files import write_output
 from peer.errors import UserError
+from peer.text.terminal import print
 
 
 def tree(
@@ -46,10 +47,10 @@ def tree(
     for v, node in enumerate(index.nodes):
         told = ", ".join(map(str, members.get(v, []))) or "none left"
         if node.children is None:
-            typer.echo(f"cluster {v}, since round {node.t}: peers {told}")
+            print(f"cluster {v}, since round {node.t}: peers {told}")
         elif v in members:
-            typer.echo(f"node {v}, split since: peers {told}, to be routed when they return")
-    typer.echo(f"picture: {target}")
+            print(f"node {v}, split since: peers {told}, to be routed when they return")
+    print(f"picture: {target}")
 
 
 def theory(
@@ -72,4 +73,4 @@ def theory(
             f"gamma = {gamma:g} is not in [0, 1)",
             "it is ||true - empirical gradient|| / ||true gradient||; the theorem ends at 1",
         )
-    typer.echo(answer(clusters, gamma))
+    print(answer(clusters, gamma))

@@ -18,6 +18,7 @@ from peer.observing import overview
 from peer.observing.federation_log import FederationLog
 from peer.observing.presence import Presence
 from peer.observing.stored import log_of
+from peer.text.terminal import print
 
 if TYPE_CHECKING:
     from rich.console import Group
@@ -31,7 +32,9 @@ def live_table(node: BootstrapNode) -> Iterator[None]:
         return
     from rich.live import Live
 
-    with Live(get_renderable=lambda: _render(node), refresh_per_second=2):
+    from peer.text.console import shared_console
+
+    with Live(get_renderable=lambda: _render(node), console=shared_console(), refresh_per_second=2):
         yield
 
 
@@ -83,15 +86,16 @@ def print_results(results: Results, reports: Sequence[DeviceReport] = ()) -> Non
         print("\n".join(result_lines(results, reports)), flush=True)
         status_text.print_parts(verdicts)
         return
-    import rich
     from rich.text import Text
+
+    from peer.text.console import shared_console
 
     title, headings, rows = _cells(results, log)
     table = terminal.table(rows, headings)
     if len(rows) > 2:
         table.rows[-3].end_section = True  # above the mean and the worst
     # The console of a live table, too, if there is one: this appears above it.
-    console = rich.get_console()
+    console = shared_console()
     for part in (Text(title), table, *verdicts, *map(Text, _where_verdicts_are(log))):
         console.print(part)
 

@@ -7,13 +7,13 @@ from collections.abc import Sequence
 
 from matplotlib.axes import Axes
 from matplotlib.backends.backend_agg import FigureCanvasAgg
-from matplotlib.figure import Figure
 from matplotlib.lines import Line2D
 from matplotlib.ticker import MaxNLocator
 
 from bootstrap.methods.tree import ROOT
 from bootstrap.methods.tree_store import TreeRecord
 from peer.metrics.formatting import CLUSTER_COLOURS
+from peer.text.figures import Figure
 
 INK, MUTED = "#1F2430", "#6B7280"
 MAX_MARKS = 25

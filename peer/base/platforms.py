@@ -6,6 +6,8 @@ import sys
 from importlib.util import find_spec
 from types import TracebackType
 
+from peer.text.terminal import print
+
 
 def refuse_windows() -> None:
     """Raise ImportError on a system without POSIX's file locks and resource limits.

@@ -15,6 +15,8 @@ from contextlib import ExitStack, contextmanager
 from functools import cache
 from typing import TYPE_CHECKING, Final, TypeVar
 
+from peer.text.terminal import print
+
 if TYPE_CHECKING:
     from rich.progress import Progress
 
@@ -37,7 +39,8 @@ _VIEW = threading.Event()
 def bars() -> Progress:
     """Return the bars of the passes that are running."""
     from rich import progress
-    from rich.console import Console
+
+    from peer.text.console import Console
 
     return progress.Progress(
         progress.TextColumn("{task.description}", markup=False),

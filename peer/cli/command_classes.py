@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import sys
 from collections.abc import Mapping
 from typing import Any, ClassVar, get_args
 
@@ -11,6 +12,7 @@ from typer.core import TyperCommand, TyperGroup
 
 from peer.cli.help.outline import Outline
 from peer.cli.help.page import HELP_ALL, help_page
+from peer.text.terminal import print
 
 
 class _TwoHelps:
@@ -64,7 +66,7 @@ class Command(_TwoHelps, TyperCommand):
                 needs_list = parameter.multiple and not isinstance(value, list | tuple)
                 ctx.params[key] = [value] if needs_list else value
             elif warning:
-                typer.echo(f"warning: {warning}", err=True)
+                print(f"warning: {warning}", file=sys.stderr)
         return super().invoke(ctx)
 
 

@@ -13,6 +13,8 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any
 
+from peer.text.terminal import print
+
 STOPPED = "stopped by Ctrl-C"
 _COMMANDS = ("panmesh", "peer", "bootstrap", "simulate", "simulations")
 

@@ -8,7 +8,6 @@ from pathlib import Path
 
 import numpy as np
 import tomli_w
-from rich.console import Console
 
 from peer.base.names import printable, shown
 from peer.data.dataset.dataset import Array
@@ -28,6 +27,8 @@ from peer.plan.catalog import OWN
 from peer.plan.tables.data import ColumnEncoding, Encoding, Scale, TablePlan
 from peer.storage.generations import directory_in_use
 from peer.storage.state import stored_card
+from peer.text.console import Console
+from peer.text.terminal import print, print_json
 from peer.views import terminal
 
 MOST_SHOWN = 500
@@ -53,7 +54,7 @@ def inspect(spec: str, roles: TablePlan, task: str | None, *, toml: bool, as_jso
         if toml and not as_json:
             raise
     if as_json:
-        print(summary.model_dump_json(exclude_defaults=True))
+        print_json(summary.model_dump_json(exclude_defaults=True))
         return
     if toml:
         _print_toml(encoding)

@@ -18,6 +18,7 @@ from peer.metrics.rows import MetricRow
 from peer.metrics.verdict_figures import PeerVerdict, partners_in, verdict_in, with_partners
 from peer.plan import Plan
 from peer.storage.run_directory import final_rows, read_metrics, read_plan, read_topology
+from peer.text.terminal import print
 from peer.views.terminal import Throttle
 
 if TYPE_CHECKING:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import inspect
+import sys
 from collections.abc import Callable, Mapping
 from dataclasses import fields, is_dataclass
 from pathlib import Path
@@ -15,6 +16,7 @@ from peer.base.files.user_files import user_path
 from peer.cli.command_classes import Command, Group
 from peer.cli.entry_points import STOPPED
 from peer.cli.help.outline import Outline
+from peer.text.terminal import print
 
 WEB_TOKEN_HELP = "File with the password that the page asks of other machines."  # noqa: S105
 WebToken = Annotated[Path | None, typer.Option("--web-token-file", help=WEB_TOKEN_HELP)]
@@ -121,7 +123,7 @@ def _for_typer(function: Callable[..., Any]) -> Callable[..., Any]:
             return function(**values, **grouped)
         except KeyboardInterrupt as stop:
             if not stop.__suppress_context__:  # else a handler has said what is kept
-                typer.echo(STOPPED, err=True)
+                print(STOPPED, file=sys.stderr)
             raise
 
     # Typer reads the flags from these two.

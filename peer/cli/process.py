@@ -16,7 +16,6 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, NoReturn
-from unicodedata import category
 
 from peer.base.files.environment import SUPERVISED
 from peer.base.files.full_disk import says_disk_full
@@ -26,6 +25,8 @@ from peer.errors import StateError, UserError
 from peer.runtime.file_limit import allow_open_files
 from peer.settings import unread
 from peer.storage.run_directory import panmesh_version
+from peer.text.characters import harmless
+from peer.text.terminal import print
 
 log = logging.getLogger(__name__)
 
@@ -112,15 +113,10 @@ def end_by_exception() -> None:
 def _fail(message: str, hint: str = "") -> NoReturn:
     """Tell a person what is wrong, and exit."""
     with suppress(OSError):  # where stderr is full, too, the exit code must say it
-        print(f"{ERROR}{harmless(message)}", file=sys.stderr)
+        print(f"{ERROR}{message}", file=sys.stderr)
         if hint:
-            print(f"{HINT}{harmless(with_usage(hint))}", file=sys.stderr)
+            print(f"{HINT}{with_usage(hint)}", file=sys.stderr)
     sys.exit(TRY_AGAIN if says_disk_full(message) and os.getenv(SUPERVISED) == "1" else USER_ERROR)
-
-
-def harmless(text: str) -> str:
-    """Return `text` with ? for control characters: quoted names must not control a terminal."""
-    return "".join("?" if category(c) == "Cc" and c not in "\n\t" else c for c in text)
 
 
 def _forget_output() -> None:

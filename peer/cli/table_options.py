@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import re
 import shlex
+import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from enum import StrEnum
@@ -16,10 +17,11 @@ from pydantic import ValidationError
 
 from peer.base.logs import message_of
 from peer.cli.parsing import FlagGroup, Flags, flag
-from peer.cli.process import harmless
 from peer.errors import UserError
 from peer.plan.mistakes import describe
 from peer.plan.tables.data import TablePlan
+from peer.text.characters import harmless
+from peer.text.terminal import print
 from peer.wording import Option, for_command
 
 if TYPE_CHECKING:
@@ -200,7 +202,7 @@ class _Notes(logging.Handler):
 
     def emit(self, record: logging.LogRecord) -> None:
         self.notes.append(harmless(_as_flags(message_of(record))))
-        typer.echo(f"note: {self.notes[-1]}", err=True)
+        print(f"note: {self.notes[-1]}", file=sys.stderr)
 
 
 @contextmanager

@@ -36,6 +36,7 @@ from peer.metrics.headline import (
 )
 from peer.metrics.rows import MetricRow
 from peer.plan import Plan
+from peer.text.terminal import print
 
 if TYPE_CHECKING:
     from rich.console import JustifyMethod, RenderableType
@@ -115,8 +116,9 @@ class LiveView:
 
     def __enter__(self) -> Self:
         if self._stream.isatty():
-            from rich.console import Console
             from rich.live import Live
+
+            from peer.text.console import Console
 
             console = Console(file=self._stream)
             self._live = Live(get_renderable=self._with_bars, console=console, refresh_per_second=4)

@@ -14,6 +14,7 @@ import typer
 
 from peer.errors import UserError
 from peer.storage.run_directory import write_json
+from peer.text.terminal import print
 from simulations.cli.options import ComputeDevice, OnDevice, Precision, RayFlags, app, plan_argument
 from simulations.experiments.bench.harness import Row, announce
 

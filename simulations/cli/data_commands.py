@@ -8,6 +8,7 @@ from typing import Annotated
 import typer
 
 from peer.cli.parsing import Commands
+from peer.text.terminal import print
 from simulations.cli.options import app
 
 data_app = Commands(no_args_is_help=True, help="List or download the built-in data sets.")
@@ -42,7 +43,6 @@ def fetch(
     ] = None,
 ) -> None:
     """Download a data set, check it, and put it where runs look for it. It can be resumed."""
-    from rich.console import Console
     from rich.progress import (
         BarColumn,
         DownloadColumn,
@@ -55,6 +55,7 @@ def fetch(
     from peer.data.sources.downloads import fetch as fetch_files
     from peer.data.sources.standard import found_in, usual_folder
     from peer.errors import UserError
+    from peer.text.console import Console
 
     if to is None and (place := found_in(name)) is not None:
         print(f"{name} is there: {place}")
@@ -62,7 +63,8 @@ def fetch(
     folder = to or usual_folder(name)
     if folder is None:
         raise UserError("there is no folder for data: no home", "give one: --to FOLDER")
-    columns = TextColumn("{task.description}"), BarColumn(), DownloadColumn(), TransferSpeedColumn()
+    title = TextColumn("{task.description}", markup=False)
+    columns = title, BarColumn(), DownloadColumn(), TransferSpeedColumn()
     console = Console(stderr=True)
     with Progress(*columns, console=console, disable=not console.is_terminal) as bar:
         tasks: dict[str, TaskID] = {}

@@ -7,6 +7,7 @@ from typing import Annotated
 
 import typer
 
+from peer.text.terminal import print
 from simulations.cli.options import (
     Again,
     ComputeDevice,

@@ -12,6 +12,7 @@ import typer
 
 from peer.cli.parsing import WebToken
 from peer.errors import FederationError, UserError
+from peer.text.terminal import print
 from peer.views.tracking.targets import Target
 from simulations.cli.options import (
     AttackFlags,

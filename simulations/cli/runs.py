@@ -12,8 +12,6 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from rich.console import Console
-
 from peer.base.files.atomic import write_atomically
 from peer.errors import UserError
 from peer.metrics import app_text
@@ -23,6 +21,8 @@ from peer.metrics.rows import MetricRow
 from peer.metrics.verdict_text import summary_lines
 from peer.plan import Plan
 from peer.storage.run_directory import SUMMARY
+from peer.text.console import Console
+from peer.text.terminal import print
 from peer.views.tracking.targets import Target
 from peer.views.tracking.tracker import FederationTrackers
 from simulations.cli.options import Backend

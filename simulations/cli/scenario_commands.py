@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from peer.plan import Plan
+from peer.text.terminal import print
 from simulations.cli.options import (
     Again,
     AttackFlags,

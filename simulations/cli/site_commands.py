@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
@@ -10,9 +11,9 @@ import typer
 
 from peer.base.files.user_files import user_path
 from peer.cli import table_options as table
-from peer.cli.process import harmless
 from peer.errors import UserError
 from peer.plan.catalog import CUSTOM
+from peer.text.terminal import print
 from simulations.cli.options import (
     ComputeDevice,
     Modules,
@@ -172,5 +173,5 @@ def _images_spec(files: list[Path], model: str | None) -> str:
     for file in (file for file in files if file not in folders):
         if not user_path(file).exists():
             raise UserError(f"there is no folder {file}")
-        typer.echo(harmless(f"note: skipped {file}, which is no folder of images"), err=True)
+        print(f"note: skipped {file}, which is no folder of images", file=sys.stderr)
     return table.images_spec(folders)

@@ -6,10 +6,11 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from rich.console import Console
+from rich.text import Text
 
 from peer.plan import Plan
 from peer.storage.run_directory import SUMMARY, read_json
+from peer.text.console import Console
 from simulations.reports.report import write_report
 from simulations.reports.tables import comparison_table
 from simulations.running.plans import shipped_plans
@@ -42,13 +43,15 @@ def run_demo(
     overwrite = overwrite or read_json(out / SUMMARY).get("demo") is True
     check_out(out, overwrite=overwrite)
     clusters = plan.partition.clusters
-    console.print(
-        f"[bold]1[/] Deal handwritten digits to {plan.n} peers in {clusters} hidden clusters: "
+    steps = Text(
+        f"1 Deal handwritten digits to {plan.n} peers in {clusters} hidden clusters: "
         "the same images, but turned upside down in one of them.\n"
-        f"[bold]2[/] Start {plan.n} peer processes and a bootstrap node; in {plan.rounds} rounds "
+        f"2 Start {plan.n} peer processes and a bootstrap node; in {plan.rounds} rounds "
         f"each trains, probes others and averages with those that learn alike ({plan.method}).\n"
-        f"[bold]3[/] Compare with {', '.join(BASELINES)} on the same data, and draw the run.\n"
+        f"3 Compare with {', '.join(BASELINES)} on the same data, and draw the run.\n"
     )
+    steps.highlight_regex(r"(?m)^\d", "bold")
+    console.print(steps)
     live = run_processes(plan, out, overwrite=overwrite, extra={"demo": True})
     methods = (plan.method, *BASELINES)
     with console.status("") as status:

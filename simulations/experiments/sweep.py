@@ -16,7 +16,6 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from rich.console import Console
 from rich.table import Table
 
 from peer.base.files.atomic import write_atomically
@@ -27,6 +26,7 @@ from peer.metrics.formatting import human_bytes, ratio
 from peer.metrics.headline import common_headline, headline_in, scores_in
 from peer.plan.methods import ALONE
 from peer.storage.run_directory import METRICS, SUMMARY, read_json
+from peer.text.console import Console
 from simulations.engine import children
 from simulations.engine.common_samples import has_own_tests
 from simulations.engine.machine import cores

@@ -7,10 +7,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from jinja2 import Environment, PackageLoader, StrictUndefined
+from jinja2 import PackageLoader, StrictUndefined
 
 from peer.base.files.atomic import write_atomically
 from peer.storage.run_directory import panmesh_version
+from peer.text.templates import Environment
 from simulations.reports.latex import Sheet
 from simulations.reports.partners import PartnerTable
 from simulations.reports.verdicts import VerdictTable
@@ -86,9 +87,8 @@ class Page:
 def write_page(page: Page, path: Path) -> Path:
     """Write a page, and return its path; all text is escaped."""
     environment = Environment(
-        loader=PackageLoader("simulations.reports"), autoescape=True, undefined=StrictUndefined,
-        trim_blocks=True,
-    )  # fmt: skip
+        loader=PackageLoader("simulations.reports"), undefined=StrictUndefined, trim_blocks=True
+    )
     template = environment.get_template("report.html.jinja")
     write_atomically(path, template.render(vars(page), version=panmesh_version()))
     return path

@@ -24,6 +24,7 @@ from peer.metrics.headline import (
 from peer.metrics.rows import MetricRow
 from peer.plan import Plan
 from peer.storage.run_directory import final_rows, perplexity
+from peer.text.characters import harmless
 from simulations.reports.collection import Collection, Group, short_key
 from simulations.reports.tables import optimism_note, variants_note
 
@@ -134,7 +135,7 @@ def latex(sheet: Sheet) -> str:
 
 def escape(text: str) -> str:
     """Return a text in which LaTeX sees nothing special."""
-    return text.translate(_ESCAPES)
+    return harmless(text).translate(_ESCAPES)
 
 
 def study_sheet(collection: Collection) -> Sheet:

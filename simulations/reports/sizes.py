@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping, Sequence
-from html import escape
 from statistics import median
 
 from peer.metrics.formatting import site_name
 from peer.metrics.headline import Headline
 from peer.plan import Plan
+from peer.text.markup import escape
 from peer.views.web.intervals import COLOURS
 
 _TICKS = 5

@@ -2,22 +2,22 @@
 
 from __future__ import annotations
 
-import csv
-import io
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 from rich import box
-from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
 from peer.base.files.atomic import write_atomically
+from peer.base.files.spreadsheet import csv_text
 from peer.metrics import app_text
 from peer.metrics.formatting import columns_of, human_bytes, ratio
 from peer.metrics.headline import common_headline, headline_in, scores_in
 from peer.plan.methods import VARIANTS
+from peer.text.characters import harmless_line
+from peer.text.console import Console
 from simulations.running.study import SCORES, Line
 
 WIDTH = 120
@@ -42,9 +42,7 @@ def empty_table(left: Iterable[str], right: Iterable[str], title: str = "") -> T
 
 def write_rows(rows: Sequence[Mapping[str, object]], path: Path) -> Path:
     """Write rows as CSV under the first one's keys, and return `path`. None is an empty cell."""
-    text = io.StringIO()
-    csv.writer(text, lineterminator="\n").writerows([rows[0], *(row.values() for row in rows)])
-    write_atomically(path, text.getvalue())
+    write_atomically(path, csv_text([rows[0], *(row.values() for row in rows)]))
     return path
 
 
@@ -62,7 +60,7 @@ def terminal_table(
     for column in table.columns[: len(names)]:
         column.no_wrap = column.header == "method"
     for texts, own in zip(labels, figures, strict=True):
-        table.add_row(*map(Text, texts.values()), *(own[key] for key in keys))
+        table.add_row(*map(Text, map(harmless_line, texts.values())), *(own[key] for key in keys))
     return table
 
 

@@ -8,6 +8,7 @@ from typing import Any
 
 from peer.errors import UserError
 from peer.learning.trial import APP_HINT, SCALE_HINT
+from peer.text.terminal import print
 
 
 def _print(line: str) -> None:

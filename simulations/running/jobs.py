@@ -17,6 +17,7 @@ from rich import progress
 from rich.console import Console, RenderableType
 
 from peer.base.progress import LINE_EVERY, bars, drawn_by_view, tell
+from peer.text.terminal import print
 
 if TYPE_CHECKING:
     from simulations.running.ray_cluster import RayOptions, RemoteRun
@@ -56,7 +57,7 @@ def progress_bar(
 ) -> Iterator[Callable[..., None]]:  # fmt: skip
     """Show a bar, or lines without a terminal; yield its `update`, which takes rich's keywords."""
     columns = (
-        progress.TextColumn("{task.description}"), progress.BarColumn(),
+        progress.TextColumn("{task.description}", markup=False), progress.BarColumn(),
         progress.MofNCompleteColumn(), unit, progress.TimeElapsedColumn(), "left",
         progress.TimeRemainingColumn(),
     )  # fmt: skip

@@ -14,8 +14,6 @@ from pathlib import Path
 from statistics import fmean, stdev
 from typing import TYPE_CHECKING, Any, TypedDict, Unpack
 
-from rich.console import Console
-
 from peer.errors import UserError
 from peer.matching.registry import method_names
 from peer.metrics import app_text
@@ -25,6 +23,7 @@ from peer.plan.history import former_digests
 from peer.plan.methods import ALONE, central_methods
 from peer.plan.tables.protection import UNDEFENDED
 from peer.storage.run_directory import PLAN, SUMMARY, final_rows, read_json, read_metrics
+from peer.text.console import Console
 from simulations.running.earlier_studies import warn_of_former_rules, with_earlier_inputs
 from simulations.running.maker import ComputeOptions
 from simulations.running.plans import SET_N, simulated

@@ -6,11 +6,12 @@ import csv
 import io
 import re
 from collections.abc import Iterable
+from numbers import Number
 
-_FORMULA = re.compile(r"\s*[=+\-@].|[\t\r]", re.DOTALL)
-_CONTROL = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]")
-"""What commands a terminal, or reverses the text that follows; tabs and line breaks do not."""
-_NUMBER = re.compile(r"[+-]([0-9]+\.?[0-9]*|\.[0-9]+)([eE][+-]?[0-9]+)?")
+from peer.text.characters import UNSAFE
+
+_FORMULA = re.compile(r"\s*+[=+\-@].|[\t\r]", re.DOTALL)
+_NUMBER = re.compile(r"[+-]([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]+)?")
 
 
 def csv_text(rows: Iterable[Iterable[object]]) -> str:
@@ -22,10 +23,16 @@ def csv_text(rows: Iterable[Iterable[object]]) -> str:
 
 
 def _cell(value: object) -> object:
-    if not isinstance(value, str):
+    if value is None or isinstance(value, Number):
         return value
-    value = _CONTROL.sub(lambda found: ascii(found[0])[1:-1], value)
-    if _FORMULA.match(value) and not _NUMBER.fullmatch(value):
-        value = f"'{value}"
+    # A graph's node may be any object, which the csv module would write as its text.
+    text = UNSAFE.sub(_written_out, value if isinstance(value, str) else str(value))
+    if _FORMULA.match(text) and not _NUMBER.fullmatch(text):
+        text = f"'{text}"
     # The csv module quotes a carriage return only where lines end with one.
-    return value.replace("\r\n", "\n").replace("\r", "\n")
+    return text.replace("\r\n", "\n").replace("\r", "\n")
+
+
+def _written_out(found: re.Match[str]) -> str:
+    """Leave a carriage return, which is a line break within a cell."""
+    return found[0] if found[0] == "\r" else ascii(found[0])[1:-1]

@@ -7,10 +7,10 @@ from typing import Annotated
 
 import typer
 
-from peer.cli.process import harmless
 from peer.cli.setting_options import State, settings_of
 from peer.errors import UserError
 from peer.plan.tables.data import MAX_COLUMNS
+from peer.text.terminal import print
 
 
 def agree(
@@ -34,7 +34,7 @@ def agree(
         if code is None:
             print(f"The table has shrunk: it has {table.loss}.")
             print("The device does not learn from it, and goes on by itself if the rows come back.")
-            print(harmless(f"If the smaller table is right, run: {table.command(path)}"))
+            print(f"If the smaller table is right, run: {table.command(path)}")
             return
         if confirm_smaller(path, code.lower()):
             print(f"You have confirmed the smaller table: {table.loss}.")
@@ -64,7 +64,7 @@ def agree(
             print("To refuse a column, start the peer with it in #omit; if the others use it")
             print("already, the operator must then repeat the change.")
         print("If you do nothing, this device stays out, and the others may be too few to go on.")
-        print(harmless(f"To agree, run: {consent.command(path)}"))
+        print(f"To agree, run: {consent.command(path)}")
     elif code.lower() == consent.asked.code:
         Consent(agreed=consent.asked.added_to(consent.agreed)).keep(path)
         _print_list("You have now also agreed to:", consent.question(MAX_COLUMNS))
@@ -79,4 +79,4 @@ def agree(
 def _print_list(title: str, items: Iterable[str]) -> None:
     print(title)
     for item in items:
-        print(harmless(f"  - {item}"))
+        print(f"  - {item}")

@@ -21,6 +21,7 @@ from peer.metrics.formatting import clock_time, human_bytes
 from peer.network.wire.contents import MASKED, contents_of
 from peer.plan import Plan
 from peer.storage.run_directory import PLAN, replica_states
+from peer.text.terminal import print
 from peer.views import terminal
 
 _COLUMNS = ("when", "span", "to", "kind", "masked", "messages", "bytes", "epsilon")
@@ -53,7 +54,7 @@ def audit(
         raise UserError("the audit is written as CSV or as JSON", "give --out FILE.csv or .json")
     entries, damaged = read_audit(path)
     if damaged:
-        typer.echo(f"warning: {damaged} damaged lines of {path / FILE} are left out", err=True)
+        print(f"warning: {damaged} damaged lines of {path / FILE} are left out", file=sys.stderr)
     plan = Plan.load(path / PLAN) if (path / PLAN).exists() else None
     if not (as_csv or as_json):
         from peer.runtime.floors import Floors
@@ -67,7 +68,7 @@ def audit(
             json.dumps({"version": 1, "epsilon": _spent(entries), "entries": rows}, indent=1) + "\n"
         )
     if out is None:
-        sys.stdout.write(text)
+        print(text, end="")
     else:
         write_output(out, text, mode=OWNER_ONLY)
         print(f"wrote {len(rows):,} entries to {out}")
@@ -85,7 +86,7 @@ def _spent(entries: list[Entry]) -> float | None:
 
 def _print(entries: list[Entry], plan: Plan | None, floors: str) -> None:
     """Print the totals by kind and recipient, and what the kinds hold."""
-    from rich.console import Console
+    from peer.text.console import Console
 
     groups: dict[tuple[str, str], list[Entry]] = defaultdict(list)
     for entry in entries:

@@ -9,6 +9,7 @@ import typer
 from peer.base.files.cache import cache_folder
 from peer.errors import UserError
 from peer.metrics.formatting import human_bytes
+from peer.text.terminal import print
 
 
 def cache(
@@ -26,4 +27,4 @@ def cache(
         except OSError as error:
             raise UserError(f"cannot use {path}: {error.strerror}", "check its owner") from None
     held = f"{human_bytes(size)} of features in {cache_folder()}"
-    typer.echo(f"Deleted {held}." if clear else f"{held}, of {MOST_BYTES / 2**30:g} GiB at most.")
+    print(f"Deleted {held}." if clear else f"{held}, of {MOST_BYTES / 2**30:g} GiB at most.")

@@ -17,6 +17,7 @@ from peer.cli.setting_options import State, setting_flags, settings_of
 from peer.errors import UserError
 from peer.storage.health_file import LATENESS, is_deserted, is_overdue
 from peer.storage.run_directory import HEALTH, replica_states
+from peer.text.terminal import print, print_json
 
 _INSPECT = "write peer inspect FILE --label COLUMN, or peer inspect --state DIR"
 _OF_DATA = ("data", "model", "task", "imports", "dealt", "share", "epsilon", "members")
@@ -130,4 +131,4 @@ def inspect(
 
 def show_config(context: typer.Context) -> None:
     """Print the settings from options, variables and the --config file. Secrets are masked."""
-    print(settings_of(context).model_dump_json(indent=2))
+    print_json(settings_of(context).model_dump_json(indent=2))

@@ -9,10 +9,11 @@ from typing import Annotated
 
 import typer
 
-from peer.cli.process import harmless
 from peer.cli.setting_options import State, settings_of
 from peer.errors import DeniedError, UnreachableError, UserError
 from peer.plan import Plan
+from peer.text.characters import harmless
+from peer.text.terminal import print
 
 
 def leave(

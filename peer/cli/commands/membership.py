@@ -12,6 +12,7 @@ from peer.cli.process import end_on_signal
 from peer.cli.setting_options import BrokerFlags, State, settings_of
 from peer.errors import UserError
 from peer.plan import Plan
+from peer.text.terminal import print
 
 federation_app = Commands(
     no_args_is_help=True, help="Manage the members of a federation that has no tickets."

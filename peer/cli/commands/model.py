@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from pathlib import Path
 from typing import Annotated
 
@@ -11,9 +10,9 @@ import typer
 from peer.base.files.atomic import OWNER_ONLY
 from peer.base.files.user_files import user_path, write_output
 from peer.cli import table_options as table
-from peer.cli.process import harmless
 from peer.cli.setting_options import State, settings_of
 from peer.errors import UserError
+from peer.text.terminal import print, print_data
 
 _NOT_WRITTEN = (".xlsx", ".xls", ".ods", ".parquet", ".feather", ".jsonl", ".sav", ".dta")
 
@@ -94,11 +93,11 @@ def export(
     learned.export(out, kind := format_of(out, form, adapter=learned.has_adapter))
     print(f"wrote {out} ({kind})")
     if kind != "safetensors":
-        print(harmless(f"it {learned.inputs_text()}"))
+        print(f"it {learned.inputs_text()}")
         if learned.columns:
             print("panmesh.load_model(STATE).cells(TABLE) makes these inputs of a table")
     if learned.card.threshold is not None:
-        print(harmless(threshold_text(learned.card)))
+        print(threshold_text(learned.card))
         if kind in ("torch", "onnx"):
             print(
                 "the file has this threshold in its metadata: apply it to the softmax of its logits"
@@ -174,7 +173,7 @@ def predict(
         )  # fmt: skip
     if out is None:
         # Programs get the names of classes exactly, a terminal what cannot command it.
-        sys.stdout.write(harmless(written) if sys.stdout.isatty() else written)
+        print_data(written)
     else:
         write_output(out, written, mode=OWNER_ONLY)
         print(f"wrote {count} predictions to {out}")

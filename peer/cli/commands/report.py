@@ -15,6 +15,7 @@ from peer.cli.commands.model import OnDevice
 from peer.cli.setting_options import State, settings_of
 from peer.errors import UserError
 from peer.storage.run_directory import ADMISSION, PLAN, replica_states
+from peer.text.terminal import print
 
 if TYPE_CHECKING:
     from peer.observing.federation_log import FederationLog

@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from peer.cli.parsing import AsJson
-from peer.cli.process import harmless
 from peer.cli.setting_options import State, settings_of
 from peer.errors import StateError, UserError
 from peer.metrics.headline import headline_named
 from peer.storage.run_directory import replica_states
+from peer.text.terminal import print
 
 if TYPE_CHECKING:
     from peer.storage.kept_models import KeptModel
@@ -59,7 +59,7 @@ def rollback(
     # The list comes first, because it is needed to replace a damaged pin.
     if models:
         print(f"model  generation  round  {'made':16}  score on the test samples")
-        print(harmless("\n".join(map(_line, models))), end="\n\n")
+        print("\n".join(map(_line, models)), end="\n\n")
     if (pinned := _pinned_number(path)) is not None:
         print(f"Model {pinned} is pinned. To use the newest one again, add --lift.")
     elif models:
@@ -81,7 +81,7 @@ def _warn_of_other_code(state: Path) -> None:
         model_in(directory_in_use(state))
     except (UserError, StateError) as error:
         warning = f"warning: the pinned model cannot be loaded here: {error.message}"
-        print(harmless(warning), file=sys.stderr)
+        print(warning, file=sys.stderr)
         print("hint: it needs the module code that it was trained with", file=sys.stderr)
 
 

@@ -10,8 +10,8 @@ from typing import Annotated
 import typer
 
 from peer.cli.commands.model import OnDevice, OwnTask, Pretrained, Threshold
-from peer.cli.process import harmless
 from peer.cli.setting_options import settings_of
+from peer.text.terminal import print
 
 
 def serve(
@@ -66,5 +66,5 @@ def serve(
             )
         print(f"serving {path}: POST rows as JSON to {server.url}/predict", flush=True)
         if server.model.card.threshold is not None:
-            print(harmless(threshold_text(server.model.card)), flush=True)
+            print(threshold_text(server.model.card), flush=True)
         server.serve_forever()

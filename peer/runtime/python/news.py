@@ -14,6 +14,7 @@ from peer.metrics.rows import MetricRow
 from peer.metrics.verdict_figures import verdict_in
 from peer.metrics.verdict_text import gain_line
 from peer.plan import Plan
+from peer.text.terminal import LogFormatter
 
 log = logging.getLogger(__name__)
 
@@ -40,6 +41,7 @@ def device_news() -> Iterator[Callable[[Plan, MetricRow], None]]:
         yield on_round
         return
     handler = logging.StreamHandler()
+    handler.setFormatter(LogFormatter())
     handler.addFilter(lambda record: record.name != logger.name)  # those are Python's warnings
     logger.addHandler(handler)
     logger.setLevel(logging.INFO)

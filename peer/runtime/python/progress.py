@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-import html
 import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 
 from peer.base.progress import LINE_EVERY, bars, tell
+from peer.text.characters import harmless
+from peer.text.markup import escape
 
 Update = Callable[[float, float], None]
 """Is told how much is done, and how much there is in all."""
@@ -31,8 +32,8 @@ def _in_notebook(what: str) -> Iterator[Update]:
 
     def bar(share: float) -> dict[str, str]:
         text = _line(what, share)
-        markup = f'<progress value="{share:.3f}"></progress> {html.escape(text)}'
-        return {"text/plain": text, "text/html": markup}
+        markup = f'<progress value="{share:.3f}"></progress> {escape(text)}'
+        return {"text/plain": harmless(text), "text/html": markup}
 
     handle = display(bar(0), raw=True, display_id=True)
     try:

@@ -10,10 +10,10 @@ from collections.abc import Callable
 
 import matplotlib.style
 from matplotlib.axes import Axes
-from matplotlib.figure import Figure
 from matplotlib.ticker import ScalarFormatter
 
 from peer.base.names import printable
+from peer.text.figures import Figure
 
 BLUE = "#0072b2"
 

@@ -34,6 +34,7 @@ from peer.storage.checkpoint import usable_checkpoint
 from peer.storage.generations import directory_in_use, stored_plan
 from peer.storage.kept_models import KEPT
 from peer.storage.state import NOTES
+from peer.text.templates import Environment
 from peer.views.report import quality, records
 from peer.views.report.differences import differences
 from peer.views.report.digits import number, odds, points
@@ -162,7 +163,7 @@ def _units(found: HeldOut) -> Array:
 
 def _template() -> jinja2.Template:
     loader = jinja2.FileSystemLoader(Path(__file__).parent)
-    environment = jinja2.Environment(loader=loader, autoescape=True, trim_blocks=True)
+    environment = Environment(loader=loader, trim_blocks=True)
     environment.filters |= {
         "bytes": human_bytes,
         "percent": lambda share: percent(share).replace(" ", "\N{NO-BREAK SPACE}"),

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import csv
 import io
 from pathlib import Path
 
+from peer.base.files.spreadsheet import csv_text
 from peer.base.files.user_files import write_output
 from peer.errors import UserError, install
 from peer.metrics.rows import MetricRow
@@ -37,11 +37,7 @@ def write_table(run: Path, out: Path, form: str) -> int:
     rows = [_flat(row) for row in read_metrics(run)]
     names = list(dict.fromkeys(name for row in rows for name in row))
     if form == "csv":
-        text = io.StringIO()
-        writer = csv.DictWriter(text, names, lineterminator="\n")
-        writer.writeheader()
-        writer.writerows(rows)
-        write_output(out, text.getvalue())
+        write_output(out, csv_text([names, *(map(row.get, names) for row in rows)]))
         return len(rows)
     try:
         import pyarrow

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import html
 import math
 from collections.abc import Iterable, Mapping, Sequence
 from statistics import fmean
@@ -14,6 +13,7 @@ from peer.metrics.headline import Headline
 from peer.metrics.rows import TopologyRow, mutual_components
 from peer.observing.federation_log import FederationLog
 from peer.observing.presence import GONE, Presence
+from peer.text.markup import escape
 from peer.views.web import intervals
 
 Options = dict[str, Any]
@@ -157,7 +157,7 @@ def _name_on_ring(
 
 def _tooltip(text: str) -> str:
     """Return a text in which ECharts sees neither HTML nor a template."""
-    return html.escape(text).replace("{", "&#123;")
+    return escape(text).replace("{", "&#123;")
 
 
 def _node(

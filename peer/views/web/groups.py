@@ -7,7 +7,6 @@ escaped here. A group has a number beside its colour, for readers who cannot tel
 from __future__ import annotations
 
 from collections.abc import Iterable
-from html import escape
 
 from peer.base.names import printable
 from peer.metrics import group_text
@@ -16,6 +15,7 @@ from peer.metrics.formatting import CLUSTER_COLOURS, site_name
 from peer.metrics.found_groups import FoundGroups
 from peer.metrics.groups import ColumnEffects, Place
 from peer.plan import Plan
+from peer.text.markup import escape
 
 STYLE = """<style>
 .kin { container-type: inline-size; font-variant-numeric: tabular-nums; overflow-wrap: anywhere; }

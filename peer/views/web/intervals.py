@@ -7,7 +7,6 @@ escaped here. It takes the colour of the page's text, and so suits a light page 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from html import escape
 from typing import Any, NamedTuple
 
 from peer.metrics import difference_text, verdict_text
@@ -18,6 +17,7 @@ from peer.metrics.headline import Headline, headline_of
 from peer.metrics.verdict import ONE_CLASS, Verdict
 from peer.metrics.verdict_figures import PeerVerdict, count_verdicts, counted_errors
 from peer.plan import Plan
+from peer.text.markup import escape
 
 COLOURS = {"alone": "#8a8a8a", "federated": "#1976d2", "pooled": "#E69F00"}
 """Of the three models, in tiles and curves."""

@@ -10,6 +10,8 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
+from peer.text.terminal import print
+
 Row = dict[str, Any]
 """The figures of one measurement, as JSON can hold them. Each benchmark names its keys."""
 

@@ -14,6 +14,7 @@ import numpy as np
 import psutil
 
 from peer.errors import UserError, pip_install
+from peer.text.terminal import print
 from simulations.engine import children
 from simulations.engine.machine import peak_memory
 from simulations.experiments.bench.harness import Row, announce, markdown_table, timed

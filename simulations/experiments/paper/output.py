@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from pathlib import Path
 
-from jinja2 import Environment, PackageLoader, StrictUndefined
+from jinja2 import PackageLoader, StrictUndefined
 from rich.console import Console
 
 from peer.base.files.atomic import write_atomically
+from peer.text.templates import Environment
 from simulations.experiments.paper.findings import CSV, Findings
 from simulations.reports.figures.style import save
 from simulations.reports.html import Picture
@@ -44,7 +45,7 @@ def show(
         picture = Picture(save(findings.figure, out / "table")[0], title, lead)
         files.append(picture.file)
     environment = Environment(
-        loader=PackageLoader("simulations.reports"), autoescape=True, undefined=StrictUndefined
+        loader=PackageLoader("simulations.reports"), undefined=StrictUndefined
     )
     page = environment.get_template("paper.html.jinja").render(
         title=title, lead=lead, tables=findings.tables, sections=sections, picture=picture, zip=zip

@@ -10,10 +10,10 @@ from contextlib import contextmanager
 import matplotlib as mpl
 import numpy as np
 from matplotlib.axes import Axes
-from matplotlib.figure import Figure
 
 from peer.metrics.headline import Headline, headline_of
 from peer.plan.catalog import FLOWER
+from peer.text.figures import Figure
 from simulations.experiments.topology.trial import Trial, by_setting
 from simulations.reports import topology_text
 from simulations.reports.curves import Curve, band, over_rounds, over_time, stretches
@@ -45,8 +45,7 @@ class NotebookFigure(Figure):
 def _panels(count: int, *, share_y: bool) -> Iterator[tuple[NotebookFigure, list[Axes]]]:
     columns = 2 if count == 4 else min(count, COLUMNS)
     lines = math.ceil(count / columns)
-    # Graphs and nodes have the user's names, in which a dollar is no formula.
-    with mpl.rc_context(STYLE | {"text.parse_math": False}):
+    with mpl.rc_context(STYLE):
         figure = NotebookFigure(figsize=(4.8 * columns, 3.9 * lines), layout="constrained")
         panels = [*figure.subplots(lines, columns, sharey=share_y, squeeze=False).flat]
         for spare in panels[count:]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import html
 import textwrap
 from collections.abc import Sequence
 from functools import cached_property
@@ -13,6 +12,8 @@ from typing import TYPE_CHECKING, Any
 from peer.metrics import app_text
 from peer.metrics.formatting import human_bytes
 from peer.metrics.headline import Headline, headline_in
+from peer.text.characters import harmless, harmless_line
+from peer.text.markup import escape
 from simulations.experiments.topology.trial import Trial, by_setting
 from simulations.reports import topology_text
 
@@ -100,7 +101,7 @@ class TopologyResult:
                 f"{fmean(line['virtual_s'] for line in lines):.1f}",
                 human_bytes(fmean(line["bytes_sent"] for line in lines)),
             ]
-            table.append([*setting, *cells])
+            table.append([*map(harmless_line, setting), *cells])
         return table
 
     def _notes(self) -> list[str]:
@@ -133,7 +134,7 @@ class TopologyResult:
             columns.append([pad(cell, width) for cell in column])
         lines = ["  ".join(line) for line in zip(*columns, strict=True)]
         notes = [textwrap.fill(note, 100, subsequent_indent="  ") for note in self._notes()]
-        return "\n".join([*lines, *notes])
+        return harmless("\n".join([*lines, *notes]))
 
     def _repr_html_(self) -> str:
         from simulations.experiments.topology.figures import common_figure, scores_figure
@@ -146,7 +147,7 @@ class TopologyResult:
         }
         page = (
             f"<table><thead>{_html_row(headings, 'th')}</thead><tbody>{body}</tbody></table>"
-            f"<p>{'<br>'.join(map(html.escape, self._notes()))}</p>"
+            f"<p>{'<br>'.join(map(escape, self._notes()))}</p>"
         )
         for text, draw in pictures.items():
             png = base64.b64encode(draw(self._trials).png()).decode()
@@ -164,4 +165,4 @@ def _spread(headline: Headline, by_seed: Sequence[float | None]) -> str:
 
 
 def _html_row(cells: Sequence[str], tag: str) -> str:
-    return "<tr>" + "".join(f"<{tag}>{html.escape(cell)}</{tag}>" for cell in cells) + "</tr>"
+    return "<tr>" + "".join(f"<{tag}>{escape(cell)}</{tag}>" for cell in cells) + "</tr>"

@@ -17,13 +17,13 @@ import numpy as np
 from matplotlib.axes import Axes
 from matplotlib.backends.backend_agg import FigureCanvasAgg
 from matplotlib.collections import LineCollection
-from matplotlib.figure import Figure
 from matplotlib.lines import Line2D
 from PIL import Image
 
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.plan import Plan
 from peer.storage.run_directory import final_rows
+from peer.text.figures import Figure
 from simulations.reports.curves import Measure, over_rounds, over_rounds_by_cluster
 from simulations.reports.figures.single_run import by_cluster, peer_order
 from simulations.reports.figures.sites import name_ring, ring

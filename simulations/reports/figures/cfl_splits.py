@@ -19,6 +19,7 @@ from peer.metrics.headline import ACCURACY, Headline, headline_of
 from peer.metrics.rows import MetricRow
 from peer.plan import Plan
 from peer.plan.catalog import model_of
+from peer.text.figures import Formula
 from simulations.reports.curves import over_rounds_by_cluster
 from simulations.reports.figures.style import (
     FAINT,
@@ -131,7 +132,7 @@ def draw_cosines(axes: Axes, attempts: dict[int, list[Attempt]]) -> None:
     handles, labels = handles[:MAX_NAMED], labels[:MAX_NAMED]
     handles.append(Line2D([], [], color=INK, lw=1.2, ls=(0, (4, 2))))
     axes.legend(handles, [*labels, "separation gap"], loc="upper right", ncols=2,
-                title=r"$\alpha_{cross}^{max}$")  # fmt: skip
+                title=Formula(r"$\alpha_{cross}^{max}$"))  # fmt: skip
 
 
 def _points(told: Sequence[Attempt], name: str) -> Points:

@@ -14,7 +14,6 @@ import matplotlib as mpl
 from matplotlib.axes import Axes
 from matplotlib.backends.backend_agg import FigureCanvasAgg
 from matplotlib.colors import LinearSegmentedColormap
-from matplotlib.figure import Figure
 from matplotlib.lines import Line2D
 from matplotlib.ticker import MaxNLocator
 
@@ -22,6 +21,7 @@ from peer.metrics.formatting import CLUSTER_COLOURS
 from peer.metrics.headline import Headline
 from peer.metrics.rows import MetricRow
 from peer.plan import Plan
+from peer.text.figures import Figure
 
 INK = "#1F2430"
 MUTED = "#6B7280"

@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import html
 import io
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
-
-from rich.console import Console
 
 from peer.base.files.user_files import user_path, write_output
 from peer.base.names import shown
@@ -17,6 +14,9 @@ from peer.data.tables.cells import canonical
 from peer.export.model import LearnedModel
 from peer.plan import Plan
 from peer.storage.run_directory import PLAN
+from peer.text.characters import harmless
+from peer.text.console import Console
+from peer.text.markup import escape
 from simulations.experiments.sites.experiment import Audience
 from simulations.experiments.sites.findings import Findings
 from simulations.experiments.sites.jobs import site_models
@@ -48,7 +48,7 @@ class Report(str):
     def _repr_html_(self) -> str:
         """The frame keeps the styles of page and notebook apart."""
         style = "width:100%;height:56rem;resize:vertical;border:1px solid #8884"
-        return f'<iframe title="Report" style="{style}" srcdoc="{html.escape(self)}"></iframe>'
+        return f'<iframe title="Report" style="{style}" srcdoc="{escape(self)}"></iframe>'
 
 
 @dataclass(frozen=True, repr=False, eq=False)
@@ -91,11 +91,11 @@ class SitesResult:
     _text: str
 
     def __repr__(self) -> str:
-        return self._text
+        return harmless(self._text)
 
     def _repr_html_(self) -> str:
         # A notebook that is not trusted drops the frame, and still shows the text.
-        text = f"<details><summary>As text</summary><pre>{html.escape(self._text)}</pre></details>"
+        text = f"<details><summary>As text</summary><pre>{escape(self._text)}</pre></details>"
         return self.report._repr_html_() + text
 
 

@@ -1,0 +1,40 @@
+"""Plain lines for the terminal: `print`, and the format of logs."""
+
+from __future__ import annotations
+
+import builtins
+import logging
+import sys
+from typing import TextIO
+
+from peer.text.characters import UNSAFE, harmless
+
+
+def print(
+    *values: object,
+    sep: str = " ",
+    end: str = "\n",
+    file: TextIO | None = None,
+    flush: bool = False,
+) -> None:
+    """Print as Python does, but no value can command the terminal."""
+    texts = (harmless(str(value)) for value in values)
+    builtins.print(*texts, sep=sep, end=end, file=file, flush=flush)
+
+
+def print_json(text: str) -> None:
+    """Print JSON with escapes for its unsafe characters, so that a program reads the same names."""
+    print(UNSAFE.sub(lambda found: f"\\u{ord(found[0]):04x}", text))
+
+
+def print_data(text: str) -> None:
+    """Write lines that a program may read: exactly into a pipe, and harmless into a terminal."""
+    sys.stdout.write(harmless(text) if sys.stdout.isatty() else text)
+
+
+class LogFormatter(logging.Formatter):
+    """Makes a line of a log harmless, with its fields and its traceback."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        """Return the record's text."""
+        return harmless(super().format(record))
