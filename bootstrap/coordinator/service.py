@@ -20,6 +20,7 @@ import logging
 import math
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -76,8 +77,6 @@ log = logging.getLogger(__name__)
 
 MAX_VALUES = 2**28
 """Values of the largest model that is coordinated: 1 GiB, and a multiple of it is held."""
-MAX_WAITING = 128
-"""Reports that wait for a task at a time; further ones are answered at once."""
 RETURN = 20.0
 """Seconds that a restarted coordinator waits for those that were there before."""
 AHEAD = 20.0
@@ -141,7 +140,6 @@ class Coordinator:
         self._hurried_for: set[int] = set()
         self._peers_with_models: set[int] = set()
         self._changed = asyncio.Event()
-        self._waiting = 0
         self._turn = 0
         self._begun = 0  # the last round that has begun
         self._begun_with: dict[int, PeerRecord] = {}
@@ -588,17 +586,13 @@ class Coordinator:
 
     async def _wait_for_task(self, record: PeerRecord, seconds: float) -> None:
         """Wait until there is something for a peer to do, `seconds` at most."""
-        if self._task_of(record) is not None or seconds <= 0 or self._waiting >= MAX_WAITING:
+        room = self._transport.waiting_room
+        if self._task_of(record) is not None or seconds <= 0 or not room.has_seat(record.peer):
             return
-        self._waiting += 1
-        try:
+        with room.seat(record.peer), suppress(TimeoutError):
             async with asyncio.timeout(min(seconds, RESTING_PATIENCE)):
                 while self._task_of(record) is None:
                     await self._changed.wait()
-        except TimeoutError:
-            pass
-        finally:
-            self._waiting -= 1
 
     async def _change(self, seconds: float) -> None:
         await wait_at_most(self._changed, seconds)

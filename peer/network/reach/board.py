@@ -2,12 +2,14 @@
 
 Nodes copy each other's boards by `Sync`. A signature makes an entry its author's, and a higher
 serial replaces a lower one, so anybody may pass entries on. A request names a position on the
-receiver's board, and gets only what has changed since.
+receiver's board, and gets only what has changed since. An asker that has no position there yet
+names the `fingerprint` of its own routes, which saves them all if the receiver has the same.
 """
 
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import secrets
 from collections.abc import Callable
 from typing import Annotated, Final, NamedTuple
@@ -16,16 +18,16 @@ from pydantic import BaseModel, ConfigDict, Field, ValidationError, field_valida
 
 from peer.base.tasks import wait_at_most
 from peer.errors import ProtocolError, UserError
+from peer.network.reach.list_patches import ListHistory, ListPatches
 from peer.network.security.identity import SignedPurpose
 from peer.network.security.member_list import ListedCredentials, Statement
+from peer.network.transport.waiting_room import WaitingRoom
 from peer.network.wire.address import HostPort, parse_address
-from peer.network.wire.messages import HOST_PORT, Digest, PeerId, Sync
+from peer.network.wire.messages import HOST_PORT, TAKES_PATCHES, Digest, PeerId, Sync
 
 RESERVATIONS: Final = 2
 MAX_ROUTES: Final = 4096
 """Bytes of one node's routes."""
-MAX_WAITERS: Final = 128
-"""Requests that wait for a change; further ones are answered at once."""
 LONGEST_WAIT: Final = 60.0
 """Seconds. Release 0.4.0 answers after five."""
 
@@ -66,7 +68,7 @@ class Routes(BaseModel):
 
 
 class News(BaseModel):
-    """The reply to `Sync`: what has changed up to a position of the sender's board."""
+    """What has changed up to a position of a board. A node stores its whole board so."""
 
     model_config = ConfigDict(extra="ignore", frozen=True)
 
@@ -74,6 +76,17 @@ class News(BaseModel):
     position: Annotated[int, Field(ge=0, lt=2**63)] = 0
     members: Statement | None = None
     routes: tuple[Statement, ...] = ()
+
+
+class SyncReply(News):
+    """The reply to `Sync`. It has `patches` in place of `members` if the asker can use them."""
+
+    patches: Annotated[ListPatches | None, Field(exclude_if=lambda patches: patches is None)] = None
+
+    @property
+    def has_news(self) -> bool:
+        """Whether anything has changed."""
+        return bool(self.members or self.patches or self.routes)
 
 
 class _Entry(NamedTuple):
@@ -98,12 +111,17 @@ class Board:
         self._position = 0
         self._entries: dict[str, _Entry] = {}
         self._changed = asyncio.Event()
-        self._waiters = 0
+        self._history = ListHistory()
 
     @property
     def version(self) -> int:
         """Grows with every change."""
         return self._position + self.credentials.version
+
+    def fingerprint(self) -> str:
+        """Return 32 hexadecimal digits, which are the same for boards with the same routes."""
+        proofs = sorted(entry.statement.proof for entry in self._entries.values())
+        return hashlib.sha256("".join(proofs).encode()).hexdigest()[:32]
 
     def routes_of(self, peer: str) -> Routes:
         """Return a member's routes; empty ones if none are known."""
@@ -134,8 +152,11 @@ class Board:
 
     def take_members(self, statement: Statement) -> None:
         """Go by a member list if it is newer. Raises ProtocolError."""
+        serial, before = self.credentials.members.serial, self.credentials.statement
         if not self.credentials.take(statement):
             return
+        if before is not None:
+            self._history.add(serial, before, statement)
         for peer in [peer for peer in self._entries if not self.credentials.is_member(peer)]:
             self._tell(peer, self._entries.pop(peer).routes, Routes())
         self._notify()
@@ -181,7 +202,7 @@ class Board:
             routes=tuple(own.statement for own in self._entries.values() if own.position > after),
         )
 
-    async def answer(self, request: Sync) -> News:
+    async def answer(self, request: Sync, room: WaitingRoom) -> SyncReply:
         """Answer a `Sync`, once there are news or its wait is over. Raises ProtocolError."""
         known = self.statement_of(request.sender)
         if request.routes and (known is None or request.routes != known.model_dump_json()):
@@ -189,16 +210,32 @@ class Board:
                 self.take_routes(Statement.model_validate_json(request.routes))
             except ValidationError:
                 raise ProtocolError("routes that cannot be read") from None
-        asked = request.serial, request.epoch, request.position
-        news = self.news(*asked)
-        if news.members or news.routes or not request.wait or self._waiters >= MAX_WAITERS:
-            return news
-        self._waiters += 1
-        try:
+        position = self._position_of(request)
+        reply = self._reply(request, position)
+        if reply.has_news or not request.wait or not room.has_seat(request.sender):
+            return reply
+        with room.seat(request.sender):
             await self.changed(min(request.wait, LONGEST_WAIT))
-        finally:
-            self._waiters -= 1
-        return self.news(*asked)
+        return self._reply(request, position)
+
+    def _position_of(self, request: Sync) -> int:
+        """Return the position on this board up to which an asker has the routes."""
+        if request.epoch == self._epoch:
+            return request.position
+        return self._position if request.epoch == self.fingerprint() else 0
+
+    def _reply(self, request: Sync, position: int) -> SyncReply:
+        news = self.news(request.serial, self._epoch, position)
+        patches = None
+        if news.members is not None and request.id & TAKES_PATCHES:
+            patches = self._history.since(request.serial, news.members)
+        return SyncReply(
+            epoch=news.epoch,
+            position=news.position,
+            members=news.members if patches is None else None,
+            patches=patches,
+            routes=news.routes,
+        )
 
     async def changed(self, seconds: float) -> None:
         """Wait for a change, for at most `seconds`."""

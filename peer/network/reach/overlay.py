@@ -15,7 +15,7 @@ from pydantic import ValidationError
 from peer.base.tasks import background, wait_at_most
 from peer.errors import ProtocolError, RefusedError, UnreachableError
 from peer.network.reach.beacon import Beacon
-from peer.network.reach.board import LONGEST_WAIT, Board, News, Routes
+from peer.network.reach.board import LONGEST_WAIT, Board, Routes, SyncReply
 from peer.network.reach.calls import PATIENCE
 from peer.network.reach.dialer import Dialer
 from peer.network.reach.gateway import Gateway
@@ -37,7 +37,8 @@ RETRY: Final = 1.0
 SYNCS: Final = 100
 """[choice] Requests for news that a bootstrap node gets in a second, from all members together."""
 RESTING_RETRY: Final = 30.0
-"""The same at rest. A new reservation at the node ends that pause."""
+"""The same at rest. A new reservation at the node ends that pause. It is also the pause after a
+request that the node has not let wait."""
 
 
 @dataclass(frozen=True)
@@ -189,19 +190,34 @@ class Overlay:
 
     async def _answer_sync(self, request: Sync) -> Response:
         try:
-            news = await self.board.answer(request)
+            news = await self.board.answer(request, self.transport.waiting_room)
         except ProtocolError as error:
             raise RefusedError(Reason.BAD_REQUEST, str(error)) from None
         return shared(news.model_dump_json().encode())
 
     async def _sync(self, card: Card, wait: float) -> bool:
         """Exchange news with a node; return whether it had any. Raises as `Transport.request`."""
+        base = self.credentials.statement
+        news = await self._ask(card, self.credentials.members.serial, wait)
+        if news.patches is not None:
+            try:
+                news = news.model_copy(update={"members": news.patches.applied_to(base)})
+            except ProtocolError as error:
+                # Two releases of the node may have written the list of one serial differently.
+                log.debug("asking for the whole member list: %s", error)
+                news = await self._ask(card, 0, 0.0)
+        self.board.take(news)
+        self._positions[card.peer] = news.epoch, news.position
+        return news.has_news
+
+    async def _ask(self, card: Card, serial: int, wait: float) -> SyncReply:
+        """Return a node's news for the holder of a list's serial. Raises as `Transport.request`."""
         own = (
             None if self._listening is None else self.board.statement_of(self.credentials.key.peer)
         )
-        epoch, position = self._positions.get(card.peer, ("", 0))
+        epoch, position = self._positions.get(card.peer) or (self.board.fingerprint(), 0)
         request = Sync(
-            serial=self.credentials.members.serial,
+            serial=serial,
             epoch=epoch,
             position=position,
             routes="" if own is None else own.model_dump_json(),
@@ -211,12 +227,9 @@ class Overlay:
             address_of(card), request, timeout=wait + 2 * PATIENCE, max_payload=MAX_SHARED
         )
         try:
-            news = News.model_validate_json(b"".join(chunks))
+            return SyncReply.model_validate_json(b"".join(chunks))
         except ValidationError:
             raise ProtocolError("news that cannot be read") from None
-        self.board.take(news)
-        self._positions[card.peer] = news.epoch, news.position
-        return bool(news.members or news.routes)
 
     async def _follow_node(self) -> None:
         """Keep a request waiting at the bootstrap node; a change of own routes replaces it."""
@@ -252,9 +265,14 @@ class Overlay:
             if self.trouble:
                 self._is_node_lost.set()
                 await self.transport.activity.pause(pause, self._resting_retry)
-            else:
-                self._is_node_lost.clear()
-                await self._pause_between_syncs(0.05 if had_news or not wait else pause, began)
+                continue
+            self._is_node_lost.clear()
+            # A node of release 0.6.0 or earlier lets only 128 requests wait.
+            was_turned_away = not had_news and loop.time() < began + min(wait, PATIENCE)
+            if was_turned_away and not self._own_changed.is_set():
+                await self.transport.activity.pause(pause, self._resting_retry)
+                pause = 0.0
+            await self._pause_between_syncs(0.05 if had_news or not wait else pause, began)
 
     async def _pause_between_syncs(self, seconds: float, began: float) -> None:
         """Sleep for `seconds`, and longer in a crowd, whose news are better fetched in bundles."""

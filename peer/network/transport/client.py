@@ -34,6 +34,7 @@ from peer.network.wire.counters import Fault
 from peer.network.wire.messages import (
     CHUNK,
     KNOWS_CROWDS,
+    TAKES_PATCHES,
     Ping,
     PingRequest,
     Pong,
@@ -41,6 +42,7 @@ from peer.network.wire.messages import (
     Refused,
     Reply,
     Request,
+    Sync,
     decode,
     encode,
 )
@@ -61,6 +63,13 @@ class Dialer(Protocol):
     def attach(self, ports: Sequence[int], strain: Strain) -> str: ...
     def has_reached(self, address: str) -> bool: ...
     async def open(self, address: str) -> Tunnel: ...
+
+
+def _abilities_in(request: Request[Any]) -> int:
+    """Return the bits of a request's id that tell what earlier releases cannot do."""
+    if isinstance(request, Ping):
+        return KNOWS_CROWDS
+    return TAKES_PATCHES if isinstance(request, Sync) else 0
 
 
 class Client:
@@ -85,7 +94,7 @@ class Client:
             self._endpoint.credentials.check()
         loop = asyncio.get_running_loop()
         started = loop.time()
-        number = next(self._ids) | (KNOWS_CROWDS if isinstance(request, Ping) else 0)
+        number = next(self._ids) | _abilities_in(request)
         header = encode(request, id=number, sender=self._endpoint.sender, plan=self._endpoint.plan)
         pending = Pending(request.reply, max_payload, of, loop.create_future())
         # A request that is cancelled when its reply fails leaves an error that nobody looks at.

@@ -21,6 +21,7 @@ from peer.network.security.zap import METADATA, ZapHandler
 from peer.network.transport.channel import Channel
 from peer.network.transport.endpoint import FRAME_MARGIN, Endpoint
 from peer.network.transport.router import Router
+from peer.network.transport.waiting_room import WaitingRoom
 from peer.network.wire.address import HostPort, check_ports, is_loopback
 from peer.network.wire.counters import Fault
 from peer.network.wire.messages import (
@@ -39,7 +40,8 @@ from peer.wording import flag
 log = logging.getLogger(__name__)
 
 MAX_WAITING = 256
-"""Requests that a transport works on at once; further ones are refused as busy."""
+"""Requests that a transport works on at once; further ones are refused as busy. Those in its
+`WaitingRoom` do not count."""
 MAX_WAITING_PER_SENDER = 16
 SEND_PATIENCE = 10.0
 """Seconds that a reply waits for a receiver that does not read."""
@@ -77,6 +79,7 @@ class Server:
         self._listen, self._wanted, self._with_data = listen, ports, data
         self._insecure, self._observable = insecure, observable
         self.limiter = Limiter(Allowance())
+        self.waiting_room = WaitingRoom()
         self._gate: ZapHandler | None = None
         self._answering = 0
         self._waiting: Counter[bytes] = Counter()
@@ -225,9 +228,14 @@ class Server:
         """Return by what a sender is known: its id where that is proved, else its connection."""
         return routing_id if self._endpoint.credentials is None else request.sender.encode()
 
+    @property
+    def _working(self) -> int:
+        """The requests that are being answered, without those that only wait."""
+        return self._answering - self.waiting_room.taken
+
     def _overload(self, sender: bytes, host: str) -> str | None:
         """Return why a request cannot be answered now; None when it can."""
-        if self._answering >= MAX_WAITING or self._waiting[sender] >= MAX_WAITING_PER_SENDER:
+        if self._working >= MAX_WAITING or self._waiting[sender] >= MAX_WAITING_PER_SENDER:
             self._endpoint.counters.fault(Fault.BUSY)
             return "too many wait"
         if not self.limiter.admits(sender, asyncio.get_running_loop().time()):
@@ -300,7 +308,7 @@ class Server:
         header = encode(reply, id=number, sender=self._endpoint.sender, plan=self._endpoint.plan)
         if patience is None:
             # The fewer places are left, the sooner one is taken from a receiver that does not read.
-            patience = SEND_PATIENCE * (1 - self._answering / MAX_WAITING)
+            patience = SEND_PATIENCE * max(0.0, 1 - self._working / MAX_WAITING)
         try:
             await self._endpoint.send(
                 channel, to, reply, [header, *chunks], patience, answers=(routing_id, request)

@@ -81,6 +81,7 @@ class Transport(Endpoint):
             entered.
         ports: those that are bound, once entered.
         router: holds the handlers of requests; each call of one runs in its own task.
+        waiting_room: where a handler lets the request of a resting member wait.
 
     It can be entered once. Entering raises UserError when an address cannot be bound.
     """
@@ -115,6 +116,7 @@ class Transport(Endpoint):
         self._server = Server(
             self, self.router, place, ports, data=data, insecure=insecure, observable=observable
         )
+        self.waiting_room = self._server.waiting_room
         self._client = Client(self, dialer)
 
     def introduce(self, *, sender: str, plan: str) -> None:

@@ -55,6 +55,10 @@ KNOWS_CROWDS: Final = 2**31
 """A bit in the `id` of a `Ping`: its sender learns of a departure by gossip. Releases up to 0.5.0
 count their ids from 0, and would refuse a new field."""
 
+TAKES_PATCHES: Final = 2**31
+"""The same bit in the `id` of a `Sync`: its sender takes patches in place of a whole member list.
+Releases up to 0.6.0 do not."""
+
 DISPLACED = "another peer took its place"
 """How a bootstrap node's refusal begins when it has given an absent peer's index away."""
 

@@ -226,7 +226,9 @@ class Coordinated(LiveRounds):
             self.state.condition.clear(Cause.AWAITS_START)
         if task is None or (self._result is not None and task == self._result.task):
             if loop.time() < asked + IDLE:
-                await asyncio.sleep(IDLE)
+                # A coordinator of release 0.6.0 or earlier lets only 128 reports wait.
+                resting = PATIENCE if task is None else IDLE
+                await self._transport.activity.pause(IDLE, resting)
             return None
         return task
 
