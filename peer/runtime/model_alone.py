@@ -22,6 +22,7 @@ from peer.plan import Plan
 from peer.plan.methods import ALONE
 from peer.rounds import rules
 from peer.rounds.blending import BLENDING
+from peer.rounds.live.hang_watch import HangWatch
 from peer.runtime.module.new_code import with_fitting
 from peer.storage import made_alone
 from peer.storage.checkpoint import Checkpoint, newest_checkpoint
@@ -99,7 +100,7 @@ class ModelAlone:
             plan, rows = self._offer
             self._offer = None
             try:
-                await self._make(plan_without_others(plan), rows)
+                await self._make(plan, rows)
             except (UserError, StateError) as error:
                 log.warning("this device cannot make a model alone: %s", error.message)
         self._is_needed = False
@@ -137,26 +138,28 @@ class ModelAlone:
         if tensors is None:
             await self._in_worker(lambda: self._build(plan_without_others(plan), rows()))
         else:
-            await self._make(plan_without_others(plan), rows, tensors)
+            await self._make(plan, rows, tensors)
 
     async def _make(
-        self, plan: Plan, rows: Callable[[], Dataset], tensors: LocalState | None = None
+        self, served: Plan, rows: Callable[[], Dataset], tensors: LocalState | None = None
     ) -> None:
         """Train round by round. All but a stand-in give way when the federation's rounds move."""
+        plan = plan_without_others(served)
+        watch = HangWatch(served, self._state.condition, self._in_worker)
         dataset = await self._in_worker(rows)
-        learner, card = await self._in_worker(self._build, plan, dataset)
+        learner, card = await watch.run(self._build, plan, dataset)
         carried = with_fitting(learner, learner.initial(), tensors or {})
         model = learner.initial() if carried is None else carried
         for t in range(1, plan.rounds + 1):
             fit = partial(learner.fit, t=t)
-            trained = await self._in_worker(rules.train, fit, model, model, plan, learner.manifest)
+            trained = await watch.run(rules.train, fit, model, model, plan, learner.manifest)
             if trained.diverged and not plan.blends:  # a blend has other candidates
                 raise UserError("its training has diverged")
             model = trained.model
             if tensors is None and not await self._await_standstill():
                 return
         for step in BLENDING.steps(plan, plan.rounds, own_only=True):
-            model = await self._in_worker(step, learner, model)
+            model = await watch.run(step, learner, model)
         checkpoint = Checkpoint(
             plan=plan.digest,
             index=self._index,

@@ -43,6 +43,7 @@ OF_FLEETS = (
     960268,
     970266,
     972075,
+    975081,
 )
 """Most of these have shown a fault."""
 SEEDS = [*WITHOUT_FLEET, *OF_FLEETS]

@@ -14,6 +14,7 @@ from peer.network.swarm.swarm import Swarm
 from peer.network.transport.transport import Transport
 from peer.plan import Plan
 from peer.rounds.finisher import Finisher
+from peer.rounds.live.hang_watch import HangWatch
 from peer.rounds.live.lateness import Lateness
 from peer.rounds.live.service import Service
 from peer.rounds.result import Result
@@ -70,6 +71,7 @@ class LiveRounds:
         self.state, self.swarm = context.state, context.swarm
         self._recorder = context.recorder
         self._lateness = Lateness(self.plan, self.swarm, self.state.condition, self._waiters)
+        self._between_steps = HangWatch(self.plan, self.state.condition, context.in_worker)
         self._context = context
         self._newer_learner = context.newer_learner
         self._scores = UNTESTED
@@ -84,7 +86,9 @@ class LiveRounds:
 
     async def _in_worker(self, work: Callable[..., Any], *arguments: Any) -> Any:
         with self._lateness.busy():
-            return await self._context.in_worker(work, *arguments)
+            if self._lateness.is_in_step:
+                return await self._context.in_worker(work, *arguments)
+            return await self._between_steps.run(work, *arguments)
 
     def _outcome(self, rounds: int, model: Vector, bag: frozenset[int]) -> Result:
         return Result(

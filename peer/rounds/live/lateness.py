@@ -34,9 +34,12 @@ PASSING = 15.0
 """[choice] Seconds for which a device may be too slow before that is a fault."""
 RESTED = 30.0
 """Seconds without work after which a device is no longer behind."""
+HANG_TEXT = (
+    "training takes far longer than expected, and may hang; if that lasts, check the module and "
+    "the data, and restart this device"
+)
 _TEXTS = {
-    Cause.HANGS: "training takes far longer than expected, and may hang; if that lasts, check the "
-    "module and the data, and restart this device",
+    Cause.HANGS: HANG_TEXT,
     Cause.TOO_SLOW: "training is too slow for the pace, so the rounds go on without this device; "
     "it still gets models, and rejoins when it keeps up",
     Cause.LAGS: "training takes longer than at other devices, so rounds may have to wait for it",
@@ -64,6 +67,16 @@ class _Step:
     behind_most: float = 0.0  # since half of the others have
     cause: Cause | None = None
     is_outpaced: bool = False
+
+
+def time_limit(plan: Plan) -> float:
+    """Return the seconds after which one piece of work is overdue, whatever the others do."""
+    return max(LONG_WAIT, _longest_step(plan))
+
+
+def _longest_step(plan: Plan) -> float:
+    timeout = plan.network.round_timeout
+    return min(timeout, plan.pace + LONG_WAIT) if plan.pace else timeout
 
 
 def in_the_rounds(plan: Plan, swarm: Swarm, *, whole: bool = False) -> dict[int, Status]:
@@ -115,6 +128,11 @@ class Lateness:
     def is_busy(self) -> bool:
         """Whether the device computes at the moment."""
         return self._is_busy.is_set()
+
+    @property
+    def is_in_step(self) -> bool:
+        """Whether a stage of a round has begun and not ended, so that its work is watched."""
+        return self._step is not None
 
     @property
     def last_round_took(self) -> float:
@@ -246,9 +264,9 @@ class Lateness:
             others_took = 0.0  # a restarted device begins its round while the others still rest
         is_far_behind = step.behind_any >= max(LONG_WAIT, min(2 * others_took, timeout))
         # Once a step has outlasted the pace, a round is overdue, whatever the others do.
-        longest = min(timeout, self._plan.pace + LONG_WAIT) if self._plan.pace else timeout
+        longest = _longest_step(self._plan)
         # If nobody is ahead, all may hang, or all may have become slow.
-        if not is_far_behind and step.busy <= max(LONG_WAIT, longest):
+        if not is_far_behind and step.busy <= time_limit(self._plan):
             return False
         if earlier := self._durations[step.stage, self._renews(step)]:
             return step.busy > UNUSUAL * min(earlier)
