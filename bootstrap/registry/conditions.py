@@ -55,6 +55,9 @@ class Conditions:
             told = ToldCondition.model_validate_json(request.condition)
         except ValidationError:
             raise RefusedError(Reason.BAD_REQUEST, "a condition that cannot be read") from None
+        if told.is_copy:
+            self._devices.note_copy(index, request.sender)
+            return Done()
         if request.plan != self._plan_digest:  # all else is about models that are not served here
             behind = told.notice(Cause.NODE_BEHIND)
             notices = () if behind is None else (behind,)

@@ -128,6 +128,14 @@ class DeviceLog:
         elif condition.ending or condition.is_outside or is_starting:
             self._keep_outside(index)
 
+    def note_copy(self, index: int, peer: str) -> None:
+        """Take in that a second process of a peer has found the first one running, and ends."""
+        if self._peers.get(index) != peer:
+            self._admit(index, peer)
+            self._keep_outside(index)
+        self._set(index, copied_at=time.time())
+        self.save(at_once=True)
+
     def receipt_of(self, index: int, peer: str) -> str | None:
         """Return the receipt for a peer's condition; None if it should tell that."""
         told = self._told.get(index)

@@ -147,6 +147,8 @@ class Condition:
     """Whether this start has come as far as the rounds."""
     module: str | None = None
     """The name of the device's own module, as a plan's key `module` would have it."""
+    apart: tuple[int, ...] | None = None
+    """The members that the device has left after a test of its gain; None if it makes no tests."""
 
     @property
     def is_outside(self) -> bool:

@@ -276,7 +276,8 @@ class ByTicket(Joining):
             except UserError:
                 check_not_left(self._state.path)  # which is why the node has revoked it
                 # The node's refusal of an outdated plan can come before the list with its new one.
-                if self._served is not None and not self.overlay.dialer.is_revoked:
+                is_final = self.is_copy or self.overlay.dialer.is_revoked
+                if self._served is not None and not is_final:
                     await self.overlay.ask_for_news(FRESH_LIST)
                     if self._is_outdated():
                         self._store(self.overlay.board.news())
@@ -285,6 +286,10 @@ class ByTicket(Joining):
 
     def join(self, swarm: Swarm) -> None:
         self.overlay.on_found = swarm.rendezvous.announce_soon
+
+    @property
+    def is_copy(self) -> bool:
+        return self.overlay.beacon is not None and self.overlay.beacon.is_copy
 
     @property
     def names(self) -> tuple[str, ...]:

@@ -51,6 +51,11 @@ class Joining(ABC):
         """Where this peer was before its restart, if it is elsewhere now: a copy may run there."""
         return None
 
+    @property
+    def is_copy(self) -> bool:
+        """Whether this way has found an older process with this peer's state, which stays."""
+        return False
+
     def meet(self, contacts: Contacts) -> None:  # noqa: B027 - optional
         """Help a peer without a model to find the others."""
 

@@ -208,6 +208,11 @@ class ByGain(BaseMatcher):
         """The peers whose whole networks it pays to average with."""
         return frozenset(self._bag)
 
+    @property
+    def apart(self) -> frozenset[int]:
+        """The peers that a search has tested, and left out of the bag."""
+        return frozenset(self._apart)
+
     def state(self) -> dict[str, Any]:
         """Return how the peers are sorted, and the loss of the last mean."""
         peers = {"bag": self._bag, "apart": self._apart, "donors": self._donors}

@@ -6,9 +6,10 @@ escape markup. Imports neither torch nor numpy.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from functools import lru_cache
+from itertools import combinations, product
 from statistics import median_low
 from typing import Any, NamedTuple
 
@@ -19,16 +20,31 @@ from peer.plan import Plan
 
 _LAG = 2
 """[choice] The rounds by which a running device may be behind the others."""
+_FIRST_SEARCH = 2
+"""The round in which `peer.matching.by_gain` begins to test for groups."""
 _BLIND = frozenset({"fedavg", "ditto", "dpsgd", "epidemic"})
 """Beside the baselines, these methods choose partners without looking at them."""
 
 
 class LastBag(NamedTuple):
-    """The `members` of a `site`'s bag after round `t`."""
+    """The `members` of a `site`'s bag after round `t`, and those that it has set `apart` by a test,
+    if it tells them. A site that `is_away` does not take part in the rounds now."""
 
     site: int
     t: int
     members: tuple[int, ...]
+    apart: tuple[int, ...] | None = None
+    is_away: bool = False
+
+    def rejects(self, other: LastBag) -> bool:
+        """Tell whether the site has looked at another one, and does not keep it.
+
+        A bag also lacks those who were absent. So without `apart`, only sites that ran can count.
+        """
+        if self.apart is not None:
+            return other.site in self.apart
+        have_met = not (self.is_away or other.is_away) and other.t >= self.t
+        return have_met and other.site not in self.members
 
 
 @dataclass(frozen=True)
@@ -85,8 +101,10 @@ def shows_bag_groups(plan: Plan) -> bool:
 
 
 def groups_of_bags(plan: Plan, bags: Iterable[LastBag]) -> BagGroups | None:
-    """Return the groups; None if the method forms none, or until two sites have a usable model."""
-    settled = sorted(bag for bag in bags if bag.t >= plan.rounds)
+    """Return the groups; None if the method forms none, until two sites have a usable model, or
+    while nobody has looked whether two of the groups belong together."""
+    first = max(plan.rounds, _FIRST_SEARCH) if plan.groups_by_gain else plan.rounds
+    settled = sorted(bag for bag in bags if bag.t >= first)
     if not settled or not forms_groups(plan):
         return None
     # Nobody keeps a device that has been away, and that says nothing of its data.
@@ -99,4 +117,27 @@ def groups_of_bags(plan: Plan, bags: Iterable[LastBag]) -> BagGroups | None:
 
 @lru_cache(maxsize=4)  # a page asks at every redraw
 def _divided(bags: tuple[LastBag, ...]) -> tuple[tuple[int, ...], ...]:
-    return tuple(map(tuple, divide({bag.site: bag.members for bag in bags})))
+    """Return the groups, or none at all if some division between them rests on no look."""
+    of_site = {bag.site: bag for bag in bags}
+    groups = [
+        [of_site[site] for site in group]
+        for group in divide({bag.site: bag.members for bag in bags})
+    ]
+    # Where only an absence has parted two groups, one of them still keeps the other.
+    while tied := next((pair for pair in _untested(groups) if _are_tied(*pair)), None):
+        groups.remove(tied[1])
+        tied[0].extend(tied[1])
+    if any(_untested(groups)):
+        return ()
+    return tuple(tuple(sorted(bag.site for bag in group)) for group in groups)
+
+
+def _untested(groups: list[list[LastBag]]) -> Iterator[tuple[list[LastBag], list[LastBag]]]:
+    """Yield the pairs of groups in which no site has rejected one of the other group."""
+    for one, other in combinations(groups, 2):
+        if not any(a.rejects(b) or b.rejects(a) for a, b in product(one, other)):
+            yield one, other
+
+
+def _are_tied(one: list[LastBag], other: list[LastBag]) -> bool:
+    return any(a.site in b.members or b.site in a.members for a, b in product(one, other))

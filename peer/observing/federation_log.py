@@ -213,8 +213,9 @@ class FederationLog:
             return
         self.see_round(index, report.round, report.score)
         seen = self._seen.setdefault(index, Sighting())
-        self.version += seen.path != report.path
+        self.version += seen.path != report.path or seen.copied_at != report.copied_at
         seen.path = report.path
+        seen.copied_at = report.copied_at
         seen.was_missed = bool(report.was_missed)
         self.see_condition(index, report.condition)
         self._see_overall(report.verdict_round, report.overall)
@@ -296,11 +297,15 @@ class FederationLog:
         bags = []
         for index in self.members:
             seen = self.sighting(index)
+            apart = None if seen.condition is None else seen.condition.apart
+            is_away = not seen.takes_part and seen.presence is not Presence.UNKNOWN
             # The bag of a verdict is the one that the bootstrap node stores.
             if seen.verdict is not None and seen.verdict.partners is not None:
-                bags.append(LastBag(index, seen.verdict_round, seen.verdict.partners))
+                bags.append(
+                    LastBag(index, seen.verdict_round, seen.verdict.partners, apart, is_away)
+                )
             elif (partners := self.partners_of(index)) is not None:
-                bags.append(LastBag(index, seen.round, partners))
+                bags.append(LastBag(index, seen.round, partners, apart, is_away))
         return groups_of_bags(self.plan, bags)
 
     def _see_overall(self, t: int, overall: Overall | None) -> None:
@@ -478,7 +483,8 @@ class FederationLog:
         told |= {"path": seen.path, "partners": self.partners_of(index)}
         if seen.condition is not None:
             told |= seen.condition.model_dump(
-                mode="json", exclude={"is_outside": True, "fit": {"grouping", "differing"}}
+                mode="json",
+                exclude={"is_outside": True, "apart": True, "fit": {"grouping", "differing"}},
             )
         if self.plan.partition.names:
             told["site"] = self.plan.name_of(index)

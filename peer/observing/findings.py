@@ -24,6 +24,11 @@ PAUSED: Final = "paused"
 """The cause of the finding that too few members are running."""
 NO_CHOICE: Final = "no-choice"
 """The cause of the finding that matching.k reaches the number of the other members."""
+COPIED: Final = "copied"
+"""The cause of the finding that a copy of a running device's state was started."""
+COPY_IS_FAULT: Final = 3600.0
+COPY_IS_NAMED: Final = 7 * 86_400.0
+"""[choice] Seconds after a copy has ended. The node cannot see that its owner has dealt with it."""
 ENDINGS: Final[Mapping[Ending, str]] = {
     Ending.ERROR: "has ended with an error; its own log has the reason",
     Ending.DISK_FULL: "has ended because its disk is full; make room, and start it again",
@@ -132,7 +137,7 @@ def findings(
             merged[key] = same._replace(peers=same.peers + found.peers, since=since)
     if not partial and (warning := lack_of_choice(plan, plan.n or len(members))):
         merged[NO_CHOICE] = Finding(NO_CHOICE, warning, is_stuck=False)
-    return [*([] if pause is None else [pause]), *merged.values()]
+    return [*([] if pause is None else [pause]), *merged.values(), *_copies(plan, members, now)]
 
 
 def _pause(plan: Plan, members: Mapping[int, Sighting]) -> Finding | None:
@@ -209,6 +214,20 @@ def _late(members: Mapping[int, Sighting]) -> Iterator[Finding]:
         elif index in named[Cause.AWAITS_PEERS]:
             text = "the others' round waits for a model from there"
             yield Finding(Cause.LAGS.value, text, is_stuck=False, peers=(index,))
+
+
+def _copies(plan: Plan, members: Mapping[int, Sighting], now: float) -> Iterator[Finding]:
+    """Yield a finding for each device whose state was lately started a second time."""
+    remedy = "start it again with a ticket" if plan.devices else "start it again"
+    for index, seen in members.items():
+        if seen.copied_at is None or now >= seen.copied_at + COPY_IS_NAMED:
+            continue
+        text = (
+            "a copy of this device's state was started while it ran, and the later of the two has "
+            f"exited; delete the state there, and {remedy}. This counts as a fault for an hour"
+        )
+        is_stuck = now < seen.copied_at + COPY_IS_FAULT
+        yield Finding(COPIED, text, is_stuck, (index,), seen.copied_at)
 
 
 def _is_arriving(seen: Sighting, now: float) -> bool:

@@ -55,7 +55,7 @@ class Sighting:
     """The newest that is known of a peer, from its rows or from others.
 
     `since`: Unix seconds from which `presence` holds; of a silent peer, when it was last heard.
-    `round`: its last finished one, with its `score`. `path` and `was_missed`: see
+    `round`: its last finished one, with its `score`. `path`, `was_missed` and `copied_at`: see
     `peer.network.wire.devices.DeviceReport`. `renewals`: the scores of its usable model and of its
     model alone, by the round of a verdict. `refusal`: why it takes no part, by its own answer to
     this observer. `condition`: the last that it has told. `texts`
@@ -68,6 +68,7 @@ class Sighting:
     score: float | None = None
     path: str = ""
     was_missed: bool = False
+    copied_at: float | None = None
     verdict: PeerVerdict | None = None
     verdict_round: int = 0
     left_out: frozenset[int] = frozenset()

@@ -74,7 +74,7 @@ from peer.runtime.slow_start import (
     watching_start,
 )
 from peer.runtime.start_checks import check_start, in_common, keep_floors
-from peer.runtime.telling import LAST_WORD, Teller, ending_by
+from peer.runtime.telling import LAST_WORD, Teller, ending_by, tell_of_copy
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import FROZEN_HINT, Checkpoint, completed
 from peer.storage.generations import earlier_models, finish_retiring, is_behind
@@ -148,7 +148,7 @@ class Peer:
         self._preparation: Preparation | None = None
         self._rounds: Rounds | None = None
         self._row: MetricRow | None = None
-        self._is_double = False
+        self._swarm: Swarm | None = None
 
     async def run(self) -> Result:
         """Join, learn to the last round, serve until the others have finished, and leave.
@@ -201,6 +201,7 @@ class Peer:
         """Listen, get the plan and an index, and take part."""
         state.condition.clear(*Cause)
         state.condition.has_begun = False
+        state.condition.apart = None
         self._audit.name_of = names = Recipients(self._settings)
         joining = await joining_for(self._settings, state, self._context, self._shaper)
         if not self._is_held_up:  # such a start ends in `await_last_step`, before it needs floors
@@ -216,6 +217,7 @@ class Peer:
         async with (
             self._recording_the_end(health),
             joining.connected() as start,
+            self._owning_up_to_copy(joining),
             AsyncExitStack() as entered,
         ):
             start(transport.versions.run(), "versions")
@@ -229,7 +231,7 @@ class Peer:
             health.index = index
             transport.plan = plan.digest  # for its own requests; others are told to come again
             teller = Teller(transport, joining.settings.bootstrap, plan, state.condition)
-            start_inside = await entered.enter_async_context(self._telling(teller, health))
+            start_inside = await entered.enter_async_context(self._telling(joining, teller, health))
             start_inside(self._follow_plan(joining, plan, index, teller), "follow-plan")
             if self._is_held_up:
                 await await_last_step(self._in_worker, state.condition, transport.router)
@@ -288,15 +290,31 @@ class Peer:
             raise
         health.end(Ending.STOPPED)
 
+    def _is_copy(self, joining: Joining) -> bool:
+        """Tell whether this start has found an older process with its state. That one goes on, so
+        this one must not say in their common name that it ends."""
+        return joining.is_copy or (self._swarm is not None and self._swarm.is_double)
+
     @asynccontextmanager
-    async def _telling(self, teller: Teller, health: HealthFile) -> AsyncIterator[Start]:
+    async def _owning_up_to_copy(self, joining: Joining) -> AsyncIterator[None]:
+        """Tell the nodes if the block ends because this process is a copy."""
+        try:
+            yield
+        finally:
+            if self._is_copy(joining):
+                await tell_of_copy(joining.transport, joining.settings.bootstrap)
+
+    @asynccontextmanager
+    async def _telling(
+        self, joining: Joining, teller: Teller, health: HealthFile
+    ) -> AsyncIterator[Start]:
         """Tell the nodes the condition while the block runs, and its ending after its tasks'."""
         try:
             async with background() as start:
                 start(teller.run(), "teller")
                 yield start
         except (Exception, asyncio.CancelledError) as error:
-            if not self._is_double:  # the original goes on
+            if not self._is_copy(joining):
                 await teller.end(self._ending_by(health.failure or error))
             raise
         await teller.end(Ending.STOPPED)
@@ -379,7 +397,7 @@ class Peer:
         swarm.may_agree_again = may_begin and preparation.has_agreed_encoding
         swarm.mismatches.initial = initial
         joining.join(swarm)
-        self._recipients.swarm = swarm
+        self._recipients.swarm = self._swarm = swarm
         self._reporter = Reporter(joining, self._on_round)
         make_recorder = partial(
             Recorder,
@@ -415,18 +433,17 @@ class Peer:
         router.add(Observe, partial(self._reporter.observe, context))
         router.otherwise = refuse
         try:
-            result = await self._live(swarm, rounds, context.state, teller)
+            result = await self._live(joining, swarm, rounds, context.state, teller)
             if (longer := await joining.longer_plan(context.plan, context.index)) is not None:
                 self._plan = longer
                 raise PlanChanged
             return result
         finally:
-            self._is_double = swarm.is_double
             if swarm.is_double:  # a copy of a state keeps the original's ports
                 context.state.keep_identity(joining.identity)
 
     async def _live(
-        self, swarm: Swarm, rounds: Rounds, state: StateDirectory, teller: Teller
+        self, joining: Joining, swarm: Swarm, rounds: Rounds, state: StateDirectory, teller: Teller
     ) -> Result:
         """Run the rounds beside the tasks that keep the peer reachable; end them with it."""
         async with _hint_at_roles(rounds.learner), background() as start:
@@ -440,7 +457,7 @@ class Peer:
                 await self._reporter.end(result)
                 return result
             except (asyncio.CancelledError, PlanChanged):
-                if rounds.plan.pace and not (self._is_stopping() or swarm.is_double):
+                if rounds.plan.pace and not (self._is_stopping() or self._is_copy(joining)):
                     # A device that is lost right after its farewell would else seem stopped.
                     await teller.end(Ending.INTERRUPTED)
                 raise
@@ -448,7 +465,8 @@ class Peer:
                 # Tell the others while the sockets are still there, but not for long.
                 with suppress(TimeoutError, PanmeshError):
                     async with asyncio.timeout(2):
-                        await swarm.rendezvous.leave()
+                        if not self._is_copy(joining):
+                            await swarm.rendezvous.leave()
 
     def _after_round(self, recorder: Recorder, row: MetricRow) -> None:
         self._row = row

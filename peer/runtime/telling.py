@@ -7,6 +7,7 @@ import math
 import time
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import replace
 from typing import Final
 
 from peer.base.condition import Cause, Condition, Ending
@@ -24,6 +25,8 @@ RESTING_LOOK: Final = 6.0
 PATIENCE: Final = 10.0
 LAST_WORD: Final = 1.5
 """Seconds for which an ending device tries to say why it ends."""
+LAST_WORD_OF_COPY: Final = 10.0
+"""Seconds for which a copy tries to say that it is one. Nobody else would tell the operator."""
 AFTER_REFUSAL: Final = 600.0
 """Seconds until a node that has refused is asked again: it logs each refusal."""
 
@@ -32,6 +35,25 @@ def ending_by(error: BaseException) -> Ending:
     """Return the ending of a device that an error ends."""
     is_full = is_disk_full() or says_disk_full(str(error))
     return Ending.DISK_FULL if is_full else Ending.ERROR
+
+
+async def tell_of_copy(transport: Transport, bootstrap: Sequence[str]) -> None:
+    """Try to tell the `bootstrap` nodes that this process ends as the copy of another."""
+    text = ToldCondition(is_copy=True).model_dump_json(exclude_defaults=True)
+
+    async def tell(address: str) -> None:
+        while True:
+            with suppress(UnreachableError):
+                pong, _ = await transport.request(address, GREETING, timeout=LOOK)
+                if receipt_in(pong) is not None:
+                    message = TellCondition(condition=text, time=time.time())
+                    await transport.request(address, message, timeout=LOOK)
+                return
+            await asyncio.sleep(LOOK / 4)
+
+    with suppress(TimeoutError):
+        async with asyncio.timeout(LAST_WORD_OF_COPY):
+            await asyncio.gather(*map(tell, map(dial_address, bootstrap)), return_exceptions=True)
 
 
 class Teller:
@@ -76,7 +98,7 @@ class Teller:
         due = -math.inf
         retry = LOOK
         while True:
-            current = (condition.notices, condition.fit, condition.has_begun, condition.module)
+            current = replace(condition)
             # Behind a new connection may be a node that was restored, and has forgotten.
             may_be_new = self._transport.connected_at(address) != connected_at
             if current != told or may_be_new or time.monotonic() >= due:

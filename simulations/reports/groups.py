@@ -46,7 +46,9 @@ def bag_groups_of(run: Path) -> BagGroups | None:
         choice = choices.get((index, row.t))
         # Large central runs only count the members of a bag.
         if choice is not None and (choice.bag or not row.bag_size):
-            bags.append(LastBag(index, row.t, partners_in(plan, choice)))
+            has_left_nobody = plan.groups_by_gain and row.notes.get("stage") == "everybody"
+            apart = () if has_left_nobody else None
+            bags.append(LastBag(index, row.t, partners_in(plan, choice), apart))
     return groups_of_bags(plan, bags)
 
 

@@ -68,3 +68,19 @@ async def test_everybody_sees_the_groups(tmp_path, share):
     assert "for the class well" in page
     merged = locate([site.state for site in sites], tmp_path / "merged")
     assert groups_among([merged]).sites_of(1) == [3, 4, 5]
+
+
+@pytest.mark.long
+@simulated
+async def test_a_device_that_stops_within_a_renewal_makes_no_groups(tmp_path):
+    async with World(tmp_path, model="custom", keys={"pace": 10, "renew": 2}) as world:
+        a, b = world.join("a", "b", has_signals=True)
+        await world.until(lambda: a.has_model and b.has_model)
+        a.slow_down(3)
+        await world.until(lambda: b.round == 6 or (a.round == 5 and a.process.blocked_since))
+        await b.stop()
+        await world.until(lambda: a.round == 6)
+        await world.wait(10)
+        said = await world.status()
+        assert "it pays to form" not in said.text
+        assert said.summary["learn_together"]["groups"] == [[0, 1]]

@@ -42,7 +42,6 @@ from peer.network.wire.address import (
     source_for,
     unmapped,
 )
-from peer.wording import flag
 
 log = logging.getLogger(__name__)
 
@@ -148,7 +147,8 @@ class Beacon:
             await self._answering.close()
         raise UserError(
             "this device's state directory is a copy of that of a device that runs",
-            "every device needs its own ticket and its own " + flag("state"),
+            "delete this copy, and start again with the image's ticket if that has uses left, or "
+            "else with a new one; make images of a device before its first start",
         )
 
     def _outbid(self, routes: Routes) -> None:

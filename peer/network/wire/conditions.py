@@ -114,6 +114,7 @@ class ToldCondition(_Told):
     """A device's notices and fit, and its `ending` if these are its last words.
 
     A device `is_outside` while it waits before its rounds, where it gives no other sign of life.
+    A process that `is_copy` ends because another runs with the same state, and speaks not for that.
     """
 
     notices: Annotated[tuple[ToldNotice, ...], Field(max_length=32)] = ()
@@ -121,6 +122,8 @@ class ToldCondition(_Told):
     ending: Ending | None = None
     is_outside: bool = False
     module: Annotated[Annotated[str, Field(pattern=MODULE)] | None, OMITTED_IF_NONE] = None
+    apart: Annotated[_Members | None, OMITTED_IF_NONE] = None
+    is_copy: Annotated[bool | None, OMITTED_IF_NONE] = None
 
     @classmethod
     def of(cls, condition: Condition, ending: Ending | None = None) -> ToldCondition:
@@ -143,6 +146,7 @@ class ToldCondition(_Told):
             ending=ending,
             is_outside=condition.is_outside,
             module=condition.module,
+            apart=condition.apart and condition.apart[:MAX_MEMBERS],
         )
 
     def notice(self, cause: Cause) -> ToldNotice | None:
@@ -159,7 +163,8 @@ class ToldCondition(_Told):
             if notice.cause not in _NAMING or (tells_names and notice.names)
         )
         fit = self.fit and self.fit.for_others(plan)
-        return self.model_copy(update={"notices": notices, "fit": fit})
+        apart = None if plan.hides_scores else self.apart
+        return self.model_copy(update={"notices": notices, "fit": fit, "apart": apart})
 
     def shifted(self, seconds: float) -> ToldCondition:
         """Return the same by a clock that is `seconds` ahead of the device's."""

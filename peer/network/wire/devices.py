@@ -46,6 +46,7 @@ class DeviceReport(BaseModel):
     Under `share = "sums"` it tells only the `overall` verdict. A revoked device `has_left` if that
     was its own wish. `condition` is the last that it told; a device of release 0.4.0 tells none.
     A dead device `was_missed` if it fell silent while the node was off, so it may have stopped.
+    `copied_at`: when a second process with its state has last ended as a copy.
     """
 
     model_config = ConfigDict(extra="ignore", frozen=True)
@@ -65,6 +66,7 @@ class DeviceReport(BaseModel):
     has_left: Annotated[bool | None, OMITTED_IF_NONE] = None
     condition: Annotated[ToldCondition | None, OMITTED_IF_NONE] = None
     was_missed: Annotated[bool | None, OMITTED_IF_NONE] = None
+    copied_at: Annotated[Annotated[float, Field(ge=0, le=1e11)] | None, OMITTED_IF_NONE] = None
 
 
 REPORTS = TypeAdapter(list[DeviceReport])

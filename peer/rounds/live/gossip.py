@@ -24,6 +24,7 @@ from peer.base.tasks import background
 from peer.errors import StateError, UserError
 from peer.learning.learner import Vector, enter_round
 from peer.matching.base import Evidence, MatcherSettings, PulledModels
+from peer.matching.by_gain import ByGain
 from peer.matching.registry import create_matcher
 from peer.matching.similarity import GradientEvidence
 from peer.network.swarm.rings import FEW
@@ -114,6 +115,7 @@ class GossipRounds(LiveRounds):
             self._work.restore(checkpoint)
         except ValueError as error:
             raise StateError(f"the checkpoint in {self.state.path} is of no use: {error}") from None
+        self._show_tests()
         if self.plan.rounds <= checkpoint.t < self.plan.last:
             self._work.reopen()
         if checkpoint.t < self.plan.last:
@@ -422,6 +424,7 @@ class GossipRounds(LiveRounds):
             overall=end.overall,
             **vars(self.exchange.tally),
         )
+        self._show_tests()
         self._notes, state = {}, self._work.state
         await self._commit(self._work.saved)
         if self.plan.periods.ends(end.t) and end.t < self.plan.last:
@@ -432,6 +435,11 @@ class GossipRounds(LiveRounds):
         self.swarm.close_spare_connections(self._matcher.bag)
         finished = max(end.t, self.status.finished)  # a made-up round is one that it has skipped
         await self._advance(self._recorder.status(finished, self._scores, published=end.t))
+
+    def _show_tests(self) -> None:
+        """Tell whom this peer has left on purpose, since a bag also lacks those who are absent."""
+        if isinstance(self._matcher, ByGain):
+            self.state.condition.apart = tuple(sorted(self._matcher.apart))
 
     def _bag_in(self, t: int) -> frozenset[int]:
         """Return the bag for the row of round t. A matcher keeps the places of absent peers; after

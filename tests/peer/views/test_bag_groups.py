@@ -7,6 +7,7 @@ from peer.metrics.remedy import remedy_lines
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.metrics.verdict import Verdict
 from peer.metrics.verdict_figures import PeerVerdict
+from peer.network.wire.conditions import ToldCondition
 from peer.network.wire.devices import DeviceReport, DeviceState
 from peer.observing.federation_log import FederationLog
 from peer.observing.stored import log_of
@@ -69,6 +70,45 @@ def test_early_bags_and_absent_devices_tell_nothing():
     assert groups_of_bags(own_plan(), [LastBag(0, 1, ()), LastBag(1, 1, ())]) is None
     bags = [LastBag(0, 8, (1,)), LastBag(1, 8, (0,)), LastBag(2, 4, (0, 1))]
     assert groups_of_bags(own_plan(), bags).groups == ((0, 1),)
+
+
+def reported(bags, stopped=(), apart=None, method="auto"):
+    """Return the groups at a node. Without `apart`, the devices are of an earlier release."""
+    reports = [
+        DeviceReport(
+            index=index,
+            state=DeviceState.LEFT if index in stopped else DeviceState.ALIVE,
+            verdict=GAIN,
+            verdict_round=4,
+            partners=bag,
+            condition=apart and ToldCondition(apart=apart[index]),
+        )
+        for index, bag in enumerate(bags)
+    ]
+    formed = log_of(own_plan(method), reports).bag_groups()
+    return formed and formed.groups
+
+
+@pytest.mark.parametrize("method", ["auto", "panm-loss", "cfl"])
+def test_an_absence_parts_no_group(method):
+    assert reported([(), (0,)], stopped=[1], method=method) == ((0, 1),)
+    assert reported([(1,), (0,), (0, 1)], stopped=[2], method=method) == ((0, 1, 2),)
+    assert reported([(1,), (0,), (), (2,)], stopped=[3], method=method) == ((0, 1), (2, 3))
+    assert reported([(), ()], stopped=[1], method=method) is None
+
+
+def test_only_a_device_that_has_tested_another_is_apart_from_it():
+    assert reported([(), ()], apart=[(), ()]) is None
+    assert reported([(), ()], apart=[(1,), ()], stopped=[1]) == ((0,), (1,))
+    newcomer = [(1,), (0,), (0, 1)]
+    assert reported(newcomer, apart=[(), (), ()]) == ((0, 1, 2),)
+    assert reported(newcomer, apart=[(2,), (2,), ()]) == ((0, 1), (2,))
+    assert reported([(1,), (0,), (3,), (2,)], apart=[()] * 4) is None
+
+
+def test_one_round_has_no_search_for_groups():
+    plan = own_plan().model_copy(update={"rounds": 1})
+    assert groups_of_bags(plan, [LastBag(0, 1, (1,)), LastBag(1, 1, (0,))]) is None
 
 
 @pytest.mark.parametrize("sites", [range(5), [0]])

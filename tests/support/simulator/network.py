@@ -36,6 +36,7 @@ class Host:
     work: float = 0.002  # mean seconds of a piece of work in a thread
     training: float = 0.0  # further seconds of a piece of work that trains a model
     processor: object = None  # a slow `Processor`, which other hosts may share
+    clock: float = 0.0  # seconds by which its wall clock is ahead
     is_hidden: bool = False  # its firewall drops incoming connections
     island: object = None  # only hosts of the same island reach each other
     moved: int = 0  # bytes sent and received, with headers

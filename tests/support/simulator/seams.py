@@ -83,7 +83,10 @@ def _replace_clocks(patch, loop):
     real_time = time.time
 
     def wall_clock():  # a library that is imported meanwhile may keep this function
-        return real_time() if loop.is_closed() else EPOCH + loop.now
+        if loop.is_closed():
+            return real_time()
+        process = PROCESS.get(None)
+        return EPOCH + loop.now + (process.host.clock if process else 0.0)
 
     def stamp(descriptor):
         # Two writes may be minutes apart here, and yet fall into one tick of the file system.

@@ -15,6 +15,8 @@ from peer.views.status_text import print_status
 
 LAG = 75
 """Seconds by which status may lag."""
+COPIED = "copied"
+"""The cause of the finding that names a copied state."""
 
 
 class Said(NamedTuple):
@@ -37,8 +39,20 @@ class Said(NamedTuple):
 
     @property
     def blamed(self) -> set[int]:
-        """The indices of the devices with which something is wrong."""
-        return {peer["index"] for peer in self.summary["peers"] if peer["wrong"]}
+        """The indices of the devices with which something is wrong, other than a copy."""
+        of_copies = {
+            found["text"] for found in self.summary["findings"] if found["cause"] == COPIED
+        }
+        peers = self.summary["peers"]
+        return {peer["index"] for peer in peers if peer["wrong"] not in {"", *of_copies}}
+
+    @property
+    def is_healthy_but_for_copies(self) -> bool:
+        """Whether the code would be 0 without the copies, which count for longer than a story."""
+        if not self.peers_with(COPIED):
+            return self.code == 0
+        stuck = {found["cause"] for found in self.summary["findings"] if found["is_stuck"]}
+        return stuck <= {COPIED} and not (self.blamed or self.summary["trouble"])
 
     def peers_with(self, cause: str) -> set[int]:
         """Return the indices of the devices that the findings of a cause name."""

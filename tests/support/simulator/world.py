@@ -14,6 +14,7 @@ A failure shows the end of the log of all hosts.
 import asyncio
 import contextlib
 import contextvars
+import copy
 import io
 import logging
 import math
@@ -138,16 +139,17 @@ class Machine:
 
     def back_up(self):
         """Return a copy of the state directory."""
-        copy = self.world.folder / f"backup-{next(self.world.loop.numbers)}"
+        backup = self.world.folder / f"backup-{next(self.world.loop.numbers)}"
         self.state.mkdir(exist_ok=True)
-        return shutil.copytree(self.state, copy)
+        return shutil.copytree(self.state, backup)
 
     async def restore(self, backup):
-        """Stop the program, and put a backup in place of its state."""
+        """Stop the program, and put a backup in place of its state. None deletes the state."""
         await self.stop()
         self.world.note(f"a backup of {self} is restored")
         shutil.rmtree(self.state)
-        shutil.copytree(backup, self.state)
+        if backup is not None:
+            shutil.copytree(backup, self.state)
 
     def logged(self, text):
         """Return the lines of this host's log that have a text."""
@@ -350,6 +352,7 @@ class World(logging.Handler):
         self.network = self.loop.network
         self.log = deque(maxlen=20_000)
         self.sites = {}
+        self.clones = []
         self.patch = pytest.MonkeyPatch()
         self.node = Node(self, "node")
         text = short_plan(folder, wishes, keys or {})
@@ -390,7 +393,7 @@ class World(logging.Handler):
             error.add_note("\n".join(line for _, line in list(self.log)[-300:]))
             error.add_note("\n".join(sorted(_waits())))
         try:
-            await asyncio.gather(*(machine.stop() for machine in self.machines))
+            await asyncio.gather(*(machine.stop() for machine in self.machines + self.clones))
         finally:
             self.patch.undo()
             logging.getLogger().setLevel(self._level)
@@ -431,6 +434,21 @@ class World(logging.Handler):
         for site in sites:
             site.start()
         return sites
+
+    def clone(self, site):
+        """Return a site on another host, with a copy of this one's state. It is not started."""
+        clone = copy.copy(site)
+        link = {name: getattr(site.host, name) for name in ("latency", "work", "is_hidden")}
+        Machine.__init__(clone, self, f"{site}-{len(self.clones) + 2}", **link)
+        self.note(f"the state of {site} is copied to {clone}")
+        site.back_up().rename(clone.state)
+        clone.code = site.code
+        clone.settings = site.settings.copy()
+        if not self.has_tickets:
+            clone.settings["listen"] = f"{clone.host.address}:7800"
+        clone.has_learned_since_start = False
+        self.clones.append(clone)
+        return clone
 
     def revoke(self, site):
         self.note(f"{site} is revoked")
