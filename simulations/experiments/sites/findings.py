@@ -12,6 +12,7 @@ from peer.metrics.remedy import remedy_lines
 from peer.metrics.verdict_figures import count_verdicts
 from peer.plan.methods import AUTO
 from peer.wording import either, flag
+from simulations.experiments.sites.alike import UNTESTED, groups_by_networks, groups_sentence
 from simulations.experiments.sites.results import Results, verdicts_of
 from simulations.reports.groups import bag_groups_of, groups_among, named_groups
 
@@ -40,15 +41,26 @@ class Findings:
         trial = results.first
         goes_by_bags = self.groups is None and (shows_bag_groups(self.plan) or not trial.pooled)
         forming = [method for method in results.methods if forms_groups(trial.plan_of(method))]
-        self._nobody_looked = goes_by_bags and not forming
         self.bag_groups = None
         if goes_by_bags and forming:
             self.bag_groups = bag_groups_of(trial.folder(AUTO if AUTO in forming else forming[0]))
+        self._is_open = self.groups is None and self.bag_groups is None
+        self._by_networks = groups_by_networks(trial) if self._is_open else None
+
+    @property
+    def networks_answer(self) -> str:
+        """What the sites' networks tell of groups, or that nobody has looked; "" if `groups` or
+        `bag_groups` have the answer."""
+        if not self._is_open:
+            return ""
+        return UNTESTED if self._by_networks is None else groups_sentence(self._by_networks)
 
     @property
     def named_groups(self) -> dict[str, Any]:
-        """The groups by the names of their sites, as groups.json has them."""
+        """The groups by their sites' names, as groups.json has them; none if nobody looked."""
         found = named_groups(self.plan, self.groups)
+        if self._is_open:
+            return found | {"groups": self._by_networks or []}
         if self.bag_groups is None:
             return found
         names = [[*map(self.plan.name_of, group)] for group in self.bag_groups.groups]
@@ -69,9 +81,6 @@ class Findings:
         for method, table in self.tables.items():
             plan = self.results.first.plan_of(method)
             advice += remedy_lines(plan, table.verdicts, is_trial=True)
-        if self._nobody_looked:
-            other = "" if self.plan.by_sums else " " + flag("methods", AUTO) + " does."
-            advice.append("None of these methods looks for groups." + other)
         return advice + self._network_costs
 
     @cached_property

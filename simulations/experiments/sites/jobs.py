@@ -145,6 +145,14 @@ class Trial:
         """Return the inputs [m, *shape] of the rows `tests_of(index)`, as a model takes them."""
         return to_inputs(self.dataset.test_x[self.tests_of(index)], self.dataset.scale)
 
+    def inputs_for(self, model: LearnedModel, rows: Array) -> Array:
+        """Return the inputs of some test rows [m], with those that only this model's site takes."""
+        data = self.dataset
+        x = to_inputs(data.test_x[rows], data.scale)
+        if model.card.own is None or data.test_cells is None:
+            return x
+        return np.hstack([x, model.card.own.inputs(data.test_cells[rows])])
+
     def folder(self, method: str) -> Path:
         """Return the run directory of a method."""
         return self.out / CELLS / f"{method}-{self.plan_of(method).digest[:12]}"
@@ -307,10 +315,7 @@ def _evaluated_every(plan: Plan) -> int:
 
 def _scored(trial: Trial, method: str, index: int, model: LearnedModel) -> Scored:
     """Score the final model of a site, and export it if the trial does."""
-    cells = trial.dataset.test_cells
-    x = trial.test_inputs(index)
-    if model.card.own is not None and cells is not None:
-        x = np.hstack([x, model.card.own.inputs(cells[trial.tests_of(index)])])
+    x = trial.inputs_for(model, trial.tests_of(index))
     others = trial.test_inputs(None)
     scores = np.concatenate([*map(model.scores_of, (x, others) if len(others) else (x,))])
     if trial.exports:

@@ -15,6 +15,7 @@ from peer.plan import Plan
 from peer.plan.methods import ALONE
 from peer.plan.tables.data import Encoding
 from peer.storage.run_directory import PLAN
+from peer.text.markup import escape
 from peer.wording import flag
 from simulations.experiments.sites.findings import Findings
 from simulations.experiments.sites.jobs import BEST, Trial
@@ -110,8 +111,10 @@ def write_report(
     }  # fmt: skip
     doubted = doubts(notes)
     formed = findings.bag_groups
-    can_have_groups = formed or groups or not _has_bare_inputs(data)
-    answer = group_text.headline(planned.plan, groups) if groups else ""
+    answer = group_text.headline(planned.plan, groups) if groups else findings.networks_answer
+    section = f"<p>{escape(answer)}</p>"
+    if formed or groups:
+        section = groups_section(planned.plan, formed or groups)
     page = Page(
         title=_title(plan, data),
         lead=reword(introduction(planned, trial)[0]),
@@ -126,7 +129,7 @@ def write_report(
         ],
         verdicts=verdicts,
         advice=[above, *map(reword, findings.advice)],
-        groups=groups_section(planned.plan, formed or groups) if can_have_groups else "",
+        groups=section,
         has_bag_groups=formed is not None,
         groups_answer=formed.answer if formed else answer,
         by_size=scores_by_size(plan, results.headline, results.sizes[0], scores),

@@ -35,6 +35,8 @@ def print_findings(
         console.out("", *lines, sep="\n")
     if findings.bag_groups is not None:
         console.out("", *findings.bag_groups.lines(findings.plan, _PRINTED_SITES), sep="\n")
+    if findings.networks_answer:
+        console.out("", findings.networks_answer, sep="\n")
     if findings.advice:
         console.out("", *map(reword, findings.advice), sep="\n")
     for doubt in doubts(notes):

@@ -93,10 +93,10 @@ def test_each_bare_method_that_loses_gets_the_remedy(learned):
         assert "panm-grad did worse" not in text
 
 
-def test_with_fedavg_nobody_looks_for_groups():
+def test_with_fedavg_the_sites_networks_tell_the_groups():
     result = quickly(sites(), model=Net)
-    assert result.groups == [NAMES]
-    assert "None of these methods looks for groups" in repr(result)
+    assert result.groups == [["north", "east"], ["St. Mary", "a/b"]]
+    assert "The sites form 2 groups" in repr(result)
 
 
 def test_a_result_shows_itself_and_can_be_kept(learned, tmp_path):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import warnings
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -11,12 +12,14 @@ from typing import Any
 from peer.base.files.user_files import user_path, write_output
 from peer.base.names import shown
 from peer.data.tables.cells import canonical
+from peer.errors import PanmeshWarning
 from peer.export.model import LearnedModel
 from peer.plan import Plan
 from peer.storage.run_directory import PLAN
 from peer.text.characters import harmless
 from peer.text.console import Console
 from peer.text.markup import escape
+from simulations.experiments.sites.alike import UNTESTED
 from simulations.experiments.sites.experiment import Audience
 from simulations.experiments.sites.findings import Findings
 from simulations.experiments.sites.jobs import site_models
@@ -65,8 +68,9 @@ class SitesResult:
         predictions: a dict for each method, seed and test row.
         verdicts: each site's verdict against training alone, by name.
         verdict: that of the whole federation; None where it has none.
-        groups: the names of the sites that learn together, by `auto` if it ran; one list if no
-            groups were found or looked for.
+        groups: the names of the sites that learn together, by `auto` if it ran. Where no method has
+            looked for groups, those of the sites whose networks are alike. It is one list if no
+            groups were found, and empty, with a PanmeshWarning, if no test was possible.
         report: the page as HTML, which `report.save(path)` writes.
         plan: the plan, for real devices.
 
@@ -89,6 +93,14 @@ class SitesResult:
     report: Report
     plan: Plan
     _text: str
+
+    def __getattribute__(self, name: str) -> Any:
+        """Warn only the programs that read `groups`, and keep it a field for all others."""
+        value = super().__getattribute__(name)
+        if name == "groups" and not value:
+            note = f"{UNTESTED} So groups is empty; up to release 0.6.0 it was [[*result.models]]."
+            warnings.warn(note, PanmeshWarning, stacklevel=2)
+        return value
 
     def __repr__(self) -> str:
         return harmless(self._text)
