@@ -63,9 +63,10 @@ def common_model(learned: LearnedModel, state: Path) -> tuple[LearnedModel, str]
         estimator = estimator_of(common.trees or common.linear, _outputs(learned))
         source = f"fitted from the sums of {len(common.members)} sites"
         least = None
-        if card.target and card.encoding and (logs := card.encoding.log_target):
-            estimator = Exponential(estimator, _common_link(logs, card.target))
-            least = -card.target.centre / card.target.scale  # no long-tailed label is negative
+        scale = card.label_scale
+        if scale and card.encoding and (logs := card.encoding.log_target):
+            estimator = Exponential(estimator, _common_link(logs, scale))
+            least = -scale.centre / scale.scale  # no long-tailed label is negative
             remark = (
                 "; it predicts a typical value of the long-tailed label, which is below the mean"
             )

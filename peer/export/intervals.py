@@ -49,7 +49,7 @@ def bounds(
             f"this site has held out too few rows for an interval of {percent} %",
             f"the highest level is {(PERCENTS[0] + len(margins.margins) - 1) / 100:g}",
         )
-    target = card.target or Scale()
+    target = card.label_scale or Scale()
     half = target.scale * margins.at(place, (predicted - target.centre) / target.scale, inputs)
     found: Array = predicted[:, None] + half[:, None] * np.array([-1, 1])
     return found.clip(*bounds_in(tensors).in_unit(target))

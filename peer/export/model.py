@@ -33,7 +33,7 @@ from peer.data.pretrained.base import Base, predicted_tokens
 from peer.data.tables.rules import FORMS
 from peer.data.tables.table import Dialect
 from peer.errors import PanmeshWarning, UserError
-from peer.export import programs
+from peer.export import former_meanings, programs
 from peer.export.app_arrays import app_arrays, write_arrays
 from peer.export.columns import cell_columns, named_rows, warn_of_order
 from peer.export.intervals import LEVEL, bounds
@@ -147,7 +147,12 @@ class LearnedModel:
 
     @property
     def arrays(self) -> LocalState:
-        """The model's tensors by name: its weights, and integers if it has any."""
+        """The model's tensors by name: its weights, and integers if it has any. A PanmeshWarning
+        gives the scale of a regression's label, if `network()` has that and these lack it."""
+        _warn(former_meanings.of_arrays(self.card))
+        return self._arrays()
+
+    def _arrays(self) -> LocalState:
         named = self._learner.manifest.named(self.checkpoint.exported, self.checkpoint.local)
         named.pop(SINGLE, None)
         return named | frozen_tensors(self._learner)
@@ -210,7 +215,9 @@ class LearnedModel:
 
         with self._lock, plain_torch(), in_python_terms():
             self._check_no_adapter()
-            return copied(programs.traceable(self._module(), self.card).module)
+            module = copied(programs.traceable(self._module(), self.card).module)
+        _warn(former_meanings.of_module(self.card))
+        return module
 
     def network(self) -> nn.Module:
         """Return a copy of the trained network, of the class that its factory makes, on the CPU and
@@ -220,7 +227,8 @@ class LearnedModel:
         Under a `tailored` plan it is the best network on the validation samples, with the class
         prior in its last bias if that gives the same probabilities. Of any other blend it is the
         network with the largest weight. A PanmeshWarning says what else `predict` uses, and tells
-        the `network_cost`. Raises UserError as `module` does.
+        the `network_cost`. Another says where release 0.5.0 took or gave other numbers. Raises
+        UserError as `module` does.
         """
         from peer.export.modules import bare_network
 
@@ -231,6 +239,7 @@ class LearnedModel:
             network = bare_network(learner, model, prior_bias)
         if warning := network_warning(self.card, self.checkpoint.local):
             warnings.warn(warning, PanmeshWarning, stacklevel=2)
+        _warn(former_meanings.of_network(self.card))
         return network
 
     @property
@@ -278,7 +287,7 @@ class LearnedModel:
 
     def labels(self, classes: npt.NDArray[Any]) -> list[str]:
         """Return predictions as text: the names of classes, else numbers."""
-        rows = prediction_cells(classes, self.card.schema.class_names, self.card.target)
+        rows = prediction_cells(classes, self.card.schema.class_names, self.card.label_scale)
         return [" ".join(cells) for cells in rows]
 
     def scores(self, inputs: Any) -> npt.NDArray[Any]:
@@ -298,7 +307,7 @@ class LearnedModel:
             return np.asarray(np.exp(outputs / predicted_tokens(inputs)))
         with plain_torch(), user_code_errors("the task's scores failed"):
             return task_of_labels(task_of(self.card.sources.task), self.card.calling).scores(
-                outputs, self.card.target
+                outputs, self.card.label_scale
             )
 
     def interval(self, inputs: Any, level: float = LEVEL) -> npt.NDArray[Any]:
@@ -363,9 +372,9 @@ class LearnedModel:
         if interval:
             scored = ["lower", "upper"]
             scores = self.around(predicted, inputs=inputs)
-            digits = digits_for(card.target, digits)
+            digits = digits_for(card.label_scale, digits)
         yield header + (["perplexity"] if card.task == LANGUAGE_MODEL else scored)
-        for row, cells in enumerate(prediction_cells(predicted, names, card.target)):
+        for row, cells in enumerate(prediction_cells(predicted, names, card.label_scale)):
             yield [str(row), *cells, *(f"{score:.{digits}g}" for score in scores[row])]
 
     def export(self, out: Path | str, form: str | None = None) -> None:
@@ -398,7 +407,7 @@ class LearnedModel:
         metadata = export_marks(self.card, self.checkpoint.plan, self.checkpoint.t)
         if self._single is not None:
             metadata[_SINGLE_MARK] = self._single.model_dump_json()
-        arrays = self.arrays
+        arrays = self._arrays()
         tied = {name: arrays[first] for name, first in self._tied().items() if first in arrays}
         write_output(out, save(_in_c_order(arrays | tied), metadata=metadata), mode=OWNER_ONLY)
 
@@ -471,6 +480,12 @@ class LearnedModel:
         from peer.export.own_inputs import ByKeyword
 
         return model._replace(module=ByKeyword(model.module, [*model.named]).eval())
+
+
+def _warn(notes: Sequence[str]) -> None:
+    """Warn the caller of a public method of `LearnedModel`."""
+    for note in notes:
+        warnings.warn(note, PanmeshWarning, stacklevel=3)
 
 
 def export_marks(card: ModelCard, plan: str, t: int) -> dict[str, str]:
@@ -673,7 +688,7 @@ def _own_model_of_tensors(
     with suppress(ValueError):
         learned = model_of_tensors(card, tensors, plan, t, device=device)
         frozen = frozen_tensors(learned._learner)
-        if learned.arrays.keys() == tensors.keys() - {SINGLE, *learned._tied()} and all(
+        if learned._arrays().keys() == tensors.keys() - {SINGLE, *learned._tied()} and all(
             np.array_equal(weights, tensors[name]) for name, weights in frozen.items()
         ):
             return learned

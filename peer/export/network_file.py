@@ -35,7 +35,7 @@ def write_network(learned: LearnedModel, out: Path) -> list[str]:
     lines = ["it is one network: give safetensors.torch.load_file(FILE) to its load_state_dict"]
     if others := beside_network(card, learned.checkpoint.local):
         lines.append(f"it answers otherwise than peer predict, which also uses {others}")
-    if card.calling is not None and (scale := scale_of_hook(card.calling, card.target)):
+    if card.calling is not None and (scale := scale_of_hook(card.calling, card.label_scale)):
         lines.append(
             f"for the label's unit, multiply its outputs by {scale.scale} and add {scale.centre}"
         )

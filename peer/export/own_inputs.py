@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Mapping, Sequence
 from inspect import Parameter, Signature
 from typing import Any
@@ -11,13 +12,21 @@ import torch
 from torch import Tensor, nn
 
 from peer.base.names import shown
-from peer.data.dataset.calling import Calling
+from peer.data.dataset.calling import FORMER_RULES, Calling
 from peer.data.dataset.fields import Field, packed_shape
 from peer.data.dataset.lazy_rows import Array, lazy
 from peer.data.sources.own_module.batches import converted
 from peer.data.sources.own_module.rows import GivenBatch
-from peer.errors import UserError
+from peer.errors import PanmeshWarning, UserError
 from peer.learning.modules.calling import Batch
+from peer.wording import for_python
+
+_NO_BYTES = "the model was trained on bytes, and these are no whole numbers from 0 to 255"
+_GIVE_BYTES = for_python(
+    "give it bytes (uint8); up to release 0.5.0 it took floats from 0 to 1, and a model that is "
+    "trained with " + FORMER_RULES + " does so again",
+    ["version"],
+)
 
 
 def given_inputs(given: Any, calling: Calling, what: str) -> Array:
@@ -57,6 +66,7 @@ def _as_in_training(given: Any, field: Field, calling: Calling, what: str) -> An
         if x.shape == field.shape:
             hint = "give a single input as a batch of one, x[None]"
         raise UserError(f"{what}: shape {tuple(x.shape[1:])} of one input, not {field.shape}", hint)
+    _check_bytes(x, field, what)
     typed = x.to(getattr(torch, field.dtype))
     if not typed.is_floating_point() and not torch.equal(typed.to(x.dtype), x):
         raise UserError(
@@ -64,6 +74,22 @@ def _as_in_training(given: Any, field: Field, calling: Calling, what: str) -> An
             "give them as the training's data were",
         )
     return typed
+
+
+def _check_bytes(x: Tensor, field: Field, what: str) -> None:
+    """Raise UserError for scaled floats in place of bytes, of which a cast would make zeros."""
+    if field.dtype != "uint8" or not x.is_floating_point() or not x.numel():
+        return
+    if not _are_bytes(x):
+        raise UserError(f"{what}: {_NO_BYTES}", _GIVE_BYTES)
+    if x.max() == 1:  # so are scaled images in black and white, and masks that never were scaled
+        note = f"{what}: floats of 0 and 1 count as the bytes 0 and 1; {_GIVE_BYTES}"
+        warnings.warn(note, PanmeshWarning, stacklevel=2)
+
+
+def _are_bytes(x: Tensor) -> Tensor:
+    numbers = x.to(torch.float32)
+    return (numbers == numbers.round().clamp(0, 255)).all()
 
 
 def _tensor_of(given: Any, calling: Calling) -> Tensor:
@@ -98,6 +124,12 @@ class OwnInputs(nn.Module):
         named |= {field.name: x for field, x in zip(fields, given, strict=False)}
         inputs = {field.name: named[field.name] for field in fields}
         for field in fields:
+            x = inputs[field.name]
+            if not torch.compiler.is_compiling():
+                _check_bytes(x, field, f"input {field.name}")
+            elif field.dtype == "uint8":
+                # An exporter traces bytes, but its program converts whatever it is given.
+                torch._assert_async(_are_bytes(x), f"{_NO_BYTES}; {_GIVE_BYTES}")
             if field.dtype != "object":
                 inputs[field.name] = inputs[field.name].to(getattr(torch, field.dtype))
         return self.module(Batch(inputs, 0))

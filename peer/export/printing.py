@@ -65,7 +65,7 @@ def beside_network(card: ModelCard, tensors: LocalState) -> str:
         "the other models of a blend": is_blend,
         prior: lacks_prior,
         "an encoding of the inputs": bool(card.columns or card.statistics or card.base),
-        "the scale of the label": card.target is not None and not is_in_unit,
+        "the scale of the label": card.label_scale is not None and not is_in_unit,
         "the bounds of the label": is_in_unit and (LEAST in tensors or MOST in tensors),
     }
     return " and ".join(name for name, is_used in uses.items() if is_used)

@@ -18,7 +18,9 @@ import numpy as np
 
 from peer.base.files.atomic import OWNER_ONLY
 from peer.base.files.user_files import unwritable, write_output
+from peer.base.logs import warn_once
 from peer.base.names import printable
+from peer.data.dataset.calling import FORMER_RULES
 from peer.data.dataset.card import ModelCard, card_text
 from peer.data.dataset.partition import blank_inputs
 from peer.errors import UserError, install
@@ -58,8 +60,8 @@ def traceable(module: Any, card: ModelCard) -> Traceable:
         shape = (len(card.columns),)
     elif card.statistics is not None:
         module = Standardised(module, card.statistics, shape).eval()
-    if card.target and isinstance(task_of(card.sources.task), Regression):
-        module = Unscaled(module, card.target, double=is_double).eval()
+    if card.label_scale and isinstance(task_of(card.sources.task), Regression):
+        module = Unscaled(module, card.label_scale, double=is_double).eval()
     if card.fields and card.calling is not None:
         module = OwnInputs(module, card.fields).eval()
         inputs, free = examples(card.calling) if card.calling.is_batch_first else ({}, None)
@@ -140,6 +142,11 @@ def write_onnx(model: Traceable, card: ModelCard, out: Path) -> None:
         import_module("onnxscript")  # torch's exporter needs it
     except ImportError:
         raise UserError("ONNX export needs extra packages", install("onnx")) from None
+    if card.calling is not None and any("int" in field.dtype for field in card.fields):
+        warn_once(
+            "the ONNX file takes whole numbers in their own type; up to release 0.5.0 it took "
+            "float32, and a model that is trained with " + FORMER_RULES + " does so again"
+        )
     try:
         # The exporter names each library that it could support, and warns of its own code.
         logging.getLogger("torch.onnx._internal.exporter._registration").setLevel(logging.ERROR)

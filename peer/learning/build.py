@@ -280,7 +280,7 @@ def rebuild(card: ModelCard, state: Iterable[str] = (), device: str = "cpu") -> 
         labels,
         schema.classes,
         schema.shape,
-        target=card.target,
+        target=card.label_scale,
         coded=card.is_coded,
         fields=card.fields,
         calling=card.calling,

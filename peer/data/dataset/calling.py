@@ -7,9 +7,13 @@ A card without it is of release 0.5.0 or earlier, and goes on by the rules of th
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Literal
+from typing import Final, Literal
 
 from peer.data.dataset.fields import Field
+from peer.wording import option
+
+FORMER_RULES: Final = option("version", 4)
+"""The option of the data that gives a module the rules of release 0.5.0."""
 
 Conversion = Literal["float32", "int64", "pixels", "numbers", "channels", "flat"]
 """See `peer.data.sources.own_module.batches.converted`."""
@@ -70,6 +74,11 @@ class Calling:
         """Whether AdamW has torch's eps, as in the user's own loop. A module on inputs that panmesh
         prepares was written for panmesh, and keeps the eps that it has always had."""
         return bool(self.inputs) and {"pixels", "channels"}.isdisjoint(self.conversions)
+
+    @property
+    def takes_only_bytes(self) -> bool:
+        """Whether the module's sole input is of bytes, which release 0.5.0 divided by 255."""
+        return [field.dtype for field in self.inputs] == ["uint8"]
 
     @property
     def is_tallied(self) -> bool:

@@ -136,6 +136,25 @@ class ModelCard(Preprocessing):
     """The `Sources.code` of a model or a task that a program has given as an object."""
 
     @property
+    def label_scale(self) -> Scale | None:
+        """The scale by which the labels of a regression were standardised."""
+        return super().target
+
+    @property
+    def network_has_unit(self) -> bool:
+        """Whether the model is a regression whose `network()` answers in the label's unit."""
+        is_own_module = self.calling is not None and bool(self.calling.inputs)
+        return is_own_module and self.label_scale is not None
+
+    @property
+    def target(self) -> Scale | None:
+        """What turns the outputs of `network()` into the label's unit: times scale, plus centre.
+
+        Users' programs read this. Whatever handles standardised labels needs `label_scale`.
+        """
+        return Scale() if self.network_has_unit else self.label_scale
+
+    @property
     def sources(self) -> Sources:
         """The factory and the task, as objects where they were given so."""
         return (self.code or Sources()).changed(model=self.factory, task=self.task)

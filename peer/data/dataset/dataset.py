@@ -142,6 +142,8 @@ class Samples(NamedTuple):
     """Whether `class_names` are a list of the user's, and not gathered from the labels."""
     outputs_for: Callable[[int], int] | None = None
     """Returns how many classes a user's module tells apart, if it is built for so many."""
+    advice: tuple[str, ...] = ()
+    """Warnings on a user's module, which are wrong in a federation with the rules of 0.5.0."""
 
 
 def is_text(x: Array) -> bool:

@@ -15,7 +15,7 @@ from peer.data.sources.spec import encoded
 from peer.data.tables.rules import FORMS
 from peer.errors import UserError
 
-DATA_OPTIONS = (*OBJECT_OPTIONS, *IMAGE_OPTIONS, "test")
+DATA_OPTIONS = (*OBJECT_OPTIONS, *IMAGE_OPTIONS, "test", "version")
 """The options of a spec that a call takes as arguments."""
 
 

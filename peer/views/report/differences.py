@@ -26,9 +26,9 @@ def differences(site: Site, card: ModelCard, plan: Plan) -> Any:
     is_measured = not (plan.has_noise or plan.encoding.columns or plan.start)
     cells = cells_of(site.table, site.train, Encoding(columns=columns, double=True))
     means, shares = [], []
-    if card.target is not None:
+    if card.label_scale is not None:
         means.append(
-            _mean(card.labels[0], site.labels.values[site.train, 0], card.target, is_measured)
+            _mean(card.labels[0], site.labels.values[site.train, 0], card.label_scale, is_measured)
         )
     for column, own in zip(columns, cells.T, strict=True):
         if column.categories:

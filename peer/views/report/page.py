@@ -115,7 +115,7 @@ def _of_model(model: LearnedModel, found: HeldOut, plan: Plan) -> dict[str, Any]
             model.inputs(columns) if columns else to_inputs(dataset.test_x[rows], dataset.scale)
         )
         if card.task == "regression":
-            y, train = (unscaled(own, card.target) for own in (y, dataset.train_y))
+            y, train = (unscaled(own, card.label_scale) for own in (y, dataset.train_y))
             label = next(iter(card.labels), "value")
             page["numbers"] = quality.of_numbers(y, model.scores_of(inputs), train, label)
         else:

@@ -18,6 +18,7 @@ from peer.data.dataset.dataset import Samples, SampleSites
 from peer.data.dataset.lazy_rows import Array, lazy
 from peer.data.sources.arrays import labelled
 from peer.data.sources.own_module import notes
+from peer.data.sources.own_module.former_inputs import advice_on_inputs
 from peer.data.sources.own_module.label_unit import evidence_of
 from peer.data.sources.own_module.labels import Reading
 from peer.data.sources.own_module.loader import Arrays, UserLoader
@@ -41,8 +42,8 @@ def read_for_module(sites: Mapping[str, Sequence[Any]], request: Request) -> Sam
     found = Probe(scans, runs, request).run()
     calling = _as_stored(found.calling, request.calling)
     notes.tell_of_calling(found, scans[0], request)
-    if runs.has_unscaled_bytes(found) and not calling.has_step:
-        warn_once("the model's first layer gets bytes up to 255; divide them by 255 in forward")
+    is_of_arrays = any(isinstance(parts[0], np.ndarray) for parts in sites.values())
+    advice = advice_on_inputs(runs, found, is_of_arrays=is_of_arrays)
     if request.infers_task:
         request = replace(request, targets="number" if found.reading.is_quantity else "classes")
     for scan in scans:
@@ -90,6 +91,7 @@ def read_for_module(sites: Mapping[str, Sequence[Any]], request: Request) -> Sam
         sites=None if "" in sites else SampleSites(tuple(sites), *owners),
         calling=calling,
         decide_unit=decide_unit,
+        advice=advice,
         outputs_for=partial(runs.classes_for, found) if found.reading.classes else None,
         batch_size=sorted(sizes)[len(sizes) // 2],
         task=(

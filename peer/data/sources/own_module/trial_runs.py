@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
@@ -26,8 +26,6 @@ from peer.errors import UserError
 
 _SIZES: Final = (3, 2)
 """Batches of two sizes tell the axis of the samples from one that happens to be as long."""
-_UNSCALED: Final = 50
-"""[choice] No scaled pixel is so large, and some pixel of a batch of bytes is."""
 _RESHAPING: Final = ("View", "Squeeze", "Unsqueeze", "Reshape", "Select", "Slice", "Permute")
 
 
@@ -107,22 +105,6 @@ class TrialRuns:
             with suppress(Exception):
                 dry_step(module, self.step, self._copied(self.examples[0]), self._seen)
         return self._seen
-
-    def has_unscaled_bytes(self, found: Found) -> bool:
-        """Tell whether the module takes bytes, and hands them to its first layer as they are."""
-        calling, _, module = found
-        if calling.label is None or all(field.dtype != "uint8" for field in calling.inputs):
-            return False
-        largest: list[float] = []
-        with ExitStack() as stack, seeded(0), torch.no_grad(), suppress(Exception):
-            for layer in module.modules():
-                if isinstance(layer, nn.Linear | nn.Conv1d | nn.Conv2d | nn.Conv3d):
-                    hook = layer.register_forward_pre_hook(
-                        lambda _, x: largest.append(float(x[0].max()))
-                    )
-                    stack.enter_context(hook)
-            self.output(module, calling, self.examples[0], labelled=False)
-        return bool(largest) and largest[0] > _UNSCALED
 
     def check_finite(self, found: Found, scan: Scan) -> None:
         """Raise UserError for a NaN or an infinity in the inputs, unless the module removes it."""

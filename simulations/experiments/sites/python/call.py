@@ -187,7 +187,7 @@ def _plain(value: Any) -> Any:
 def _without_roles(options: Mapping[str, Any]) -> TablePlan:
     """Return the [table] of data that are none. Raises UserError for an option of tables."""
     for name in options:
-        if name not in ("label", "omit", "test", "standardise", *IMAGE_OPTIONS):
+        if name not in ("label", "omit", "test", "standardise", "version", *IMAGE_OPTIONS):
             raise UserError(f"{name} is for tables, and the data have no columns", "leave it out")
     return TablePlan()
 
