@@ -39,8 +39,8 @@ from peer.plan.catalog import CUSTOM, HUB
 from peer.plan.tables.data import MAX_NAME, TablePlan, Targets
 from peer.wording import flag, option
 
-_COMPARISON = re.compile(r"(>=|<=|!=|>|<) *([+-]?[0-9]*\.?[0-9]+)")
-_BOUND = re.compile(r"[<>≤≥]=? *([+-]?[0-9]*\.?[0-9]+)|([0-9]+) *\+")
+_COMPARISON = re.compile(r"(>=|<=|!=|>|<) *([+-]?(?:[0-9]*+\.)?[0-9]++)")
+_BOUND = re.compile(r"[<>≤≥]=? *([+-]?(?:[0-9]*+\.)?[0-9]++)|([0-9]+) *\+")
 _OPERATORS = {
     ">": operator.gt, ">=": operator.ge, "<": operator.lt, "<=": operator.le, "!=": operator.ne,
 }  # fmt: skip

@@ -5,13 +5,17 @@ from __future__ import annotations
 import csv
 import re
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import closing
+from decimal import Decimal
+from functools import partial
+from itertools import chain, islice
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import networkx as nx
 
-from peer.base.files.user_files import text_of
+from peer.base.files.text_lines import lines_of
 from peer.base.logs import warn_once
 from peer.base.names import natural, shown
 from peer.errors import UserError
@@ -20,6 +24,8 @@ from simulations.scenarios.spec.mixing import WEIGHT
 
 MAX_FILE = 64 * 2**20
 """Bytes of a graph's file that are read at most."""
+_HEAD = 16
+"""Lines that tell which columns hold the ends of the edges."""
 
 _ENDS = (
     ("source", "target"),
@@ -34,7 +40,8 @@ _ENDS_OR_NODES = re.compile(r"u v|i j|(node|peer|site|id)[ _]?[1a] \1[ _]?[2b]")
 """Headings that may as well be the names of two nodes."""
 _OF_BARE_FRAME = re.compile(r"\A([,;])0\1(?:1)(?:\1(?:2))?(?=\r?\n0\1)")
 """The header that pandas writes above an index and columns without names."""
-_AROUND_END = re.compile(r"(?:node[ _]?)?(.+?)(?:[ _]?(?:node|peer|site|id|name))*")
+_END = "|".join(word for pair in _ENDS for word in pair)
+_AROUND_END = re.compile(rf"(?:node[ _]?)?({_END})(?:[ _]?(?:node|peer|site|id|name))*")
 _INDEX = ("", "id", "index", "edge", "edge_id")
 _ATTRIBUTE = re.compile(r"""\b(\w+)['"]?\s*[:=]\s*(?:np\.\w+\()?['"]?((?:[^\s,;'")}]|,\d)+)""")
 """One of {'latency': 0.2, 'loss': np.float64(0.1)}, as networkx writes them, or latency=0.2."""
@@ -43,7 +50,7 @@ _WORD = re.compile(r'"[^"]*"|\([^()]*\)|0,\d+(?![\d.,])|[^\s,;]+')
 """A name in quotes, a node of a grid such as (0, 1), a share with a decimal comma, or a word."""
 _PAIR = re.compile(r"[\s,;]*(\d+)[\s,;]+(\d+)(?![^\s,;])")
 _BEFORE_COMMENT = re.compile(r'(?:"[^"]*"|[^#])*+')
-_NUMBER = re.compile(r"[-+]?(\d+[.,]?\d*|\.\d+)(e[-+]?\d+)?", re.IGNORECASE)
+_NUMBER = re.compile(r"[-+]?(\d++[.,]?\d*+|\.\d++)(e[-+]?\d++)?", re.IGNORECASE)
 _HINT = "write one edge a line, such as 0 1 or north,south"
 
 Node = int | str
@@ -67,19 +74,21 @@ class _Line(NamedTuple):
 def read_edge_list(file: Path, n: int | None = None, *, directed: bool = False) -> nx.Graph[Any]:
     """Return the graph of a file, whose nodes are numbers or names in the order of the peers.
 
-    `n` is the number of peers, if that is known. The edges' attributes are texts. Raises UserError.
+    `n` is the number of peers, if that is known. The edges' attributes are texts. Raises UserError,
+    and reads no further than to the first node that is one too many.
     """
-    text = text_of(file, "the edges", limit=MAX_FILE)
-    lines = [*_lines(_OF_BARE_FRAME.sub(r"\1source\1target\1weight", text))]
+    with closing(lines_of(file, "the edges", limit=MAX_FILE)) as texts:
+        lines = _within_peers(_lines(_with_headings(texts)), n, file)
     if (count := _leading_count(lines, n, file)) is not None:
         if n not in (None, count):
             raise UserError(f"{file} begins with {count} nodes, for {n} peers", f"set n = {count}")
         if count > MAX_PEERS:
             raise UserError(f"{file} begins with {count} nodes", f"the limit is {MAX_PEERS:,}")
         n, lines = count, lines[1:]
-    if n != 2 and len(lines) > 2 and all(_is_row_of_matrix(line, len(lines)) for line in lines):
-        raise UserError(f"{file} holds a matrix, and no list of edges", _HINT)
-    lines = _below_header(lines, n)
+    if n != 2:
+        _refuse_matrix(lines, len(lines), file)
+    start, as_edge = _layout(lines, n)
+    lines = [*map(as_edge, lines[start:])]
     graph: nx.Graph[Any] = nx.DiGraph() if directed else nx.Graph()
     graph.add_nodes_from(_nodes(lines, n, file))
     for line in lines:
@@ -92,11 +101,37 @@ def read_edge_list(file: Path, n: int | None = None, *, directed: bool = False) 
     return graph
 
 
-def _lines(text: str) -> Iterator[_Line]:
+def _within_peers(lines: Iterator[_Line], n: int | None, file: Path) -> list[_Line]:
+    """Return all lines. Raises UserError at the first that has a node more than there are peers."""
+    read = [*islice(lines, _HEAD)]
+    if len(read) < _HEAD:
+        return read
+    start, as_edge = _layout(read, n)
+    start = max(start, 1)  # only the whole file tells whether the first line is an edge
+    below, read = read[start:], read[:start]
+    nodes: set[Node] = set()
+    for line in chain(below, lines):
+        read.append(line)
+        nodes.update(as_edge(line).ends)
+        if len(nodes) > (n or MAX_PEERS):
+            if n is None:
+                raise UserError(f"{file} has over {MAX_PEERS:,} nodes", "each node is a peer")
+            _refuse_matrix(read, n, file)
+            _nodes([*map(as_edge, read[start:])], n, file)  # refuses them, and says why
+    return read
+
+
+def _with_headings(texts: Iterator[str]) -> Iterator[str]:
+    """Return the lines, with names for the columns that pandas has only numbered."""
+    top = "\n".join([*islice(texts, 2)])
+    return chain(_OF_BARE_FRAME.sub(r"\1source\1target\1weight", top).split("\n"), texts)
+
+
+def _lines(texts: Iterable[str]) -> Iterator[_Line]:
     """Yield the lines that hold more than a comment."""
     delimiter = ""
     has_words = False
-    for number, line in enumerate(text.splitlines(), start=1):
+    for number, line in enumerate(texts, start=1):
         content = _BEFORE_COMMENT.findall(line)[0]
         if content.lstrip().startswith(("%", "//", "sep=")) or re.fullmatch(r'[\s,;"]*', content):
             continue
@@ -132,8 +167,14 @@ def _cells(content: str, delimiter: str) -> list[str]:
 def _node(cell: str) -> Node:
     """Return a whole number, also one that numpy has saved as 1.0e+00, or else the name."""
     if _NUMBER.fullmatch(cell) and "," not in cell and float(cell).is_integer():
-        return int(cell) if cell.isdecimal() else int(float(cell))
+        # int() raises for a text of thousands of digits, even if they are leading zeros.
+        return int(Decimal(cell)) if cell.isdecimal() else int(float(cell))
     return cell
+
+
+def _refuse_matrix(lines: Sequence[_Line], size: int, file: Path) -> None:
+    if size > 2 and all(_is_row_of_matrix(line, size) for line in lines):
+        raise UserError(f"{file} holds a matrix, and no list of edges", _HINT)
 
 
 def _is_row_of_matrix(line: _Line, size: int) -> bool:
@@ -172,27 +213,32 @@ def _leading_count(lines: Sequence[_Line], n: int | None, file: Path) -> int | N
     return nodes
 
 
-def _below_header(lines: list[_Line], n: int | None) -> list[_Line]:
-    """Return the lines of edges, with the two ends first and named columns as attributes."""
+def _layout(lines: list[_Line], n: int | None) -> tuple[int, Callable[[_Line], _Line]]:
+    """Return where the edges begin, and a function that makes an edge of such a line: with the two
+    ends first, and named columns as attributes."""
     for place, line in enumerate(lines[:10]):  # a title may stand above the header
         headings = [_heading(cell) for cell in line.cells]
         ends = next((pair for pair in _ENDS if set(pair) <= set(headings)), None)
         if ends is not None and _are_new(line, lines[place + 1 :]):
-            return [_by_headings(below, headings, ends) for below in lines[place + 1 :]]
-    filled = [line._replace(cells=[*filter(None, line.cells)]) for line in lines]
+            return place + 1, partial(_by_headings, headings=headings, ends=ends)
+    filled = [*map(_filled, lines)]
     if len(lines) < 2 or not _is_header(filled[0], filled[1:], n):
-        return filled
+        return 0, _filled
     headings = [cell.lower() for cell in lines[0].cells]
     of_ends = [heading for heading in headings if heading not in _INDEX]
     if len(of_ends) < 2:
         of_ends = [*filter(None, headings)]
-    return [_by_headings(line, headings, of_ends[:2]) for line in lines[1:]]
+    return 1, partial(_by_headings, headings=headings, ends=of_ends[:2])
+
+
+def _filled(line: _Line) -> _Line:
+    return line._replace(cells=[*filter(None, line.cells)])
 
 
 def _heading(cell: str) -> str:
     """Return a heading in small letters, and from_node or SourceId as the usual word."""
     core = _AROUND_END.fullmatch(cell.lower())
-    return core[1] if core and any(core[1] in pair for pair in _ENDS) else cell.lower()
+    return core[1] if core else cell.lower()
 
 
 def _are_new(line: _Line, below: Sequence[_Line]) -> bool:
@@ -256,9 +302,10 @@ def _nodes(lines: Sequence[_Line], n: int | None, file: Path) -> Sequence[Node]:
             raise line.refusal(file, hint)
     if len(numbers) < len(counts):
         nodes = sorted(counts, key=lambda node: natural(str(node)))
-        if n not in (None, len(nodes)):
+        if n is not None and n != len(nodes):
+            count = f"{len(nodes)} nodes" + " or more" * (len(nodes) > n)
             raise UserError(
-                f"{file} names {len(nodes)} nodes for {n} peers: {shown([*map(str, nodes)])}",
+                f"{file} names {count} for {n} peers: {shown([*map(str, nodes)])}",
                 "correct n or the names; give a peer without edges an edge to itself",
             )
         return nodes

@@ -15,8 +15,8 @@ from peer.errors import UserError
 Key = tuple[str | int, ...]
 """A path into a parsed TOML table: keys, and places in arrays of tables."""
 
-_HEADER = re.compile(r"^\s*(\[\[?)\s*([^\]]+?)\s*\]\]?\s*(?:#.*)?$")
-_ASSIGNMENT = re.compile(r"^\s*([\w\"'.-]+(?:\s*\.\s*[\w\"'-]+)*)\s*=")
+_HEADER = re.compile(r"^\s*+(\[\[?+)([^\]]++)\]\]?\s*+(?:#.*)?$")
+_ASSIGNMENT = re.compile(r"^\s*+([\w\"'-]++(?:\s*+\.\s*+[\w\"'-]++)*+)\s*+=")
 _FENCES = ('"""', "'''")
 
 

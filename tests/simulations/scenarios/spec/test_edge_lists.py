@@ -114,3 +114,89 @@ def test_the_files_of_a_sequence_number_their_nodes_alike(tmp_path):
     (tmp_path / "even").write_text("c b\nd e\n")
     with pytest.raises(UserError, match="do not have the same nodes"):
         load(tmp_path / "s.toml")
+
+
+MANY = range(20_000)
+UNREADABLE = b"\xff"
+"""Whoever reads this far says that the file is not UTF-8."""
+
+
+@pytest.mark.parametrize(
+    ("top", "line", "message"),
+    [
+        ("", "0 {}", "there is no peer 4: the last is 3"),
+        ("4\n", "0 {}", "there is no peer 4"),
+        ("", "hub n{}", "names 5 nodes or more for 4 peers"),
+        ("Our links\nweight;from;to\n", "0,5;hub;n{}", "names 5 nodes or more"),
+        (",0,1\n", "{0},0,{0}", "there is no peer 4"),
+        ("0 1\n" * 100 + "2 3\n2 e\n", "0 {}", "line 102 is not a pair"),
+    ],
+    ids=["numbers", "count", "names", "header", "index", "slip"],
+)
+def test_the_first_node_too_many_ends_the_reading(tmp_path, top, line, message):
+    text = top + "".join(line.format(number) + "\n" for number in MANY)
+    (tmp_path / "g").write_bytes(text.encode() + UNREADABLE)
+    with pytest.raises(UserError, match=message):
+        graph_of(tmp_path / "g")
+
+
+def test_without_n_the_limit_of_peers_ends_the_reading(tmp_path, monkeypatch):
+    monkeypatch.setattr("simulations.scenarios.spec.edge_lists.MAX_PEERS", 50)
+    (tmp_path / "g").write_bytes("".join(f"0 {i}\n" for i in MANY).encode() + UNREADABLE)
+    with pytest.raises(UserError, match="has over 50 nodes"):
+        read_edge_list(tmp_path / "g")
+
+
+@pytest.mark.parametrize(
+    ("top", "line"),
+    [
+        ("", "{a} {b}"),
+        ("30\n", "{a} {b}"),
+        ("30 30 435\n", "{a} {b}"),
+        ("left right\n", "n{a} n{b}"),
+        ("id,u,v\n", "{row},{a},{b}"),
+        (",0,1\n", "{row},{a},{b}"),
+        ("Our links\nid;weight;from;to\n", "{row};0,{row};n{a};n{b}"),
+    ],
+)
+def test_headers_and_further_columns_of_a_long_list_are_no_nodes(tmp_path, top, line):
+    edges = [*nx.complete_graph(30).edges]
+    lines = [line.format(row=row, a=a, b=b) for row, (a, b) in enumerate(edges)]
+    (tmp_path / "g").write_text(top + "\n".join(lines))
+    assert [*nx.convert_node_labels_to_integers(read_edge_list(tmp_path / "g", 30)).edges] == edges
+
+
+def test_a_large_matrix_of_weights_is_still_named(tmp_path):
+    np.savetxt(tmp_path / "g", np.random.default_rng(0).random((40, 40)))
+    with pytest.raises(UserError, match="holds a matrix"):
+        read_edge_list(tmp_path / "g", 40)
+
+
+@pytest.mark.parametrize(
+    ("content", "message"),
+    [
+        (b"0 1\n1 \xe9\n", r"is not UTF-8 text \(line 2\)"),
+        ("0 1\n".encode("utf-16"), "is UTF-16 text"),
+        (b"0 1\n" * 26, "is longer than 100 bytes"),
+    ],
+)
+def test_a_file_that_is_no_short_text_is_refused(tmp_path, monkeypatch, content, message):
+    monkeypatch.setattr("simulations.scenarios.spec.edge_lists.MAX_FILE", 100)
+    (tmp_path / "g").write_bytes(content)
+    with pytest.raises(UserError, match=message):
+        read_edge_list(tmp_path / "g")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("unit", ["1", "id", "1.", "a=", "(", "0,"])
+def test_a_very_long_cell_is_read_as_any_other(tmp_path, unit):
+    """A pattern that tried each way to split these cells would need many minutes."""
+    name = "source" * (unit == "id") + unit * 200_000 + "x"
+    (tmp_path / "g").write_text(f"{name} b\nb c\nc d\nd e\n")
+    with pytest.raises(UserError, match=r"nodes or more for 3 peers|not a pair"):
+        read_edge_list(tmp_path / "g", 3)
+
+
+def test_thousands_of_leading_zeros_are_still_a_number(tmp_path):
+    (tmp_path / "g").write_text("0 " + "0" * 5000 + "1\n")
+    assert [*read_edge_list(tmp_path / "g", 2).edges] == [(0, 1)]
