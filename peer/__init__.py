@@ -14,9 +14,11 @@ from typing import TYPE_CHECKING, Any
 
 from peer.base.platforms import refuse_windows
 from peer.compat import serve_former_paths
+from peer.text.terminal import guard_log_records
 
 refuse_windows()
 serve_former_paths()
+guard_log_records()
 
 if TYPE_CHECKING:
     from peer.errors import PanmeshWarning, UserError

@@ -1,13 +1,15 @@
-"""Plain lines for the terminal: `print`, and the format of logs."""
+"""Plain lines for the terminal: `print`, and logs."""
 
 from __future__ import annotations
 
 import builtins
 import logging
 import sys
-from typing import TextIO
+from typing import Any, TextIO
 
 from peer.text.characters import UNSAFE, harmless
+
+_PACKAGES = ("peer", "bootstrap", "simulations")
 
 
 def print(
@@ -30,6 +32,23 @@ def print_json(text: str) -> None:
 def print_data(text: str) -> None:
     """Write lines that a program may read: exactly into a pipe, and harmless into a terminal."""
     sys.stdout.write(harmless(text) if sys.stdout.isatty() else text)
+
+
+def guard_log_records() -> None:
+    """Make our loggers' messages harmless, also for a program's own handlers, or if it has none.
+
+    Filters are not inherited by loggers, so only the factory of records sees them all.
+    """
+    usual = logging.getLogRecordFactory()
+
+    def make(*arguments: Any, **options: Any) -> logging.LogRecord:
+        record = usual(*arguments, **options)
+        is_ours = str(record.name).partition(".")[0] in _PACKAGES
+        if is_ours and UNSAFE.search(message := record.getMessage()):
+            record.msg, record.args = harmless(message), ()
+        return record
+
+    logging.setLogRecordFactory(make)
 
 
 class LogFormatter(logging.Formatter):
