@@ -77,6 +77,10 @@ class OtherModuleError(UserError):
     """This device's module code is newer or older than that of its federation."""
 
 
+class OtherCodeError(UserError):
+    """A model's module has the tensors that it was trained with, but computes other outputs."""
+
+
 class ModuleFailsError(OtherModuleError):
     """This device's new module code has not passed its trial."""
 

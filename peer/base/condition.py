@@ -9,6 +9,10 @@ import threading
 import time
 from dataclasses import dataclass, field
 from enum import StrEnum
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from peer.base.code_probe import CodeProbe
 
 _WRITING = threading.Lock()
 
@@ -149,6 +153,8 @@ class Condition:
     """The name of the device's own module, as a plan's key `module` would have it."""
     apart: tuple[int, ...] | None = None
     """The members that the device has left after a test of its gain; None if it makes no tests."""
+    code: CodeProbe | None = None
+    """What that module computes of a made-up input with made-up weights."""
 
     @property
     def is_outside(self) -> bool:

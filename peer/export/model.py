@@ -35,6 +35,14 @@ from peer.data.tables.table import Dialect
 from peer.errors import PanmeshWarning, UserError
 from peer.export import former_meanings, programs
 from peer.export.app_arrays import app_arrays, write_arrays
+from peer.export.code_check import (
+    check_model,
+    check_same_code,
+    marks_of,
+    probe_in,
+    probe_of_model,
+    probe_of_unused,
+)
 from peer.export.columns import cell_columns, named_rows, warn_of_order
 from peer.export.intervals import LEVEL, bounds
 from peer.export.own_code import remember_code, with_code
@@ -125,7 +133,19 @@ class LearnedModel:
             # The machine that loads the pickle may have no GPU.
             "device": "cpu" if self.device == "cpu" else "auto",
         }
-        return _unpickled, (tensors, export_marks(self.card, checkpoint.plan, checkpoint.t), facts)
+        return _unpickled, (tensors, self._marks(), facts)
+
+    def _marks(self) -> dict[str, str]:
+        """Return the `export_marks`, with the probe of a user's module."""
+        checkpoint = self.checkpoint
+        with self._lock, plain_torch():
+            probe = probe_of_model(self._learner, self.card, checkpoint.exported)
+        return export_marks(self.card, checkpoint.plan, checkpoint.t) | marks_of(probe)
+
+    def _check_code(self, marks: dict[str, str], source: Path | str) -> None:
+        """Raise OtherCodeError unless this model gives the outputs that its `_marks` have kept."""
+        with plain_torch():
+            check_model(self._learner, self.card, self.checkpoint.exported, probe_in(marks), source)
 
     def with_threshold(self, threshold: float | None) -> LearnedModel:
         """Return this model of two classes so that it answers with the second class wherever that
@@ -211,7 +231,7 @@ class LearnedModel:
 
         Raises UserError for a LoRA adapter and a model without torch.
         """
-        from peer.export.modules import copied
+        from peer.learning.modules.untouched import copied
 
         with self._lock, plain_torch(), in_python_terms():
             self._check_no_adapter()
@@ -404,7 +424,7 @@ class LearnedModel:
             writers[form](out)
 
     def _write_safetensors(self, out: Path) -> None:
-        metadata = export_marks(self.card, self.checkpoint.plan, self.checkpoint.t)
+        metadata = self._marks()
         if self._single is not None:
             metadata[_SINGLE_MARK] = self._single.model_dump_json()
         arrays = self._arrays()
@@ -512,8 +532,9 @@ def load_model(
     A `task` of your own may be given as its object or class. The network computes on `device`,
     which is cpu, cuda or auto.
 
-    Raises UserError when there is no model or the threshold does not fit it, and StateError when
-    the model is damaged.
+    Raises UserError when there is no model, when the threshold does not fit it, and when its module
+    computes other outputs than the code that it was trained with. Raises StateError when the model
+    is damaged.
 
     Examples:
         >>> import pandas as pd
@@ -586,6 +607,20 @@ def model_in(
         ) from None
     card = _with_task(_with_model(with_code(card), model), task)
     learner = rebuild(card, checkpoint.local, device)
+    # Other tensors have a message of their own, so this is compared only once they fit.
+    of_code = probe_of_unused(learner, card, checkpoint, state)
+    learner, checkpoint = with_weights_of(checkpoint, learner, state)
+    if (probes := checkpoint.probes) is not None:
+        check_same_code(probes.of_code, of_code, state)
+        check_model(learner, card, checkpoint.exported, probes.of_model, state)
+    return LearnedModel(learner, card, checkpoint, device)
+
+
+def with_weights_of(
+    checkpoint: Checkpoint, learner: Learner, state: Path
+) -> tuple[Learner, Checkpoint]:
+    """Return a learner fresh from `rebuild` with what a `state`'s checkpoint keeps beside its
+    vector, and the `completed` checkpoint. Raises UserError or StateError if they do not fit."""
     follow_layout(learner, checkpoint)
     checkpoint = completed(checkpoint, learner)
     if personal := {entry.name for entry in learner.manifest.entries} & checkpoint.local.keys():
@@ -601,7 +636,7 @@ def model_in(
             "install the code of before; or lift any pin, and start the peer with the new code",
         )
     checkpoint.check_frozen(learner.manifest, state)
-    return LearnedModel(learner, card, checkpoint, device)
+    return learner, checkpoint
 
 
 def _in_c_order(arrays: LocalState) -> LocalState:
@@ -666,13 +701,15 @@ def _load_export(
                 + flag("task", card.task, written=repr(card.task)),
             )
         build = model_of_tensors if card.factory is None else _own_model_of_tensors
-        return build(
+        learned = build(
             _with_model(card, model),
             arrays,
             metadata["plan"],
             int(metadata["round"]),
             device=device,
         )
+        learned._check_code(metadata, path)
+        return learned
     except (OSError, SafetensorError, KeyError, TypeError, ValueError):
         hint = "give one, or a state directory"
         if opener := _OPENERS.get(path.suffix):
@@ -743,6 +780,7 @@ def _unpickled(tensors: bytes, marks: dict[str, str], facts: dict[str, Any]) -> 
         raise changed from error
     if model._learner.manifest.frozen_digest != facts["frozen"]:
         raise changed
+    model._check_code(marks, "the pickle")
     matcher = dict(MARK) if facts["is_made_alone"] else {}
     model.checkpoint = replace(model.checkpoint, index=facts["index"], matcher=matcher)
     return model

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import copy
 from collections.abc import Sequence
 from functools import partial
 from typing import Any, cast
@@ -11,7 +10,6 @@ import numpy as np
 import torch
 from torch import Tensor, nn
 
-from peer.base.user_code import user_code_errors
 from peer.data.dataset.calling import Calling
 from peer.data.encoding.inputs import Layout
 from peer.data.encoding.own import OwnEncoding
@@ -25,6 +23,7 @@ from peer.learning.blend.networks import Network
 from peer.learning.blend.single import with_prior
 from peer.learning.learner import Vector, local_state, restore
 from peer.learning.modules.calling import Logits
+from peer.learning.modules.untouched import copied
 from peer.learning.training.prior import PRIOR
 from peer.learning.training.torch_learner import TorchLearner
 from peer.plan.tables.data import Encoding, Scale
@@ -61,15 +60,6 @@ def final_module(
             parts.append(_Fitted(part))
     restore(whole, state)
     return _Blended(blend, parts, classifies=classifies).eval()
-
-
-def copied(module: nn.Module) -> nn.Module:
-    """Return a module that shares no weight with a learner. Raises UserError."""
-    with user_code_errors("the module cannot be copied", "the model's arrays are its weights"):
-        # torch copies no computed tensor, such as the weight that `weight_norm` leaves in a layer.
-        held = (own for part in module.modules() for own in vars(part).values())
-        computed = [own for own in held if isinstance(own, Tensor) and not own.is_leaf]
-        return copy.deepcopy(module, {id(own): own.detach().clone() for own in computed})
 
 
 def bare_network(

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
+from peer.base.code_probe import CodeProbe
 from peer.base.condition import Cause, Ending
 from peer.base.names import name_key, printable, shown
 from peer.metrics.formatting import clock_time, peer_names
@@ -29,6 +30,8 @@ COPIED: Final = "copied"
 COPY_IS_FAULT: Final = 3600.0
 COPY_IS_NAMED: Final = 7 * 86_400.0
 """[choice] Seconds after a copy has ended. The node cannot see that its owner has dealt with it."""
+OTHER_CODE: Final = "other-code"
+"""The cause of the finding that modules with the same tensors compute different outputs."""
 ENDINGS: Final[Mapping[Ending, str]] = {
     Ending.ERROR: "has ended with an error; its own log has the reason",
     Ending.DISK_FULL: "has ended because its disk is full; make room, and start it again",
@@ -128,6 +131,7 @@ def findings(
         *_noticed(plan, members, now, partial=partial),
         *_late(members),
         *_columns(plan, members),
+        *_other_code(plan, members),
     ):
         if pause is not None and found.cause in (Cause.AWAITS_COMPANY, Cause.AWAITS_START):
             continue  # the pause says so, and names who is awaited
@@ -228,6 +232,25 @@ def _copies(plan: Plan, members: Mapping[int, Sighting], now: float) -> Iterator
         )
         is_stuck = now < seen.copied_at + COPY_IS_FAULT
         yield Finding(COPIED, text, is_stuck, (index,), seen.copied_at)
+
+
+def _other_code(plan: Plan, members: Mapping[int, Sighting]) -> Iterator[Finding]:
+    """Yield a finding for the running devices of each code but the most common one."""
+    holders: dict[CodeProbe, list[int]] = {}
+    for index, seen in members.items():
+        code = None if seen.condition is None else seen.condition.code
+        if code is not None and seen.presence in _RUNNING:
+            alike = (own for own in holders if own.is_comparable(code) and own.is_like(code))
+            holders.setdefault(next(alike, code), []).append(index)
+    by_frequency = sorted(holders, key=lambda code: -len(holders[code]))
+    for code in by_frequency:
+        usual = next(own for own in by_frequency if own.is_comparable(code))
+        if usual is not code:
+            text = (
+                f"the module's code differs from that of {peer_names(plan, holders[usual])}, "
+                "so their weights do not go together; install the same code on all, and restart"
+            )
+            yield Finding(OTHER_CODE, text, is_stuck=True, peers=tuple(holders[code]))
 
 
 def _is_arriving(seen: Sighting, now: float) -> bool:

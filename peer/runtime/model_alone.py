@@ -24,6 +24,7 @@ from peer.rounds import rules
 from peer.rounds.blending import BLENDING
 from peer.rounds.live.hang_watch import HangWatch
 from peer.runtime.module.new_code import with_fitting
+from peer.runtime.module.probes import ProbeMaker
 from peer.storage import made_alone
 from peer.storage.checkpoint import Checkpoint, newest_checkpoint
 from peer.storage.generations import has_federated_model
@@ -148,7 +149,7 @@ class ModelAlone:
         watch = HangWatch(served, self._state.condition, self._in_worker)
         dataset = await self._in_worker(rows)
         learner, card = await watch.run(self._build, plan, dataset)
-        carried = with_fitting(learner, learner.initial(), tensors or {})
+        carried = with_fitting(learner, learner.initial(), tensors or {}, even_all=True)
         model = learner.initial() if carried is None else carried
         for t in range(1, plan.rounds + 1):
             fit = partial(learner.fit, t=t)
@@ -172,6 +173,10 @@ class ModelAlone:
             frozen=learner.manifest.frozen_digest,
             local=local_state(learner),
         )
+        if card.factory is not None:
+            probes = await self._in_worker(ProbeMaker, card)
+            with_probes = partial(probes.with_probes, is_usable=True)
+            checkpoint = await self._in_worker(with_probes, checkpoint)
         _, sides = await self._in_worker(keep_sides, dataset, None)
         kind = made_alone.ALONE if tensors is None else made_alone.STAND_IN
         # Not in the worker, which might still write after a stop has given up the state.

@@ -251,7 +251,8 @@ class Peer:
             )
             rounds = await self._in_worker(rounds_for, context, joining.settings, self._hooks)
             if checkpoint is not None:
-                _resume(rounds, checkpoint)
+                assert self._preparation is not None
+                _resume(rounds, await self._in_worker(self._preparation.module.resumed, checkpoint))
             del checkpoint  # its model is large, and will soon be an old one
             return await self._take_part(joining, context, rounds, teller)
 
@@ -409,6 +410,7 @@ class Peer:
             budget=preparation.budget,
             on_round=lambda _, row: self._after_round(recorder, row),
             schema=schema,
+            probing=preparation.module.probes,
         )
         recorder: Recorder = await self._in_worker(make_recorder)
         return PeerContext(

@@ -20,6 +20,7 @@ import numpy as np
 from pydantic import BaseModel, ConfigDict
 from safetensors import SafetensorError, safe_open
 
+from peer.base.code_probe import Probes
 from peer.base.files.atomic import Part
 from peer.base.files.formats import STATE
 from peer.base.files.tensor_file import raw, tensor_file
@@ -93,6 +94,7 @@ class _Meta(BaseModel):
     from_before: FromRoundBefore | None = None
     slices: dict[str, Slice] = {}
     lacks_common: bool = False
+    probes: Probes | None = None  # since version 14
 
 
 @dataclass
@@ -109,7 +111,8 @@ class Checkpoint(PeerState, _Owner):
     `is_version_1`: release f270cb2 wrote it. `has_former_split`: 4d309dc or an earlier one did,
     which split the data as `#version=3` does. `frozen` is the digest of the model's frozen tensors,
     which its factory makes again. `from_before` names the vectors that it lacks. If it
-    `lacks_common`, its common models are those of the `USABLE` checkpoint.
+    `lacks_common`, its common models are those of the `USABLE` checkpoint. A user's module has
+    `probes` of its code, unless release 0.6.0 or an earlier one wrote the checkpoint.
     """
 
     counters: dict[str, int]
@@ -119,6 +122,7 @@ class Checkpoint(PeerState, _Owner):
     has_former_split: bool = False
     from_before: FromRoundBefore | None = None
     lacks_common: bool = False
+    probes: Probes | None = None
 
     def check_frozen(self, manifest: Manifest, path: Path) -> None:
         """Raise StateError when the model in `path` was trained on other frozen tensors."""
@@ -158,6 +162,7 @@ class Checkpoint(PeerState, _Owner):
             from_before=self.from_before,
             slices=slices,
             lacks_common=self.lacks_common,
+            probes=self.probes,
         ).model_dump_json()
         metadata = STATE.metadata | {"meta": meta, "sha256": checksum(meta, tensors)}
         return tensor_file(tensors, metadata)
@@ -202,11 +207,13 @@ def usable_file(path: Path) -> Path | None:
 
 
 class Header(NamedTuple):
-    """What the file of a checkpoint says of itself: its plan's digest, its round, its checksum."""
+    """What the file of a checkpoint says of itself: its plan's digest, its round, its checksum,
+    and any probes of its code."""
 
     plan: str
     t: int
     checksum: str
+    probes: Probes | None = None
 
 
 def header_of(path: Path) -> Header | None:
@@ -217,7 +224,7 @@ def header_of(path: Path) -> Header | None:
             metadata = file.metadata() or {}
         STATE.check(metadata, path)
         meta = _Meta.model_validate_json(metadata["meta"])
-        return Header(meta.plan, meta.t, metadata["sha256"])
+        return Header(meta.plan, meta.t, metadata["sha256"], meta.probes)
     except (OSError, SafetensorError, KeyError, ValueError):
         return None
 
@@ -276,6 +283,7 @@ def read_checkpoint(path: Path) -> Checkpoint | None:
         frozen=meta.frozen,
         from_before=meta.from_before,
         lacks_common=meta.lacks_common,
+        probes=meta.probes,
         has_former_split=metadata.get(STATE.key, "1") in map(str, range(8)),
     )
 

@@ -18,9 +18,9 @@ from peer.base.logs import warn_once
 from peer.errors import StateError, UserError
 from peer.plan import Plan
 from peer.storage import run_directory as run
-from peer.storage.checkpoint import CHECKPOINTS, USABLE, usable_checkpoint
+from peer.storage.checkpoint import CHECKPOINTS, USABLE, header_of, usable_checkpoint, usable_file
 from peer.storage.kept_models import keep_model, kept_models, pin_notice, pinned_model
-from peer.storage.made_alone import MADE_ALONE, STAND_IN, STANDS_IN, models_alone
+from peer.storage.made_alone import MADE_ALONE, STAND_IN, STANDS_IN, end_of_stand_in, models_alone
 from peer.storage.originals import copy_whole
 from peer.storage.remembered import REMEMBERED
 from peer.storage.state import (
@@ -63,8 +63,15 @@ def stand_in(state: Path) -> Path | None:
     if not (folders := models_alone(state, STAND_IN)):
         return None
     own = stored_plan(folders[-1])
-    newest = stored_plan(model_directory(state))
-    return folders[-1] if own and newest and own.generation == newest.generation else None
+    newest = stored_plan(folder := model_directory(state))
+    if own is None or newest is None or own.generation != newest.generation:
+        return None
+    if (end := end_of_stand_in(state)) is not None:
+        weights = usable_file(folder)
+        header = None if weights is None else header_of(weights)
+        if header is not None and header.t >= end:
+            return None
+    return folders[-1]
 
 
 def model_directory(state: Path, *, says_so: bool = False) -> Path:

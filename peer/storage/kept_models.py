@@ -19,7 +19,14 @@ from peer.errors import StateError, UserError
 from peer.metrics.headline import headline_of
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.storage import run_directory as run
-from peer.storage.checkpoint import USABLE, header_of, usable_checkpoint, usable_file
+from peer.storage.checkpoint import (
+    CHECKPOINTS,
+    USABLE,
+    Header,
+    header_of,
+    usable_checkpoint,
+    usable_file,
+)
 from peer.storage.originals import copy_whole
 from peer.storage.remembered import REMEMBERED
 from peer.storage.state import CARD_COPY, MODEL_CARD, NOTES, SIDES
@@ -43,7 +50,8 @@ class _Pin(Checksummed):
 
 class KeptModel(NamedTuple):
     """What an owner chooses a model by. `time` is in Unix seconds, and `score` is the plan's
-    `metric` on the test samples of that time. All but the number are None if it is damaged."""
+    `metric` on the test samples of that time. These are None if it is damaged. It
+    `has_other_code` if the device has since trained with code that computes other outputs."""
 
     number: int
     generation: int | None = None
@@ -51,6 +59,7 @@ class KeptModel(NamedTuple):
     time: float | None = None
     metric: str | None = None
     score: float | None = None
+    has_other_code: bool = False
 
 
 def kept_models(state: Path) -> list[Path]:
@@ -178,7 +187,17 @@ def describe_model(folder: Path) -> KeptModel:
         return KeptModel(number)
     headline = headline_of(plan)
     rows = {row.t: row for row in run.RowReader(folder / run.METRICS, MetricRow).poll()}
-    if (row := rows.get(header.t)) is None:
-        return KeptModel(number, plan.generation, header.t, written, headline.name)
-    made = row.time or written
-    return KeptModel(number, plan.generation, header.t, made, headline.name, headline.of(row))
+    model = KeptModel(number, plan.generation, header.t, written, headline.name)
+    if (row := rows.get(header.t)) is not None:
+        model = model._replace(time=row.time or written, score=headline.of(row))
+    return model._replace(has_other_code=_has_other_code(header, folder.parent.parent))
+
+
+def _has_other_code(kept: Header, state: Path) -> bool:
+    """Tell whether a kept model's code is not that of the state's last round. It imports none."""
+    headers = filter(None, map(header_of, state.glob(CHECKPOINTS)))
+    newest = max(headers, key=lambda header: header.t, default=None)
+    if newest is None or newest.probes is None or kept.probes is None:
+        return False
+    last, own = newest.probes.of_code, kept.probes.of_code
+    return own.layout != last.layout or own.differs_from(last)

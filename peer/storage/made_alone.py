@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from peer.base.files.atomic import sync_directory
+from peer.base.files.checksummed import Checksummed
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.splits import Sides
 from peer.errors import StateError
@@ -24,6 +25,7 @@ STANDS_IN: Final = (
     "the federation's last model does not fit the new module code: this one has the tensors that "
     "still fit, and was trained on this device's samples alone"
 )
+_END: Final = "end.json"
 MARK: Final = {"made_alone": True}
 """What the checkpoint of such a model has in place of a matcher's state."""
 MADE_ALONE: Final = (
@@ -65,6 +67,32 @@ def keep_model_alone(
         sync_directory(folder)
     except OSError as error:
         raise StateError(f"cannot write to {folder}: {error.strerror}") from None
+
+
+class _StandInEnd(Checksummed):
+    round: int
+
+
+def end_stand_in_at(state: Path, t: int | None) -> None:
+    """Let a stand-in give way to the federation's model of round t, or with None to that of the
+    next generation. Raises StateError."""
+    file = state / STAND_IN / _END
+    try:
+        if t is None:
+            file.unlink(missing_ok=True)
+        else:
+            file.parent.mkdir(0o700, exist_ok=True)
+            _StandInEnd(round=t).write(file)
+    except OSError as error:
+        raise StateError(f"cannot write {file}: {error.strerror}") from None
+
+
+def end_of_stand_in(state: Path) -> int | None:
+    """Return the round of the last `end_stand_in_at`; None if it is not known."""
+    try:
+        return _StandInEnd.load(state / STAND_IN / _END).round
+    except (FileNotFoundError, StateError):
+        return None
 
 
 def drop_models_alone(state: Path, kind: str = ALONE) -> None:

@@ -10,6 +10,7 @@ from typing import Final
 
 from safetensors import SafetensorError, safe_open
 
+from peer.base.code_probe import CodeProbe
 from peer.base.files.atomic import write_atomically
 from peer.base.files.checksummed import Checksummed
 from peer.base.files.formats import STATE
@@ -26,6 +27,7 @@ CARRIED: Final = "carried.safetensors"
 """The network from before a change of the plan, of which round 1 takes what fits."""
 LAYOUT: Final = "layout.json"
 """The names and shapes of the checkpoints' tensors, which new module code no longer tells."""
+CODE_AT_UPGRADE: Final = "code-at-upgrade.json"
 
 
 class Layout(Checksummed):
@@ -49,6 +51,29 @@ class Layout(Checksummed):
                 self.write(state / LAYOUT)
         except OSError as error:
             raise StateError(f"cannot write {state / LAYOUT}: {error.strerror}") from None
+
+
+class CodeAtUpgrade(Checksummed):
+    """The `probe` of the code that a state had when its checkpoints began to keep probes."""
+
+    probe: CodeProbe
+
+    @classmethod
+    def around(cls, folder: Path) -> CodeProbe | None:
+        """Return that of a state, or of the state that keeps a model in a numbered `folder`."""
+        state = folder.parent.parent if folder.name.isdecimal() else folder
+        for own in (folder, state):
+            with suppress(FileNotFoundError, StateError):
+                return cls.load(own / CODE_AT_UPGRADE).probe
+        return None
+
+    def keep_first(self, state: Path) -> None:
+        """Store it, unless the state has one. Raises StateError."""
+        try:
+            if not (state / CODE_AT_UPGRADE).exists():
+                self.write(state / CODE_AT_UPGRADE)
+        except OSError as error:
+            raise StateError(f"cannot write {state / CODE_AT_UPGRADE}: {error.strerror}") from None
 
 
 def keep_tensors(file: Path, tensors: LocalState) -> None:

@@ -7,7 +7,7 @@ import shutil
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Protocol
 
 from peer.data.dataset.schema import Schema
 from peer.learning.learner import Learner, Manifest, Scores, Vector, columns_of, tensors_of
@@ -51,6 +51,12 @@ _HINT_EVERY = 20
 """[choice] Rounds after which the remedy is named again, so that the end of a log has it."""
 
 
+class Probing(Protocol):
+    """What adds the probes of a user's module: see `peer.runtime.module.probes`."""
+
+    def with_probes(self, checkpoint: Checkpoint, *, is_usable: bool) -> Checkpoint: ...
+
+
 @dataclass
 class Stopwatch:
     """Seconds that the parts of a round take."""
@@ -84,6 +90,7 @@ class Recorder:
         budget: Budget | SharedBudget | None,
         on_round: OnRound | None,
         schema: Schema | None = None,
+        probing: Probing | None = None,
     ) -> None:
         self.plan = plan
         self.index = index
@@ -94,6 +101,7 @@ class Recorder:
         self._budget = budget
         self._on_round = on_round
         self._schema = schema
+        self._probing = probing
         self._writer = RunWriter(state.path, plan)
         kept = None if plan.until is None else 2 * KEPT_ROUNDS
         self.journal = Journal(impersonal=plan.hides_scores, kept=kept)
@@ -212,6 +220,8 @@ class Recorder:
             schema=self._schema,
             frozen=self._manifest.frozen_digest,
         )
+        if self._probing is not None:
+            checkpoint = self._probing.with_probes(checkpoint, is_usable=ends)
         has_finished = state.t >= self.plan.last
         has_diverged = self.last is not None and self.last[0].diverged
         checkpoint = self._sparing.shorten(checkpoint, has_diverged=has_diverged)

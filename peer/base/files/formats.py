@@ -53,7 +53,7 @@ class Format:
             self.check({self.key: mark[1]}, source)
 
 
-STATE = Format("state", 13)
+STATE = Format("state", 14)
 AUDIT = Format("audit", 1)
 CARD = Format("model card", 8)
 RUN = Format("run directory", 3)

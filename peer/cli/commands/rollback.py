@@ -53,7 +53,7 @@ def rollback(
         _warn_of_other_code(path)
     models = [describe_model(folder) for folder in kept_models(path)]
     if as_json:
-        listed = [model._asdict() for model in models]
+        listed = [_fields(model) for model in models]
         print(json.dumps({"pinned": _pinned_number(path), "models": listed}, indent=2))
         return
     # The list comes first, because it is needed to replace a damaged pin.
@@ -92,9 +92,19 @@ def _pinned_number(state: Path) -> int | None:
     return None if folder is None else int(folder.name)
 
 
+def _fields(model: KeptModel) -> dict[str, object]:
+    """Return a model for --json, which has the key `has_other_code` only where that holds."""
+    fields = model._asdict()
+    if not model.has_other_code:
+        del fields["has_other_code"]
+    return fields
+
+
 def _line(model: KeptModel) -> str:
     if model.metric is None:
         return f"{model.number:5}  damaged"
     made = time.strftime("%Y-%m-%d %H:%M", time.localtime(model.time))
     score = headline_named(model.metric).text(model.score)
+    if model.has_other_code:
+        score += ", with earlier code"
     return f"{model.number:5}  {model.generation:10}  {model.round:5}  {made}  {score}"

@@ -76,6 +76,12 @@ def stopped_early(track: Track, best: int) -> Track:
     return Track(track.plan.model_copy(update={"rounds": rounds, "until": None}), rounds)
 
 
+def without_own_networks(state: LocalState) -> LocalState:
+    """Return a learner's local state without the tracks' networks, which it then trains anew."""
+    of_tracks = (f"{MAKING}{OWN}", f"{MAKING}{TRIAL}", f"{MAKING}curve")
+    return {name: tensor for name, tensor in state.items() if not name.startswith(of_tracks)}
+
+
 @dataclass
 class Progress:
     """The `networks` of the `tracks` and their numbers of `rounds` so far, the `summary` of the

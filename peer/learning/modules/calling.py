@@ -126,6 +126,10 @@ class Caller:
         size = x.size if isinstance(x, Batch) else x.shape[0]
         return self._adapted(self._forward(module, x, labelled=False), size)
 
+    def raw(self, module: nn.Module, x: Given) -> Any:
+        """Return that part of what `forward` gives which the answers are made of, as it is."""
+        return batches.logits_of(self._forward(module, x, labelled=False), self.calling.output)
+
     def _forward(self, module: nn.Module, x: Given, *, labelled: bool) -> Any:
         calling = self.calling
         if isinstance(x, Tensor) and not self.fields:

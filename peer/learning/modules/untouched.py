@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -12,6 +13,7 @@ from torch import Tensor, nn
 from torch.nn.parameter import is_lazy
 
 from peer.base.rng import generators_kept
+from peer.base.user_code import user_code_errors
 from peer.compute.seeding import torch_generators_kept
 
 
@@ -41,6 +43,15 @@ def traceless(module: nn.Module) -> Iterator[None]:
             yield
     finally:
         put_back()
+
+
+def copied(module: nn.Module) -> nn.Module:
+    """Return a module that shares no weight with a learner. Raises UserError."""
+    with user_code_errors("the module cannot be copied", "the model's arrays are its weights"):
+        # torch copies no computed tensor, such as the weight that `weight_norm` leaves in a layer.
+        held = (own for part in module.modules() for own in vars(part).values())
+        computed = [own for own in held if isinstance(own, Tensor) and not own.is_leaf]
+        return copy.deepcopy(module, {id(own): own.detach().clone() for own in computed})
 
 
 def kept_buffers(module: nn.Module) -> Callable[[], bool]:

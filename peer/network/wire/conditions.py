@@ -12,6 +12,7 @@ from typing import Annotated, Final
 
 from pydantic import BaseModel, ConfigDict, Field
 
+from peer.base.code_probe import CodeProbe
 from peer.base.condition import Cause, Condition, Ending, HeldFit
 from peer.base.names import printable
 from peer.metrics.groups import MOST_COLUMNS, Grouping, Place
@@ -124,6 +125,7 @@ class ToldCondition(_Told):
     module: Annotated[Annotated[str, Field(pattern=MODULE)] | None, OMITTED_IF_NONE] = None
     apart: Annotated[_Members | None, OMITTED_IF_NONE] = None
     is_copy: Annotated[bool | None, OMITTED_IF_NONE] = None
+    code: Annotated[CodeProbe | None, OMITTED_IF_NONE] = None
 
     @classmethod
     def of(cls, condition: Condition, ending: Ending | None = None) -> ToldCondition:
@@ -147,6 +149,7 @@ class ToldCondition(_Told):
             is_outside=condition.is_outside,
             module=condition.module,
             apart=condition.apart and condition.apart[:MAX_MEMBERS],
+            code=condition.code,
         )
 
     def notice(self, cause: Cause) -> ToldNotice | None:

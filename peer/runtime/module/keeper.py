@@ -16,10 +16,12 @@ from peer.learning.learner import Learner, LocalState, Vector
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM
 from peer.runtime.module import new_code
+from peer.runtime.module.new_code import Fit
+from peer.runtime.module.probes import ProbeMaker
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import CHECKPOINTS, Checkpoint
 from peer.storage.generations import earlier_models, model_directory, stand_in, stored_plan
-from peer.storage.made_alone import STAND_IN, drop_models_alone, models_alone
+from peer.storage.made_alone import STAND_IN, drop_models_alone, end_stand_in_at, models_alone
 from peer.storage.module_files import CARRIED, Layout, stored_tensors
 from peer.storage.state import StateDirectory, stored_card
 
@@ -34,8 +36,9 @@ Without tensors it only tries one training step."""
 
 
 class ModuleKeeper:
-    """Checks the module of one start. It does nothing for a built-in model, and nothing in a
-    federation that neither goes on nor can be changed. All methods raise UserError or StateError.
+    """Checks the module of one start. It does nothing for a built-in model, and only makes `probes`
+    in a federation that neither goes on nor can be changed. All methods raise UserError or
+    StateError.
     """
 
     def __init__(
@@ -52,6 +55,8 @@ class ModuleKeeper:
         self._in_worker = in_worker
         self._can_change = settings.is_invited
         self._has_unnamed_code = False
+        self._has_other_code = False  # than the usable model, whose tensors still fit
+        self.probes: ProbeMaker | None = None
         has_module = plan.model == CUSTOM and settings.model is not None
         self._is_active = has_module and (settings.is_invited or plan.until is not None)
 
@@ -71,14 +76,19 @@ class ModuleKeeper:
 
         # The name says nothing of the values of frozen tensors.
         is_known = layout is not None and layout.module == name and not layout.manifest.frozen
-        fits = checkpoint is None or is_known
-        fits = fits or await self._in_worker(new_code.can_load, self._state, self._sources)
-        needs_none = fits and folder == self._state
-        if needs_none or await self._in_worker(self._can_use, folder):
-            drop_models_alone(self._state, STAND_IN)
-            failure = "" if fits else await self._attempt(folder, make, None)
+        fit = await self._in_worker(self._fit_of, checkpoint)
+        fits = is_known or fit is not Fit.FAILS
+        self._has_other_code = fit is Fit.OTHER_CODE
+        if not fits or folder != self._state:
+            failure = await self._keep_predicting(folder, make, fits=fits)
+        elif checkpoint is not None and self._has_other_code:
+            # The rounds go on, and a whole period of them makes a model of the new code.
+            periods = self._plan.periods
+            end = periods.end_of(checkpoint.t + periods.every)
+            failure = await self._stand_in_for(folder, make, end)
         else:
-            failure = await self._stand_in_for(folder, make)
+            drop_models_alone(self._state, STAND_IN)
+            failure = ""
         if failure and not fits:
             raise ModuleFailsError(failure, "mend the code or the data, or install the old code")
         if failure:
@@ -94,8 +104,11 @@ class ModuleKeeper:
             )
         await self._in_worker(new_code.check_module, self._plan, card, personal, name)
         if checkpoint is None and self._plan.module is None and earlier_models(self._state):
-            is_as_before = await self._in_worker(new_code.can_load, folder, self._sources)
-            self._has_unnamed_code = not is_as_before
+            as_before = await self._in_worker(new_code.fit_of, folder, self._sources)
+            self._has_unnamed_code = as_before is Fit.FAILS
+
+    def _fit_of(self, checkpoint: Checkpoint | None) -> Fit:
+        return Fit.LOADS if checkpoint is None else new_code.fit_of(self._state, self._sources)
 
     async def give_precedence(self) -> None:
         """Pause if this device brings new code into a generation whose plan names no module.
@@ -106,17 +119,27 @@ class ModuleKeeper:
             log.info("the change names no module; devices with the former one may begin first")
             await asyncio.sleep(PRECEDENCE)
 
+    async def _keep_predicting(self, folder: Path, make: MakeStandIn, *, fits: bool) -> str:
+        """Keep the model in a folder that the rounds will not renew in use, or give it a stand-in.
+        Return why the new code fails, or "". Code that `fits` the rounds gets its trial there."""
+        if not await self._in_worker(self._can_use, folder):
+            return await self._stand_in_for(folder, make, None)
+        drop_models_alone(self._state, STAND_IN)
+        return "" if fits else await self._attempt(folder, make, None)
+
     def _can_use(self, folder: Path) -> bool:
         if folder in models_alone(self._state):  # it is made anew at every start
             return True
-        return new_code.can_load(folder, self._sources) or new_code.can_load(folder)
+        return any(new_code.fit_of(folder, code) is Fit.LOADS for code in (self._sources, None))
 
-    async def _stand_in_for(self, folder: Path, make: MakeStandIn) -> str:
-        """See that the model in a folder has a stand-in. Return why it has none, or ""."""
+    async def _stand_in_for(self, folder: Path, make: MakeStandIn, end: int | None) -> str:
+        """See that the model in a folder has a stand-in, until the federation's model of round
+        `end` or else of its next generation. Return why it has none, or ""."""
         last = await self._in_worker(stand_in, self._state)
         if last is not None and await self._in_worker(self._can_use, last):
             return await self._attempt(folder, make, None)
         log.info("the module has changed; training the new one alone, to predict with meanwhile")
+        end_stand_in_at(self._state, end)
         tensors = await self._in_worker(new_code.last_network, self._state)
         return await self._attempt(folder, make, tensors)
 
@@ -133,13 +156,24 @@ class ModuleKeeper:
         return reason
 
     def accept(self, learner: Learner, card: ModelCard | None) -> None:
-        """Check the module of the learner that is about to take part, and store its layout."""
-        if not self._is_active or card is None or card.factory is None:
+        """Probe and check the module of the learner that is about to take part, and store its
+        layout."""
+        if card is None or card.factory is None:
+            return
+        self.probes = ProbeMaker(card)
+        self._condition.code = self.probes.of_code
+        if not self._is_active:
             return
         personal = learner.manifest.personal
         self._condition.module = name = new_code.module_name(card, personal)
         new_code.check_module(self._plan, card, personal, name)
         Layout(module=name, manifest=learner.manifest).keep(self._state)
+
+    def resumed(self, checkpoint: Checkpoint) -> Checkpoint:
+        """Return what the accepted module can go on from, of the state's checkpoint."""
+        if self.probes is None:
+            return checkpoint
+        return self.probes.resumed(checkpoint, self._state, is_new_code=self._has_other_code)
 
     def carried(self, learner: Learner, initial: Vector) -> Vector | None:
         """Return the model [e] that round 1 trains in place of w_0 = `initial` [e], if any."""

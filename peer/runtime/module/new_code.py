@@ -8,13 +8,14 @@ from __future__ import annotations
 import logging
 from collections.abc import Collection
 from dataclasses import replace
+from enum import Enum, auto
 from pathlib import Path
 
 from peer.base.names import shown
 from peer.base.sources import Sources
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.splits import Sides
-from peer.errors import OtherModuleError, StateError, UserError
+from peer.errors import OtherCodeError, OtherModuleError, StateError, UserError
 from peer.learning.learner import Learner, LocalState, Vector, local_state, restore
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM
@@ -69,8 +70,17 @@ def check_module(plan: Plan, card: ModelCard, personal: Collection[str], own: st
         )
 
 
-def can_load(folder: Path, sources: Sources | None = None) -> bool:
-    """Tell whether the model in a folder fits the module of the `sources`; by default, the one
+class Fit(Enum):
+    """How a stored model goes with some module code."""
+
+    LOADS = auto()
+    OTHER_CODE = auto()
+    """Its tensors fit, but it was trained with code that computes other outputs of them."""
+    FAILS = auto()
+
+
+def fit_of(folder: Path, sources: Sources | None = None) -> Fit:
+    """Tell how the model in a folder goes with the module of the `sources`; by default, the one
     that is installed now under the import path that the model was made with."""
     from peer.export.model import model_in
 
@@ -79,9 +89,11 @@ def can_load(folder: Path, sources: Sources | None = None) -> bool:
             model_in(folder)
         else:
             model_in(folder, task=sources.task, model=sources.model)
+    except OtherCodeError:
+        return Fit.OTHER_CODE
     except (UserError, StateError):
-        return False
-    return True
+        return Fit.FAILS
+    return Fit.LOADS
 
 
 def last_network(state: Path) -> LocalState:
@@ -120,11 +132,14 @@ def carried_sides(state: Path) -> Sides | None:
     return stored_sides(earlier[-1]) if earlier else None
 
 
-def with_fitting(learner: Learner, initial: Vector, tensors: LocalState) -> Vector | None:
+def with_fitting(
+    learner: Learner, initial: Vector, tensors: LocalState, *, even_all: bool = False
+) -> Vector | None:
     """Return w_0 = `initial` [e] with those of a `last_network`'s tensors that have the same name
     and shape, and give an unused learner the personal ones among them.
 
-    Returns None if the layout is the same: such a change asks for a model from the start.
+    Returns None if the layout is the same, unless `even_all` are wanted: a change of the plan then
+    asks for a model from the start.
     """
     if not tensors:
         return None
@@ -135,7 +150,8 @@ def with_fitting(learner: Learner, initial: Vector, tensors: LocalState) -> Vect
     fitting = [
         name for name in places if name in tensors and tensors[name].shape == places[name].shape
     ]
-    if not fitting or len(fitting) == len(places) == len(tensors):
+    is_same_layout = len(fitting) == len(places) == len(tensors)
+    if not fitting or (is_same_layout and not even_all):
         return None
     for name in fitting:
         places[name][...] = tensors[name]

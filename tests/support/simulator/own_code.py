@@ -19,6 +19,7 @@ class Net(nn.Module):
     def __init__(self, shape, outputs):
         super().__init__()
         code = PROCESS.get().code or Code()
+        self.is_mirrored = code.is_mirrored
         self.first = nn.Linear(math.prod(shape), 8)
         self.middle = nn.Linear(8, code.width)
         self.last = nn.Linear(code.width, outputs)
@@ -28,7 +29,8 @@ class Net(nn.Module):
                     weights[::2] += 3e-8
 
     def forward(self, x):
-        return self.last(self.middle(self.first(x.flatten(1)).tanh()))
+        x = x.flatten(1).flip(1) if self.is_mirrored else x.flatten(1)
+        return self.last(self.middle(self.first(x).tanh()))
 
 
 def read():

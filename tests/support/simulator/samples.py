@@ -19,6 +19,7 @@ class Code(NamedTuple):
 
     width: int = 6  # of a layer of the module
     has_other_bits: bool = False  # its initial weights are those of another processor
+    is_mirrored: bool = False  # it has the same tensors, but reads its inputs backwards
     samples: Path | None = None  # the file that its data function reads
 
 
