@@ -1,6 +1,7 @@
 """Short programs as the users of each release wrote them. This records what a release answers:
 
     git worktree add ../release COMMIT
+    cp tests/releases/users_code.py ../release/tests/releases
     PYTHONPATH=../release python tests/releases/programs.py COMMIT
 
 It writes answers/COMMIT.json, which `test_programs.py` compares with today's answers. Never record
@@ -12,6 +13,7 @@ no wording for people, and of a new model only answers that any sound training g
 
 import io
 import json
+import runpy
 import sys
 import tarfile
 import tempfile
@@ -22,6 +24,8 @@ from unittest import mock
 
 import numpy as np
 import pandas as pd
+import torch
+from safetensors.numpy import load_file
 
 import peer
 
@@ -32,6 +36,7 @@ STORED = {
     "4d309dc": ("invited/north", "new.csv"),
     "e5623d9": ("changed/north", "new.csv"),
     "a03253c9": ("changed/north", "new.csv"),
+    "44079994": ("changed/north", "new.csv"),
 }
 """A state in the archive of each release, and a file that it predicts. The oldest comes first."""
 RELEASES = list(STORED)
@@ -136,6 +141,94 @@ def predict_odd_rows():
     }
 
 
+def _users_code():
+    """Write the code of a user of 0.6.0, and return its names and what makes its samples."""
+    written = import_module("tests.releases.users_code")  # the trees of earlier releases lack it
+    written.write_code()
+    return runpy.run_path("released_modules.py"), written.samples
+
+
+def _north_of(model, sites, **options):
+    plan = {"training.lr": 0.03}
+    result = import_module("panmesh").simulate_sites(
+        dict(zip(("north", "south"), sites, strict=True)),
+        model=model,
+        methods="fedavg",
+        rounds=4,
+        plan=plan,
+        **options,
+    )
+    return result.models["north"]
+
+
+def deploy_a_module_on_bytes():
+    """Train modules whose `forward` scales bytes, and give bytes to all forms of the model."""
+    code, samples = _users_code()
+    sites = [samples("bytes", site) for site in range(2)]
+    x = torch.from_numpy(samples("bytes", 9, 6)[0])
+    answers = {}
+    for name in ("Dividing", "Centring"):
+        model = _north_of(code[name], sites)
+        model.export("model.pt2")
+        forms = {
+            "network": model.network(),
+            "module": model.module(),
+            "program": torch.export.load("model.pt2").module(),
+        }
+        answers[name] = {form: own(x).argmax(1).tolist() for form, own in forms.items()}
+        answers[name]["predict"] = model.predict(x).tolist()
+    return answers
+
+
+def deploy_a_regression():
+    """Use a regression's network, also as a plain state dict, without scaling its outputs."""
+    code, samples = _users_code()
+    sites = [samples("prices", site) for site in range(2)]
+    model = _north_of(code["Price"], sites, task="regression")
+    plain = code["Price"]()
+    plain.load_state_dict(model.network().state_dict())
+    x, y = map(torch.from_numpy, samples("prices", 9, 6))
+    forms = {"network": model.network(), "module": model.module(), "state dict": plain}
+    return {form: bool((own(x).flatten() - y).abs().max() < 60) for form, own in forms.items()}
+
+
+def train_by_an_own_step():
+    """Give a training step by its import path, and go back and forth between commands."""
+    _, samples = _users_code()
+    for name, seed, count in (("mine", 0, 60), ("new", 9, 6)):
+        x, y = samples("signals", seed, count)
+        np.savez(f"{name}.npz", x=x, y=y)
+    Path("plan.toml").write_text(f'model = "custom"\n{PLAN}')
+    plan = peer.Plan.load(Path("plan.toml"))
+    code = {"model": "released_modules:Net", "train": "released_modules:step"}
+    with mock.patch.object(sys, "path", [str(Path.cwd()), *sys.path]):
+        state = peer.run(plan, data="mine.npz", state=Path("state"), **code)[0].state
+        export = f"peer export --state {state} --network --out net.safetensors"
+        return {
+            "predict": command(f"peer predict new.npz --state {state}"),
+            "export --network": exit_code(export),
+            "tensors": sorted(load_file("net.safetensors")),
+            "rollback": command(f"peer rollback --state {state} --json", json.loads),
+            "a model that is not kept": exit_code(f"peer rollback 7 --state {state}"),
+            "rollback --lift": exit_code(f"peer rollback --lift --state {state}"),
+        }
+
+
+def run_a_flower_app():
+    """Simulate an app, and read its metrics and its arrays."""
+    _users_code()
+    code = exit_code("simulate run --flower app --peers 3 --run-config lr=2.0 --out run")
+    rows = pd.read_json("run/metrics.jsonl", lines=True)
+    last = rows[rows.t == rows.t.max()]
+    arrays = load_file("run/models/peer-000.safetensors")
+    return {
+        "exit": code,
+        "calls": [int(own["train_calls"]) for own in last.metrics],
+        "has learned": bool(last.accuracy.min() > 0.75),
+        "signs": {name: np.sign(own).tolist() for name, own in arrays.items()},
+    }
+
+
 def use_a_stored_state(release):
     """Predict with a stopped device whose node is off, and monitor it."""
     state, rows = STORED[release]
@@ -163,7 +256,11 @@ def use_a_stored_state(release):
 FROM_SCRATCH = {
     train_and_predict: RELEASES,
     simulate_a_run: RELEASES,
-    predict_odd_rows: ["4d309dc", "e5623d9"],
+    predict_odd_rows: ["4d309dc", "e5623d9", "44079994"],
+    deploy_a_module_on_bytes: ["44079994"],
+    deploy_a_regression: ["44079994"],
+    train_by_an_own_step: ["44079994"],
+    run_a_flower_app: ["44079994"],
 }
 """The programs that begin in an empty folder, and the releases with which they work."""
 

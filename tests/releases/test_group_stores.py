@@ -1,4 +1,4 @@
-"""The stores of a03253c9 open whole: groups, an adaptive plan, and modules of one's own."""
+"""The stores since 0.5.0 open whole: groups, an adaptive plan, and modules of one's own."""
 
 import json
 from pathlib import Path
@@ -11,13 +11,13 @@ from tests.releases.archives import assert_same_weights, files_in, unpack
 from tests.releases.write_groups import CASES, CUT, Net, answers_of, groups_of, learn
 from tests.support.hosted import run
 
-pytestmark = pytest.mark.filterwarnings("ignore:every peer trains on all rows")
+pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("ignore:every peer trains on all rows")]
 
 
-@pytest.fixture(autouse=True)
-def answers(tmp_path, monkeypatch):
+@pytest.fixture(autouse=True, params=["a03253c9", "44079994"])
+def answers(request, tmp_path, monkeypatch):
     """The release's answers. The test runs in its own copy of the stores."""
-    monkeypatch.chdir(unpack("a03253c9-groups", tmp_path / "stores"))
+    monkeypatch.chdir(unpack(f"{request.param}-groups", tmp_path / "stores"))
     return json.loads(Path("answers.json").read_bytes())
 
 

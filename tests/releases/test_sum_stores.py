@@ -21,10 +21,12 @@ from tests.releases.test_ticket_stores import assert_same_answers
 from tests.releases.write_sums import FLOORS, MEMBERS, ROUNDS, audit_of, peer
 from tests.releases.write_tickets import bootstrap, serving, take_part, write_keys
 
+pytestmark = pytest.mark.long
+
 before_groups = pytest.mark.parametrize("release", ["e5623d9"])
 
 
-@pytest.fixture(params=["e5623d9", "a03253c9"])
+@pytest.fixture(params=["e5623d9", "a03253c9", "44079994"])
 def release(request):
     return request.param
 
