@@ -9,6 +9,7 @@ from peer.errors import UserError
 from peer.export.following import Follower
 from peer.learning.blend.progress import OWN
 from peer.learning.learner import MAKING
+from peer.network.wire.devices import DEVICES
 from peer.runtime.module.probes import ProbeMaker
 from peer.storage.checkpoint import newest_checkpoint
 from peer.storage.kept_models import pin_model
@@ -130,3 +131,14 @@ async def test_a_model_from_before_the_probes_warns_of_code_that_came_later(tmp_
         assert not a.logged("since panmesh was upgraded")
         load_with(a, a.code._replace(is_mirrored=True))
         assert a.logged("since panmesh was upgraded")
+
+
+@pytest.mark.parametrize("wishes", [{}, {"share": "sums"}])
+@simulated
+async def test_the_probe_leaves_only_where_numbers_may(tmp_path, wishes):
+    async with World(tmp_path, model="custom", keys=KEYS, **wishes) as world:
+        a, *_ = world.join("a", "b", "c")
+        await world.until(lambda: a.round)
+        await world.wait(40)
+        heard = (world.node.state / "run" / DEVICES).read_text()
+        assert ('"answers"' in heard) == (not wishes)

@@ -166,8 +166,11 @@ class ToldCondition(_Told):
             if notice.cause not in _NAMING or (tells_names and notice.names)
         )
         fit = self.fit and self.fit.for_others(plan)
-        apart = None if plan.hides_scores else self.apart
-        return self.model_copy(update={"notices": notices, "fit": fit, "apart": apart})
+        told: dict[str, object] = {"notices": notices, "fit": fit}
+        if plan.hides_scores:
+            # A site's code may hold figures of its data, such as the mean that it subtracts.
+            told |= {"apart": None, "code": None}
+        return self.model_copy(update=told)
 
     def shifted(self, seconds: float) -> ToldCondition:
         """Return the same by a clock that is `seconds` ahead of the device's."""

@@ -15,7 +15,7 @@ from peer.network.wire.messages import (
     TellCondition,
 )
 from peer.plan import Plan
-from peer.plan.catalog import FLOWER
+from peer.plan.catalog import CUSTOM, FLOWER
 from peer.plan.safety import GROUPS_REVEAL
 
 MASKED = "masked-sum"
@@ -65,6 +65,8 @@ def contents_of(plan: Plan) -> dict[str, Content]:
     members, anybody = "the other members", "the members and the bootstrap node"
     watchers = "the bootstrap node or broker, and members who watch"
     score = "" if plan.hides_scores else ", and its score"
+    if plan.model == CUSTOM and not plan.hides_scores:
+        score += "; what its module's code makes of a made-up input with made-up weights"
     found = {
         "handshake": Content(
             "public keys, signatures, and the last digits of the untrained weights", anybody
