@@ -17,7 +17,7 @@ from typing import Any
 
 import tomli_w
 
-from peer.base.files.user_files import parse_toml, text_of, user_path
+from peer.base.files.user_files import check_depth, parse_toml, text_of, user_path
 from peer.base.names import shown
 from peer.errors import UserError
 from peer.wording import flag
@@ -27,9 +27,10 @@ Config = dict[str, bool | int | float | str]
 GivenConfig = Mapping[str, Any] | Sequence[str] | str | os.PathLike[str] | None
 """A dict, texts such as 'lr=0.1 name="a b"', or the path of a TOML file."""
 
+_FLAT = "Flower takes numbers, texts, true and false"
 _SECRET = re.compile("token(?!i)|secret|passw|key|credential", re.IGNORECASE)
 _QUOTED = r"\"(?:[^\"\\]|\\.)*\""
-_PAIR = re.compile(rf"""({_QUOTED}|[^\s="']+)\s*=\s*({_QUOTED}|'[^']*'|[^\s"']+)""")
+_PAIR = re.compile(rf"""({_QUOTED}|(?<![^\s="'])[^\s="']+)\s*=\s*({_QUOTED}|'[^']*'|[^\s"']+)""")
 
 
 @dataclass(frozen=True)
@@ -158,6 +159,10 @@ def config_pairs(given: GivenConfig, option: str) -> tuple[str, ...]:
     """Return a config as texts KEY=VALUE. Raises UserError, which names the `option`."""
     values: dict[str, Any] = {}
     if isinstance(given, Mapping):
+        try:
+            check_depth(given)
+        except ValueError as error:
+            raise UserError(flag(option) + f": {error}", _FLAT) from None
         values = dotted(given)
     elif given is not None:
         for text in given if isinstance(given, list | tuple) else [given]:
@@ -169,8 +174,7 @@ def config_pairs(given: GivenConfig, option: str) -> tuple[str, ...]:
             plain = plain.item()
         if not isinstance(plain, bool | int | float | str):
             raise UserError(
-                flag(option) + f": {key} cannot be of type {type(plain).__name__}",
-                "Flower takes numbers, texts, true and false",
+                flag(option) + f": {key} cannot be of type {type(plain).__name__}", _FLAT
             )
         pairs.append(tomli_w.dumps({key: plain}).strip().replace(" = ", "=", 1))
     return tuple(pairs)
@@ -189,9 +193,11 @@ def _parsed(text: str, option: str) -> dict[str, Any]:
     values = {}
     for key, value in pairs:
         try:
-            values[key.strip('"')] = tomllib.loads(f"value={value}")["value"]
+            values[key.strip('"')] = parse_toml(f"value={value}")["value"]
         except tomllib.TOMLDecodeError:  # a text whose quotes the shell has taken
             values[key.strip('"')] = {"True": True, "False": False}.get(value, value.strip('"'))
+        except ValueError as error:
+            raise UserError(flag(option) + f": cannot read {key}: {error}", _FLAT) from None
     return values
 
 

@@ -31,6 +31,7 @@ from pydantic import ValidationError
 
 from peer.base.files.atomic import OWNER_ONLY, mode_in, write_atomically
 from peer.base.files.formats import RUN, Format
+from peer.base.files.user_files import parse_json, text_of
 from peer.errors import StateError, UserError
 from peer.metrics.app_text import app_summary
 from peer.metrics.headline import headline_of
@@ -63,6 +64,8 @@ NODE_KEY = "bootstrap.pem"
 START = "start.safetensors"
 """A `peer.storage.start.Start`, of `MAX_START` bytes at most."""
 MAX_START = 2 << 30
+MAX_JSON_BYTES = 1 << 28
+"""Of a summary, or any other JSON file of a run."""
 KEPT_ROUNDS = 500
 """Rounds whose rows stay where a plan goes on; up to as many again gather between two cuts."""
 INTERRUPTED = "interrupted"
@@ -285,9 +288,9 @@ def read_plan(run: Path) -> Plan:
 def read_json(path: Path, form: Format = RUN) -> dict[str, Any]:
     """Return the object of a JSON file, {} if there is no such file. Raises UserError otherwise."""
     try:
-        table = json.loads(path.read_text(encoding="utf-8"))
-    except FileNotFoundError:
-        return {}
+        if not path.exists():
+            return {}
+        table = parse_json(text_of(path, "the file", limit=MAX_JSON_BYTES))
     except (OSError, ValueError) as error:
         raise UserError(f"cannot read {path}: {error}") from None
     if not isinstance(table, dict):

@@ -18,6 +18,7 @@ from typing import Any
 
 import numpy as np
 
+from peer.base.files.user_files import parse_toml, text_of
 from peer.errors import UserError
 from peer.matching.registry import method_names
 from peer.metrics.headline import Headline, common_headline, headline_of
@@ -61,7 +62,7 @@ class Run:
         """Its scenario, if it has one. The file of its graph, which may be gone, is not read."""
         if not (self.folder / SCENARIO).is_file():
             return None
-        table = tomllib.loads((self.folder / SCENARIO).read_text(encoding="utf-8"))
+        table = _scenario_table(self.folder)
         return Scenario.model_validate(table | {"plan": self.plan})
 
     @cached_property
@@ -197,13 +198,22 @@ def _with_short_paths(runs: Sequence[Run]) -> list[Run]:
     ]
 
 
+def _scenario_table(folder: Path) -> dict[str, Any]:
+    """Return what the scenario file of a run says. Raises UserError."""
+    file = folder / SCENARIO
+    try:
+        return parse_toml(text_of(file, "the scenario"))
+    except ValueError as error:
+        raise UserError(f"{file} is not valid TOML: {error}", "run the scenario again") from None
+
+
 def _read(folder: Path) -> Run:
     plan = Plan.load(folder / PLAN)
     # Whether a file spells out the gate's defaults, as those of f270cb2 do, is no setting.
     explicit = plan.model_copy(update={"defence": plan.defence_in_use})
     keys = _flat(tomllib.loads(explicit.to_toml()))
     if (folder / SCENARIO).is_file():
-        table = tomllib.loads((folder / SCENARIO).read_text(encoding="utf-8"))
+        table = _scenario_table(folder)
         table["churn"] = Churn().model_dump(exclude_none=True) | table.get("churn", {})
         table["compute"] = read_json(folder / SUMMARY).get("compute", "")
         return Run(folder, plan, keys | _flat({k: v for k, v in table.items() if k != "plan"}))

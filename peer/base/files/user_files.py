@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import json
 import os
+import re
 import stat
 import tomllib
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Annotated, Any, Final
 
@@ -17,6 +19,23 @@ from peer.errors import UserError
 _MARK: Final = b"\xef\xbb\xbf"
 _OTHER_MARKS: Final = {b"\xff\xfe": "UTF-16", b"\xfe\xff": "UTF-16"}
 """What editors put in front of a text in UTF-8, and in other encodings."""
+MAX_BYTES: Final = 16 * 2**20
+"""Bytes of a file that a person wrote, unless its reader has another limit."""
+MAX_DEPTH: Final = 64
+"""Levels of tables and lists in TOML or JSON. All later code may walk so many by recursion."""
+_TOO_DEEP: Final = f"its values are nested too deeply, in more than {MAX_DEPTH} levels"
+_STRING_OR_COMMENT: Final = re.compile(
+    r"""
+      "{3} (?: [^"\\] | \\. | "(?!"") )*+ "{0,5}
+    | '{3} (?: [^'] | '(?!'') )*+ '{0,5}
+    | " (?: [^"\\\n] | \\. )*+ "?
+    | ' [^'\n]*+ '?
+    | \# [^\n]*+
+    """,
+    re.VERBOSE | re.DOTALL,
+)
+"""Those of TOML. One that is not closed matches too, so that no text is scanned twice."""
+_DEEP_KEY: Final = re.compile(rf"(?:^|[=,\n])(?:[^.=,\n]*+\.){{{MAX_DEPTH}}}")
 
 
 def user_path(path: Path | str) -> Path:
@@ -64,27 +83,71 @@ def decode_text(content: bytes, source: str) -> str:
 
 
 def parse_toml(text: str) -> dict[str, Any]:
-    """Return the table of a TOML text. Raises ValueError, also where Python's limits are passed."""
+    """Return the table of a TOML text. Raises ValueError, also past `MAX_DEPTH`."""
+    # The parser's time and memory grow with the square of the number of a key's parts.
+    if _DEEP_KEY.search(_STRING_OR_COMMENT.sub("", text)):
+        raise ValueError(_TOO_DEEP)
     try:
-        return tomllib.loads(text)
+        table = tomllib.loads(text)
     except RecursionError:
-        raise ValueError("its values are nested too deeply") from None
+        raise ValueError(_TOO_DEEP) from None
+    check_depth(table)
+    return table
 
 
-def text_of(path: Path, kind: str, *, limit: int | None = None) -> str:
+def parse_json(text: str | bytes) -> Any:
+    """Return the value of a JSON text. Raises ValueError, also past `MAX_DEPTH`."""
+    try:
+        value = json.loads(text)
+    except RecursionError:
+        raise ValueError(_TOO_DEEP) from None
+    check_depth(value)
+    return value
+
+
+def check_depth(value: object) -> None:
+    """Raise ValueError if the mappings and lists of a value have more than `MAX_DEPTH` levels."""
+    waiting = [(value, 1)]
+    while waiting:
+        container, depth = waiting.pop()
+        if not isinstance(container, Mapping | list):
+            continue
+        if depth > MAX_DEPTH:
+            raise ValueError(_TOO_DEEP)
+        items = container.values() if isinstance(container, Mapping) else container
+        waiting += [(item, depth + 1) for item in items]
+
+
+def text_of(path: Path, kind: str, *, limit: int = MAX_BYTES) -> str:
     """Return the text of a file that a person wrote: UTF-8, with or without a byte-order mark.
 
     `kind` says in errors what the file is ("the plan"), `limit` how many bytes it may have. Raises
-    UserError when it cannot be read.
+    UserError when it cannot be read, or is longer.
     """
     try:
         with path.open("rb") as file:
-            content = file.read() if limit is None else file.read(limit + 1)
+            is_too_long = os.fstat(file.fileno()).st_size > limit
+            content = b"" if is_too_long else file.read(limit + 1)  # a pipe tells no size
     except OSError as error:
         raise UserError(f"cannot read {kind} {path}: {error.strerror}") from None
-    if limit is not None and len(content) > limit:
-        raise UserError(f"{kind} {path} is longer than {limit} bytes")
+    if is_too_long or len(content) > limit:
+        raise UserError(
+            f"{kind} {path} is longer than {limit} bytes", "check that it is the right file"
+        )
     return decode_text(content, f"{kind} {path}")
+
+
+def names_file(text: str) -> bool:
+    """Tell whether a text is the path of anything but a folder; a pipe or a broken link counts."""
+    path = os.path.expanduser(text)  # noqa: PTH111 - unlike those of Path, these never raise
+    return os.path.lexists(path) and not os.path.isdir(path)  # noqa: PTH112
+
+
+def check_no_files(addresses: Iterable[str]) -> None:
+    """Raise UserError for an address that names a file, whose name must not go to a resolver."""
+    for address in addresses:
+        if names_file(address):
+            raise UserError(f"{address} is a file, not an address", "write tcp://HOST:PORT")
 
 
 def write_output(path: Path, content: bytes | str, *, mode: int = 0o644) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import json
 import re
 from collections.abc import Iterable
 from importlib.util import find_spec
@@ -11,7 +10,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from peer.base.files.cache import derived_file
-from peer.base.files.user_files import user_path
+from peer.base.files.user_files import parse_json, text_of, user_path
 from peer.base.user_code import import_module
 from peer.data.dataset.card import Reads
 from peer.errors import UserError, install
@@ -70,10 +69,10 @@ def settings_in(folder: Path, name: str, kind: type = dict) -> Any:
     """Return a JSON object of a base, or a `list` of objects; empty if it has no such file.
     Raises UserError."""
     try:
-        found = json.loads((folder / name).read_bytes())
-    except FileNotFoundError:
-        return kind()
-    except (OSError, ValueError, RecursionError):
+        if not (folder / name).exists():
+            return kind()
+        found = parse_json(text_of(folder / name, "the model's file"))
+    except (OSError, ValueError, UserError):
         found = None
     objects = found if kind is list and isinstance(found, list) else [found]
     if not isinstance(found, kind) or not all(isinstance(own, dict) for own in objects):

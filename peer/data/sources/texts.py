@@ -40,6 +40,8 @@ WINDOW = 10
 MAX_WINDOW = 256
 MAX_BYTES = 1 << 26
 """Of a text file: what is made of it is some ten times as large."""
+MAX_PROMPT_BYTES = 1 << 30
+"""Of a text whose lines are to be continued."""
 MAX_VALUES = 1 << 28
 """Tokens of all windows together."""
 
@@ -146,7 +148,7 @@ def read_vocabulary(path: Path, most: int) -> tuple[str, ...]:
             raise UserError(f"the vocabulary {path} is too large")
     except OSError as error:
         raise UserError(f"cannot read the vocabulary {path}: {error.strerror}") from None
-    lines = text_of(path, "the vocabulary").splitlines()
+    lines = text_of(path, "the vocabulary", limit=MAX_BYTES).splitlines()
     words = [line.strip() for line in lines if line.strip()]
     if not 1 <= len(words) <= most:
         raise UserError(f"the vocabulary {path} has {len(words)} words, not 1 to {most}")
@@ -250,7 +252,7 @@ def _whole_items(path: Path, request: Request) -> Tables:
 def read_prompts(file: Path, schema: Schema) -> Array:
     """Return the last words [m, L] of each line of a text, as token ids."""
     # Lines as in training, lest one becomes two prompts at what Python alone takes for an end.
-    lines = lines_of(text_of(file, "the text"))
+    lines = lines_of(text_of(file, "the text", limit=MAX_PROMPT_BYTES))
     return prompt_inputs([line for line in lines if line.strip()], schema)
 
 

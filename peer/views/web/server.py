@@ -13,6 +13,8 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qs, quote, unquote, urlsplit
 
+from peer.base.files.secrets import MAX_SECRET
+from peer.base.files.user_files import text_of
 from peer.errors import UserError, install
 from peer.network.wire.address import is_loopback, parse_address
 from peer.observing.federation_log import FederationLog
@@ -39,7 +41,7 @@ def token_of(address: str, file: Path | None) -> str | None:
     on loopback. Raises UserError for an address or a file that is of no use."""
     host = parse_address(address, listening=True).host
     if file is not None:
-        token = file.read_text(encoding="utf-8").strip()
+        token = text_of(file, "the token in", limit=MAX_SECRET).strip()
         if len(token) < LEAST_TOKEN or not token.isascii() or not token.isprintable():
             raise UserError(
                 f"{file} holds no token: {LEAST_TOKEN} printable ASCII characters at least",
