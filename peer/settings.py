@@ -1,7 +1,8 @@
 """The settings of a device: addresses, data, state, and all else that is not in the plan.
 
 Each setting comes from the command line, else the environment (`PANMESH_` and its name in
-capitals), else the file given by `--config`, else its default here.
+capitals), else the file given by `--config`, else its default here. A start also takes the limits
+that its state keeps: see `peer.runtime.limits`.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal, Self
 from pydantic import (
     ByteSize,
     Field,
+    ModelWrapValidatorHandler,
     PrivateAttr,
     SecretStr,
     TypeAdapter,
@@ -36,7 +38,9 @@ from peer.base.files.environment import BOOTSTRAP, CACHE, CONFIG, DATASETS, PREF
 from peer.base.files.secrets import read_secret
 from peer.base.files.user_files import (
     UserPath,
+    check_no_files,
     decode_text,
+    names_file,
     parquet_parts,
     parse_toml,
     text_of,
@@ -45,7 +49,7 @@ from peer.base.files.user_files import (
 from peer.base.flower_app import FlowerApp, config_pairs
 from peer.base.sources import Sources, is_object
 from peer.errors import UserError
-from peer.network.security.ticket import Ticket, is_ticket, ticket_text
+from peer.network.security.ticket import Ticket, is_ticket
 from peer.network.wire.address import (
     WILDCARDS,
     HostPort,
@@ -56,6 +60,7 @@ from peer.network.wire.address import (
 )
 from peer.plan.mistakes import describe
 from peer.plan.tables.common import LEAST_MEMBERS, MAX_PEERS
+from peer.storage.limits import LIFTED
 from peer.storage.run_directory import ADMISSION, REPLICA
 from peer.storage.run_directory import replica_states as replica_states  # noqa: PLC0414 - f270cb2
 from peer.wording import flag
@@ -67,6 +72,8 @@ ANY_MEMBER = "any"
 """The value of `members` that lifts that floor."""
 LEAST_DAILY_BYTES = 100_000
 """Less would not last for a start, and is more likely a number without its unit."""
+_LIFTABLE = ("daily_bytes", "federation", "mqtt_ca")
+"""The limits whose default is to have none."""
 _SOURCES = {"data": "data", "model": "model", "task": "task", "train": "step"}
 """The settings that may be objects, and their names in `Sources`."""
 
@@ -102,10 +109,15 @@ class PeerSettings(BaseSettings):
         default=False, description="whether to relay the traffic of devices that cannot be dialled"
     )
     relay_limit: float = Field(
-        default=100.0, ge=0.01, le=1e6, description="megabytes per second to relay at most"
+        default=100.0,
+        ge=0.01,
+        le=1e6,
+        description="megabytes per second to relay at most; the state remembers it",
     )
     daily_bytes: ByteSize | None = Field(
-        default=None, description="bytes to send and receive in a day at most, such as 50MB"
+        default=None,
+        description="bytes to send and receive in a day at most, such as 50MB; the state "
+        "remembers it; none: no cap",
     )
     plan: UserPath | None = Field(
         default=None, description="a plan file, to run without a bootstrap node"
@@ -121,7 +133,9 @@ class PeerSettings(BaseSettings):
         description="broker to meet at without a bootstrap node, mqtts://USER@HOST:8883/FEDERATION",
     )
     mqtt_ca: UserPath | None = Field(
-        default=None, description="file with the CA certificate by which the broker is verified"
+        default=None,
+        description="file with the CA certificate by which the broker is verified; the state "
+        "remembers it; none: the system's",
     )
     mqtt_password_file: UserPath | None = Field(
         default=None, description="file with the broker's password"
@@ -179,7 +193,8 @@ class PeerSettings(BaseSettings):
     )
     listen: str = Field(
         default="127.0.0.1:0",
-        description="HOST:PORT to listen on; port 0: any free. With a ticket: every address",
+        description="HOST:PORT to listen on; port 0: any free. With a ticket: every address, "
+        "or the one that the state remembers",
     )
     advertise: str | None = Field(
         default=None,
@@ -187,7 +202,9 @@ class PeerSettings(BaseSettings):
         "bootstrap node is reached",
     )
     federation: UserPath | None = Field(
-        default=None, description="federation file: who is admitted, by which keys"
+        default=None,
+        description="federation file: who is admitted, by which keys; the state remembers it; "
+        "none: no keys",
     )
     insecure: bool = Field(
         default=False, description="whether to listen beyond loopback without a federation file"
@@ -229,6 +246,7 @@ class PeerSettings(BaseSettings):
     )
 
     _objects: Sources = PrivateAttr(default_factory=Sources)
+    _lifted: frozenset[str] = PrivateAttr(default=frozenset())
 
     def __init__(self, *, sources: Sources | None = None, **values: Any) -> None:
         """Keep the objects among the `values` or in `sources`; their settings get their texts."""
@@ -251,17 +269,34 @@ class PeerSettings(BaseSettings):
             return sources
         return sources.with_flower(FlowerApp.of(self.flower, self.run_config, self.node_config))
 
+    @property
+    def lifted(self) -> frozenset[str]:
+        """The settings that were given as "none": they are None, whatever the state remembers."""
+        return self._lifted
+
+    @model_validator(mode="wrap")
+    @classmethod
+    def _note_lifted(cls, given: Any, validate: ModelWrapValidatorHandler[Self]) -> Self:
+        if not isinstance(given, dict):
+            return validate(given)
+        lifted = frozenset(name for name in _LIFTABLE if str(given.get(name)) == LIFTED)
+        settings = validate(given | dict.fromkeys(lifted))
+        settings._lifted = lifted
+        return settings
+
     @model_validator(mode="before")
     @classmethod
     def _hide_ticket(cls, given: Any) -> Any:
         """Take a ticket, or its file, out of `bootstrap`: addresses are shown, a ticket never."""
         named = given.get("bootstrap") if isinstance(given, dict) else None
-        values = [named] if isinstance(named, str) else named
-        if not isinstance(values, list) or not all(isinstance(value, str) for value in values):
+        values = [named] if isinstance(named, str | Path) else named
+        if not isinstance(values, list | tuple | set):
+            return given
+        if not all(isinstance(value, str | Path) for value in values):
             return given
         found: dict[str, Any] = {"bootstrap": []}
-        for value in values:
-            if _holds_ticket(value):
+        for value in (part for whole in values for part in _bootstrap_parts(str(whole))):
+            if _names_ticket_file(value):
                 found |= {"ticket": None, "ticket_file": value}
             elif is_ticket(value):
                 found |= {"ticket": value, "ticket_file": None}
@@ -294,7 +329,7 @@ class PeerSettings(BaseSettings):
             size = TypeAdapter(ByteSize).validate_python(given)
             if size >= LEAST_DAILY_BYTES:
                 return size
-        raise ValueError("give a size of 100kB or more, such as 50MB")
+        raise ValueError("give a size of 100kB or more, such as 50MB, or none")
 
     @field_validator("members")
     @classmethod
@@ -494,6 +529,7 @@ class PeerSettings(BaseSettings):
                     + flag("advertise", "auto")
                     + ": the one that faces the bootstrap node",
                 )
+        check_no_files((*self.bootstrap, *self.peer))
         for address in (*self.bootstrap, *self.peer):
             dial_address(address)
 
@@ -514,15 +550,16 @@ class PeerSettings(BaseSettings):
                 )
 
 
-def _holds_ticket(text: str) -> bool:
-    """Tell whether a value of `bootstrap` names the file of a ticket."""
-    try:
-        path = Path(user_text(text))
-        if text.endswith(".ticket") or not path.is_file():
-            return text.endswith(".ticket") or text.startswith("/dev/")
-        return is_ticket(ticket_text(path)) or "/" in text
-    except (OSError, ValueError, UserError):  # too long for a path, or no text
-        return False
+def _names_ticket_file(text: str) -> bool:
+    """Tell whether a value of `bootstrap` is read as the file of a ticket, and never dialled."""
+    return names_file(text) or text.endswith(".ticket") or text.startswith("/dev/")
+
+
+def _bootstrap_parts(text: str) -> list[str]:
+    """Return a value of `bootstrap` apart at its commas, unless it is one file or one ticket."""
+    if names_file(text) or is_ticket(text):
+        return [text]
+    return [part.strip() for part in text.split(",")]
 
 
 def _given(values: dict[str, Any]) -> dict[str, Any]:
@@ -557,10 +594,10 @@ def _itself(secret: SecretStr | None, file: Path | None, name: str) -> SecretStr
     if file is not None:
         raise UserError(f"{name} and {name}_file are both given", "leave one of them out")
     try:
-        names_file = Path(user_text(secret.get_secret_value())).is_file()
+        is_file = Path(user_text(secret.get_secret_value())).is_file()
     except (OSError, ValueError):  # too long for a path, or with a zero byte
-        names_file = False
-    if names_file:
+        is_file = False
+    if is_file:
         raise UserError(
             f"{name} ({variable}) is the secret itself, and what is given is the name of a file",
             f"give the file as {name}_file ({variable}_FILE)",

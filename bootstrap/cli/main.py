@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from bootstrap.cli.change import change
+from bootstrap.cli.limits import RECLAIM_AFTER, RELAY_LIMIT, NodeLimits
 from bootstrap.cli.outline import OUTLINE
 from bootstrap.cli.serving import Page, serve, serve_directory
 from bootstrap.cli.status import status
@@ -79,8 +80,12 @@ def bootstrap(
     advertise: Advertise = None,
     relay_limit: Annotated[
         float,
-        _option("--relay-limit", "Megabytes per second that the node relays at most.", min=0.01),
-    ] = 100.0,
+        _option(
+            "--relay-limit",
+            "Megabytes per second that the node relays at most. A restart remembers it.",
+            min=0.01,
+        ),
+    ] = RELAY_LIMIT,
     state: Annotated[
         Path | None,
         _option(
@@ -94,10 +99,10 @@ def bootstrap(
         _option(
             "--reclaim-after",
             "Without tickets: seconds of absence after which a peer's place can go to a new peer, "
-            "if no place is free. With a pace, it is at least 20.",
+            "if no place is free. With a pace, it is at least 20. A restart remembers it.",
             min=0,
         ),
-    ] = 60.0,
+    ] = RECLAIM_AFTER,
     exit_when_done: Annotated[
         bool,
         _option(
@@ -106,7 +111,12 @@ def bootstrap(
         ),
     ] = False,
     federation: Annotated[
-        Path | None, _option("--federation", "Federation file; connections are then encrypted.")
+        Path | None,
+        _option(
+            "--federation",
+            "Federation file; connections are then encrypted. A restart remembers it and the "
+            "key; none lifts them.",
+        ),
     ] = None,
     key: Annotated[
         Path | None, _option("--key", "The bootstrap node's secret key, with --federation.")
@@ -139,15 +149,23 @@ def bootstrap(
     if context.invoked_subcommand is not None:
         return
     configure_logging("json" if log is LogForm.JSON else "text")
-    page = None if web is None else Page(web, web_token, federation)
+    has_tickets = state is not None and (plan is None or (state / INVITATIONS).exists())
+    given: dict[str, Any] = {"relay_limit": _if_given(context, "relay_limit", relay_limit)}
+    if not has_tickets:
+        seconds = _if_given(context, "reclaim_after", reclaim_after)
+        given = {"reclaim_after": seconds, "federation": federation, "key": key}
+    if web is not None or web_token is not None:
+        given["web_token_file"] = web_token
+    limits = NodeLimits.for_start(state, given)
+    page = None if web is None else Page(web, limits.web_token_file, limits.federation)
     make = partial(
         _node,
         listen=listen or f"127.0.0.1:{BOOTSTRAP_PORT}",
-        reclaim_after=reclaim_after,
+        reclaim_after=RECLAIM_AFTER if limits.reclaim_after is None else limits.reclaim_after,
         exit_when_done=exit_when_done,
         tell=_log_results if log is LogForm.JSON else print_results,
     )
-    if state is not None and (plan is None or (state / INVITATIONS).exists()):
+    if state is not None and has_tickets:
         if federation or key or insecure:
             raise UserError(
                 f"{state} has tickets and its own key" if plan else "there is no plan to serve",
@@ -155,7 +173,7 @@ def bootstrap(
                 + ("" if plan else ", or give --plan"),
             )
         directory, own = _directory(state, listen, advertise)
-        nodes = partial(_node_with_tickets, make, directory, own, relay_limit, file=plan)
+        nodes = partial(_node_with_tickets, make, directory, own, limits, file=plan)
         end_on_signal(serve_directory(directory, plan, nodes, page), kept=state_kept(state))
         return
     if plan is None:
@@ -168,11 +186,18 @@ def bootstrap(
     served = Plan.load(plan)
     check_plan(served, central=True)
     warn_of_choice(served)
-    credentials = _credentials(federation, key)
+    credentials = _credentials(limits.federation, limits.key)
     node = make(
         served, state=state, credentials=credentials, insecure=insecure, observable=observable
     )
-    end_on_signal(serve(node, page), kept=state_kept(state))
+    keep_limits = None if state is None else partial(limits.keep, state)
+    end_on_signal(serve(node, page, keep_limits), kept=state_kept(state))
+
+
+def _if_given(context: typer.Context, name: str, value: float) -> float | None:
+    """Return the `value` of an option, or None if neither a flag nor a variable has set it."""
+    source = context.get_parameter_source(name)
+    return None if source is None or source.name == "DEFAULT" else value
 
 
 def _node(
@@ -211,7 +236,7 @@ def _node_with_tickets(
     make: Callable[..., BootstrapNode],
     directory: FederationDirectory,
     own: Addresses,
-    relay_limit: float,
+    limits: NodeLimits,
     plan: Plan,
     *,
     file: Path | None,
@@ -219,7 +244,9 @@ def _node_with_tickets(
     from bootstrap.tickets.admissions import Admissions
     from peer.network.reach.relay import RelayLimits
 
-    admissions = Admissions(directory, own, RelayLimits(rate=1e6 * relay_limit), file)
+    limits.keep(directory.path)  # only now does this process hold the directory
+    rate = 1e6 * (limits.relay_limit or RELAY_LIMIT)
+    admissions = Admissions(directory, own, RelayLimits(rate=rate), file)
     return make(plan, state=directory.run, admissions=admissions)
 
 

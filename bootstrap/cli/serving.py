@@ -38,9 +38,13 @@ class Page(NamedTuple):
     federation: Path | None = None
 
 
-async def serve(node: BootstrapNode, page: Page | None) -> None:
-    """Serve, and show the page beside it."""
+async def serve(
+    node: BootstrapNode, page: Page | None, on_start: Callable[[], None] | None = None
+) -> None:
+    """Serve, and show the page beside it. `on_start` is called once the node holds its state."""
     async with node:
+        if on_start is not None:
+            on_start()
         with live_table(node):
             async with background() as start:
                 if page is not None:

@@ -44,6 +44,8 @@ class LastStart(Checksummed):
         except OSError as error:
             raise UserError(f"cannot write to {state}: {error.strerror}") from None
         if before is not None:
+            if before.has_keys and not self.has_keys:
+                log.warning("this node last ran with a federation file, and now runs without keys")
             log_changes(before.plan, self.plan)
 
 

@@ -29,6 +29,7 @@ from peer.plan.tables.common import LEAST_MEMBERS
 from peer.runtime.diagnosis import Finding, Level, check_network, known_plan
 from peer.runtime.floors import Floors
 from peer.runtime.last_data import spare_of, warn_of_lost_omissions, with_last_data
+from peer.runtime.limits import with_kept_limits
 from peer.runtime.omissions import warn_of_columns_let_in
 from peer.runtime.owner.guard import Guard
 from peer.settings import PeerSettings
@@ -42,6 +43,7 @@ LEAST_FREE: Final = 50 * 10**6
 
 def doctor(settings: PeerSettings) -> bool:
     """Print a line per check, and a hint for each that needs one; return whether none failed."""
+    settings = with_kept_limits(settings)
     network, preview = asyncio.run(check_network(settings))
     settings = with_last_data(settings, None)
     guard = Guard(settings, is_trial=True)

@@ -9,6 +9,7 @@ import typer
 from pydantic import ByteSize
 
 from peer.cli.parsing import FlagGroup, Flags, flag, name_of
+from peer.network.security.ticket import check_ticket_file
 from peer.settings import PeerSettings
 
 PROCESS = "Logs and process"
@@ -34,12 +35,12 @@ _HELP = {
         "--name NAME": "Name to join by, if the ticket is for several devices; the host's name if "
         "not given.",
         "--listen HOST:PORT": "Address to listen on. Fix the port to open it in a firewall. With a "
-        "ticket, the default is every address.",
+        "ticket, the default is every address, and a restart remembers another.",
         "--advertise HOST[:PORT]": "Address at which the others reach this device; auto finds it.",
         "--relay": "Pass on encrypted traffic for devices that nobody can connect to.",
-        "--relay-limit": "Megabytes per second to relay at most.",
+        "--relay-limit": "Megabytes per second to relay at most. A restart remembers it.",
         "--daily-bytes SIZE": "Bytes to send and receive in a day, such as 50MB; the device then "
-        "goes offline until its next day.",
+        "goes offline until its next day. A restart remembers it; none lifts it.",
     },
     "Pretrained or custom models, and hardware": {
         "--model MODEL": "The plan's pretrained model as hf:NAME (may download it) or hf:FOLDER; "
@@ -63,11 +64,12 @@ _HELP = {
         "--plan": "Plan file, to run without a bootstrap node.",
         "--index": "This peer's number, from 0, with --plan.",
         "--peer HOST:PORT": "Another peer to dial; repeatable.",
-        "--federation": "File from peer federation new, which admits peers and encrypts.",
+        "--federation": "File from peer federation new, which admits peers and encrypts. A restart "
+        "remembers it; none lifts it.",
         "--insecure": "Accept other machines without keys: anybody can then join and read.",
         "--observable": "Let other machines watch this peer, though there are no keys.",
         "--mqtt URL": "MQTT broker to meet at: mqtts://USER@HOST[:PORT]/FEDERATION.",
-        "--mqtt-ca": "File with the broker's CA certificate.",
+        "--mqtt-ca": "File with the broker's CA certificate. A peer's restart remembers it.",
         "--mqtt-password-file": "File with the broker's password.",
         "--replicas": "Number of peers to run in this process.",
         "--dealt": "For trials: all peers read the same --data, and each takes its part.",
@@ -131,4 +133,7 @@ def settings_of(context: typer.Context, **flags: Any) -> PeerSettings:
     """
     config, general = context.obj
     own = {name: value for name, value in flags.items() if value is not None}
-    return PeerSettings.gather(config=config, **(general | own))
+    settings = PeerSettings.gather(config=config, **(general | own))
+    if "bootstrap" in flags and settings.ticket_file is not None:
+        check_ticket_file(settings.ticket_file)
+    return settings

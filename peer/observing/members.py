@@ -13,6 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from peer.base.files.user_files import check_no_files
 from peer.base.tasks import background
 from peer.errors import ProtocolError, RefusedError, UnreachableError, UserError
 from peer.joining.agreement.requests import knows_agreement
@@ -99,6 +100,7 @@ class FederationObserver:
     ) -> None:
         """`bootstrap`: addresses as people write them. `credentials`: those of a member. `brief`:
         it is for one look, so it waits for no node to start, and asks for no old rounds."""
+        check_no_files(bootstrap)
         if credentials is not None:
             bootstrap = [credentials.federation.at(address) for address in bootstrap]
         self._bootstrap = [dial_address(address) for address in bootstrap]

@@ -60,6 +60,7 @@ from peer.runtime.daily_bytes import BytesSpent, DailyBytes
 from peer.runtime.data_source import prior_of
 from peer.runtime.health import Health, HealthFile, stored_fit, stored_status
 from peer.runtime.last_data import remember_data
+from peer.runtime.limits import keep_limits
 from peer.runtime.module.initial import InitialWeights
 from peer.runtime.offline import keep_a_model
 from peer.runtime.preparation import LearnerFactory as LearnerFactory  # noqa: PLC0414
@@ -158,6 +159,7 @@ class Peer:
         """
         self._settings.check_addresses()
         with StateDirectory(self._settings.state) as state, Audit(state.path) as self._audit:
+            self._settings = keep_limits(self._settings)
             finish_retiring(state)
             self._refusals = Refusals(state, self._settings)
             task = asyncio.current_task()

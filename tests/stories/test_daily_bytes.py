@@ -60,6 +60,26 @@ async def test_nobody_waits_for_a_device_at_its_cap(tmp_path, monkeypatch, ticke
         assert "bytes" not in (await world.status()).text
 
 
+@pytest.mark.long
+@simulated
+async def test_a_restart_keeps_the_cap_until_it_is_lifted(tmp_path):
+    async with World(tmp_path, keys=QUICK) as world:
+        *_, c = world.join(*"abc")
+        c.settings["daily_bytes"] = "200kB"
+        await world.until(lambda: c.logged("are used"), 200)
+        await c.kill()
+        moved = c.host.moved
+        del c.settings["daily_bytes"]
+        c.start()
+        await world.wait(30)
+        assert c.host.moved == moved
+        assert c.logged("of an earlier start: --daily-bytes 200000")
+        await c.stop()
+        c.settings["daily_bytes"] = "none"
+        c.start()
+        await world.until(lambda: c.has_learned_since_start, 100)
+
+
 @simulated
 async def test_a_device_at_its_cap_predicts_with_new_code(tmp_path):
     async with World(tmp_path, model="custom", keys=QUICK) as world:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import base64
 import binascii
 import hashlib
+import os
 import re
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -62,7 +63,9 @@ class Ticket:
     @classmethod
     def load(cls, path: Path) -> Self:
         """Return the ticket in a file. Raises UserError."""
-        return cls.parse(ticket_text(path))
+        text = ticket_text(path)
+        _check_holds_ticket(text, path)
+        return cls.parse(text)
 
     @classmethod
     def _of(cls, word: str) -> Self:
@@ -92,6 +95,25 @@ def ticket_text(path: Path) -> str:
         raise UserError(f"cannot read the ticket {path}: {error.strerror}") from None
     # A ticket is ASCII, which UTF-16 (as PowerShell writes it) only spaces out with zeros.
     return content.replace(b"\0", b"").decode("ascii", "ignore")
+
+
+def check_ticket_file(path: Path) -> None:
+    """Raise UserError for a file that holds nothing like a ticket.
+
+    One that is gone or cannot be read passes: a device that has joined no longer needs it. So does
+    a pipe, which can be read only once.
+    """
+    if os.access(path, os.R_OK) and path.is_file():
+        _check_holds_ticket(ticket_text(path), path)
+
+
+def _check_holds_ticket(text: str, path: Path) -> None:
+    if PREFIX not in _NOISE.sub("", text).lower():
+        raise UserError(
+            f"the file {path} holds no ticket",
+            f"a ticket is one word that begins with {PREFIX}, and bootstrap invite writes it; "
+            "for a host, write tcp://HOST:PORT",
+        )
 
 
 def is_ticket(text: str) -> bool:

@@ -1,0 +1,43 @@
+"""A node's restart forgets no limit: which options of the command its state keeps."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final, Self
+
+from peer.storage.limits import AtRestart, Limits
+
+RELAY_LIMIT: Final = 100.0
+"""Megabytes per second that a node relays at most, by default."""
+RECLAIM_AFTER: Final = 60.0
+"""Seconds for which an absent peer keeps its place, by default."""
+
+AT_RESTART: Final = {
+    AtRestart.KEPT: "relay_limit reclaim_after federation key web_token_file",
+    # These are in node.toml. A node without tickets listens on loopback by default.
+    AtRestart.KEPT_ELSEWHERE: "listen advertise",
+    AtRestart.STRICT_DEFAULT: "insecure observable web imports",
+    AtRestart.NO_LIMIT: "plan state exit_when_done log",
+}
+"""The names of all options of `bootstrap`. A new option must be entered here."""
+
+
+class NodeLimits(Limits):
+    """The options that are `AtRestart.KEPT`."""
+
+    relay_limit: float | None = None
+    reclaim_after: float | None = None
+    federation: Path | None = None
+    key: Path | None = None
+    web_token_file: Path | None = None
+
+    @classmethod
+    def for_start(cls, state: Path | None, given: Mapping[str, Any]) -> Self:
+        """Return the limits of a `state` as `replaced` by the `given` ones, and log which of the
+        options that are given as None it has taken. It writes nothing. Raises StateError."""
+        limits = (cls() if state is None else cls.stored(state)).replaced(given)
+        if given.get("federation") and limits.federation is None:  # its key goes with it
+            limits = limits.model_copy(update={"key": None})
+        limits.tell_of([name for name, value in given.items() if value is None])
+        return limits
