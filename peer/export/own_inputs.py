@@ -21,9 +21,9 @@ from peer.errors import PanmeshWarning, UserError
 from peer.learning.modules.calling import Batch
 from peer.wording import for_python
 
-_NO_BYTES = "the model was trained on bytes, and these are no whole numbers from 0 to 255"
+_NO_BYTES = "the model takes uint8, as it was trained on bytes, which cannot hold these numbers"
 _GIVE_BYTES = for_python(
-    "give it bytes (uint8); up to release 0.5.0 it took floats from 0 to 1, and a model that is "
+    "give it whole numbers from 0 to 255; up to release 0.5.0 it took floats from 0 to 1, and a model that is "
     "trained with " + FORMER_RULES + " does so again",
     ["version"],
 )

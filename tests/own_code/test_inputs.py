@@ -332,7 +332,8 @@ def test_a_program_that_relied_on_conversions_learns_the_very_same_weights(tmp_p
 
 def test_a_stored_model_goes_on_by_the_rules_that_it_began_with(tmp_path):
     def recording(net, x):
-        seen.add((x.dtype, x.shape[1:]))
+        if net.training:  # the start also tries what the module makes of scaled bytes
+            seen.add((x.dtype, x.shape[1:]))
         return net(x.float())
 
     def run(state, rounds, option=""):
