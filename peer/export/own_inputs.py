@@ -23,8 +23,8 @@ from peer.wording import for_python
 
 _NO_BYTES = "the model takes uint8, as it was trained on bytes, which cannot hold these numbers"
 _GIVE_BYTES = for_python(
-    "give it whole numbers from 0 to 255; up to release 0.5.0 it took floats from 0 to 1, and a model that is "
-    "trained with " + FORMER_RULES + " does so again",
+    "give it whole numbers from 0 to 255; up to release 0.5.0 it took floats from 0 to 1, and a "
+    "model that is trained with " + FORMER_RULES + " does so again",
     ["version"],
 )
 
