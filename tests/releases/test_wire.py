@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import re
 import subprocess
 import sys
 import time
@@ -12,6 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from functools import cache
 from pathlib import Path
+from urllib.request import urlopen
 
 import msgpack
 import numpy as np
@@ -28,6 +30,7 @@ from peer.network.wire.messages import PROTOCOL
 from peer.storage.checkpoint import newest_checkpoint
 from peer.storage.run_directory import read_metrics, read_topology
 from simulations.running.launcher import free_port
+from tests.releases.users_code import write_code, write_samples
 from tests.releases.write_tickets import verdicts_of, write_table
 from tests.support.startup import with_startup
 
@@ -355,8 +358,9 @@ def test_peers_of_both_releases_blend_images_as_two_of_4d309dc(method, node, cod
         (["e5623d9", None, None], 'share = "sums"'),
         ([None, "e5623d9", None], 'epsilon = 4\nencoding.columns = [{name = "age", scale = 50}]'),
         (["a03253c9", None, None], 'share = "sums"\nadaptive = true\nfinal.groups = true'),
+        ([None, "44079994", None], 'share = "sums"\nadaptive = true\nfinal.groups = true'),
     ],
-    ids=["sums", "epsilon", "adaptive"],
+    ids=["sums", "epsilon", "adaptive", "adaptive-44079994"],
 )
 def test_earlier_peers_and_new_ones_fit_the_same_common_models(commits, keys, start, tmp_path):
     label = f'class_names = ["ill", "well"]\n{TABLES}'
@@ -388,6 +392,21 @@ def net(shape, classes):
 """
 
 
+def await_partners(folder, devices, one, other):
+    """Wait until two devices have usable models, and each has averaged with the other."""
+
+    def averages(index, partner):
+        state = folder / f"s{index}"
+        has_model = (state / "usable.safetensors").exists()
+        return has_model and any(partner in row.neighbours for row in read_topology(state))
+
+    deadline = time.monotonic() + 200
+    while not (averages(one, other) and averages(other, one)):
+        assert [device.communicate() for device in devices if device.poll() is not None] == []
+        assert time.monotonic() < deadline
+        time.sleep(0.5)
+
+
 @pytest.mark.system
 @pytest.mark.parametrize("node", ["a03253c9", None])
 def test_a_paced_fleet_of_a03253c9_takes_in_new_devices(node, start, tmp_path, monkeypatch):
@@ -399,19 +418,6 @@ def test_a_paced_fleet_of_a03253c9_takes_in_new_devices(node, start, tmp_path, m
         flags = f"--bootstrap {index}.ticket --state s{index} --data {index}.npz --model own:net"
         devices.append(start(commit, f"peer {flags}"))
 
-    def averages(index, other):
-        has_model = (tmp_path / f"s{index}" / "usable.safetensors").exists()
-        return has_model and any(
-            other in r.neighbours for r in read_topology(tmp_path / f"s{index}")
-        )
-
-    def await_partners(one, other):
-        deadline = time.monotonic() + 200
-        while not (averages(one, other) and averages(other, one)):
-            assert [device.communicate() for device in devices if device.poll() is not None] == []
-            assert time.monotonic() < deadline
-            time.sleep(0.5)
-
     devices = []
     (tmp_path / "own.py").write_text(MODULE)
     options = f"--model custom --pace 1s --listen 127.0.0.1:{free_port()}"
@@ -419,10 +425,70 @@ def test_a_paced_fleet_of_a03253c9_takes_in_new_devices(node, start, tmp_path, m
     start(node, "bootstrap --state fleet")
     join("a03253c9", 0)
     join(None, 1)
-    await_partners(0, 1)
+    await_partners(tmp_path, devices, 0, 1)
     monkeypatch.setenv("ATEN_CPU_CAPABILITY", "default")
     join(None, 2)
-    await_partners(0, 2)
+    await_partners(tmp_path, devices, 0, 2)
+
+
+@pytest.mark.system
+@pytest.mark.parametrize(
+    ("node", "commits"),
+    [("44079994", [None, "44079994", None]), (None, ["44079994", None, "44079994"])],
+    ids=["old node", "new node"],
+)
+def test_devices_of_44079994_and_new_ones_share_a_ticket_a_module_and_a_step(
+    node, commits, start, tmp_path
+):
+    """Each release founds the model once, and joins late once."""
+
+    def join(index):
+        write_samples(tmp_path / f"{index}.npz", "bytes", index)
+        flags = f"--bootstrap image.ticket --name d{index} --state s{index} --data {index}.npz"
+        code = "--model released_modules:Dividing --train released_modules:step"
+        devices.append(start(commits[index], f"peer {flags} {code} --metrics {metrics[index]}"))
+        # The devices get their indices in the order in which they redeem the ticket.
+        for line in serving.stdout:
+            if f"d{index} has redeemed" in line:
+                return
+
+    devices = []
+    metrics = [f"127.0.0.1:{free_port()}" for _ in commits]
+    write_code(tmp_path)
+    options = f"--model custom --pace 1s --listen 127.0.0.1:{free_port()}"
+    output_of(start(node, f"bootstrap init fleet {options}"))
+    plan = tmp_path / "fleet/plan.toml"
+    plan.write_text(re.sub(r"(?m)^rounds = \d+", "rounds = 4", plan.read_text()))
+    output_of(start(node, "bootstrap invite image --uses 3 --out image.ticket"))
+    serving = start(node, "bootstrap --state fleet")
+    join(0)
+    join(1)
+    await_partners(tmp_path, devices, 0, 1)
+    join(2)
+    await_partners(tmp_path, devices, 1, 2)
+    for address in metrics:
+        with urlopen(f"http://{address}/metrics") as page:
+            text = page.read().decode()
+        assert "panmesh_faults" in text
+        faults = re.findall(r'panmesh_faults_total\{kind="(.*?)"', text)
+        assert set(faults) <= {"late", "busy", "refused"}  # these depend on who comes first
+    serving.terminate()
+    assert "unknown kind" not in serving.communicate()[0]
+
+
+@pytest.mark.system
+def test_a_peer_of_44079994_and_a_new_one_run_a_flower_app(start, tmp_path):
+    write_code(tmp_path)
+    (tmp_path / "plan.toml").write_text(f'{PLAN}model = "flower"\n')
+    address = f"127.0.0.1:{free_port()}"
+    flags = "--plan plan.toml --flower app"
+    old = start("44079994", f"peer {flags} --index 0 --state s0 --listen {address}")
+    new = start(None, f"peer {flags} --index 1 --state s1 --peer {address}")
+    for index, process in enumerate([old, new]):
+        output_of(process)
+        assert [row.neighbours for row in read_topology(tmp_path / f"s{index}")] == [
+            [1 - index]
+        ] * 4
 
 
 @pytest.mark.system
