@@ -25,15 +25,18 @@ REST_INTERVAL: Final = 600.0
 """Seconds between two files while the devices only give signs of life."""
 OUTSIDE_FOR: Final = 2 * RECEIPT_INTERVAL
 """Seconds after its last word for which a device that is in no round counts as present."""
+_UNTOLD: Final = 2 * RECEIPT_INTERVAL
+"""Seconds for which a device within reach may know something that the node does not."""
 _RUNNING: Final = (DeviceState.ALIVE, DeviceState.JOINING)
 
 
 class _Told(NamedTuple):
-    """The last condition that a peer has told this process, and the receipt for it."""
+    """The last condition that a peer has told this process, its receipt, and its Unix time."""
 
     peer: str
     condition: ToldCondition
     receipt: str
+    time: float
 
 
 class DeviceLog:
@@ -51,6 +54,7 @@ class DeviceLog:
         """Until which monotonic time those are present that do not announce themselves yet."""
         self._unheard: set[int] = set()
         """The devices that this process knows only from its file."""
+        self._loaded: dict[int, DeviceReport] = {}
 
     def load(self) -> None:
         """Take over the stored reports. A damaged file is as good as none: devices report anew."""
@@ -66,6 +70,7 @@ class DeviceLog:
         self._peers, self._heard = dict(saved.peers), dict(saved.heard)
         self._reports = {report.index: report for report in saved.devices}
         self._unheard = set(self._reports)
+        self._loaded = {report.index: report for report in self.reports()}
         for index, report in self._reports.items():
             if report.state is DeviceState.FINISHED and report.round < self._plan.last:
                 self._set(index, state=DeviceState.LEFT)  # the rounds were raised
@@ -111,7 +116,8 @@ class DeviceLog:
 
     def take_condition(self, index: int, peer: str, condition: ToldCondition, receipt: str) -> None:
         """Take in a peer's condition, and what follows from it for its state."""
-        self._told[index] = _Told(peer, condition, receipt)
+        condition = self._with_possible_times(index, peer, condition)
+        self._told[index] = _Told(peer, condition, receipt, time.time())
         if self._peers.get(index) != peer and not (condition.ending or condition.is_outside):
             return  # its report begins when it has read its table
         self._admit(index, peer)
@@ -127,6 +133,18 @@ class DeviceLog:
             self._enter(index, DeviceState.LEFT)
         elif condition.ending or condition.is_outside or is_starting:
             self._keep_outside(index)
+
+    def _with_possible_times(
+        self, index: int, peer: str, condition: ToldCondition
+    ) -> ToldCondition:
+        """Return a condition whose times fit what this node has heard of the peer before."""
+        told = self._told.get(index)
+        if told is not None and told.peer == peer:
+            return condition.within(told.time - _UNTOLD, time.time(), told.condition)
+        stored = self._loaded.get(index)
+        if stored is not None and self._peers.get(index) == peer:
+            return condition.within((stored.heard or 0.0) - _UNTOLD, time.time(), stored.condition)
+        return condition.within(0.0, time.time(), None)
 
     def note_copy(self, index: int, peer: str) -> None:
         """Take in that a second process of a peer has found the first one running, and ends."""

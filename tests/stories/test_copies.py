@@ -40,7 +40,7 @@ async def test_status_names_a_copy_and_the_original_goes_on(tmp_path, tickets, i
         assert said.code == 1
         before = b.round
         await world.until(lambda: all(site.round >= before + 2 for site in sites), LAG)
-        assert (await world.status()).is_healthy_but_for_copies
+        assert (await world.status()).code_without_copies == 0
 
 
 @simulated

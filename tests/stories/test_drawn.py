@@ -10,42 +10,8 @@ import pytest
 
 from tests.support.simulator.events import Events
 from tests.support.simulator.promises import Promises, check
-from tests.support.simulator.story import WITHOUT_FLEET, draw
+from tests.support.simulator.story import OF_FLEETS, WITHOUT_FLEET, draw
 
-OF_FLEETS = (
-    10001,
-    10005,
-    10034,
-    10038,
-    10042,
-    10047,
-    10086,
-    10088,
-    10091,
-    10119,
-    20013,
-    30076,
-    30090,
-    500006,
-    600233,
-    700019,
-    800109,
-    800239,
-    800285,
-    900002,
-    910111,
-    920008,
-    931004,
-    931359,
-    931421,
-    931457,
-    960074,
-    960268,
-    970266,
-    972075,
-    975081,
-)
-"""Most of these have shown a fault."""
 SEEDS = [*WITHOUT_FLEET, *OF_FLEETS]
 
 

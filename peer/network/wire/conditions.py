@@ -184,6 +184,25 @@ class ToldCondition(_Told):
             fit = fit.model_copy(update=later(fit.since))
         return self.model_copy(update={"notices": notices, "fit": fit})
 
+    def within(self, earliest: float, latest: float, before: ToldCondition | None) -> ToldCondition:
+        """Return the same with possible times: a clock may have jumped since it gave them.
+
+        Nothing began after the Unix time `latest`. What was told `before` began no earlier than was
+        said then, and anything else no earlier than `earliest`.
+        """
+        known = {notice.cause: notice.since for notice in before.notices} if before else {}
+        notices = []
+        for notice in self.notices:
+            since = min(max(notice.since, known.get(notice.cause, earliest)), latest)
+            notices.append(notice.model_copy(update={"since": since}))
+        fit = self.fit
+        if fit is not None and fit.since is not None:
+            since = min(max(fit.since, earliest), latest)
+            if before and before.fit and before.fit.is_same_fit(fit):
+                since = before.fit.since or min(fit.since, latest)
+            fit = fit.model_copy(update={"since": since})
+        return self.model_copy(update={"notices": tuple(notices), "fit": fit})
+
 
 def receipt_for(plan_digest: str, condition: str) -> str:
     """Return the receipt for the JSON of a condition. It has the form of an address, because

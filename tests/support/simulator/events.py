@@ -11,6 +11,7 @@ from peer.network.security.identity import KEY_FILE, IdentityKey
 from peer.storage.admission import Admission
 from peer.storage.owner.known_table import confirm_smaller
 from tests.support.simulator import tables
+from tests.support.simulator.device_events import DeviceEvents
 from tests.support.simulator.samples import Code
 from tests.support.simulator.story import FOR_GOOD, NODE, step_of
 
@@ -24,10 +25,11 @@ def step_in(header):
     return header.get("topic", header["kind"]).split()[0]
 
 
-class Events:
+class Events(DeviceEvents):
     """Each kind of event is a method. Those of one machine happen one after the other."""
 
     def __init__(self, world, story):
+        super().__init__()
         self.world = world
         self.story = story
         self.rows = {}  # of each site's last table that its owner stands for
@@ -58,6 +60,9 @@ class Events:
                 group.create_task(self._happen(event))
 
     def is_undisturbed(self, machine):
+        return self.has_good_link(machine) and machine.name not in self.capped | self.doubled
+
+    def has_good_link(self, machine):
         host = machine.host
         has_bad_link = host.island or host.bandwidth or machine.name in self.delayed
         return machine.is_running and machine.process.deferred is None and not has_bad_link
@@ -68,6 +73,14 @@ class Events:
 
     def has_other_module(self, site):
         return self.world.has_module and site.code.width != self.width
+
+    def by_code(self, sites):
+        """Return those of the sites with the federation's tensors, by whether they are mirrored."""
+        sides = defaultdict(list)
+        for site in sites if self.world.has_module else ():
+            if not self.has_other_module(site):
+                sides[site.code.is_mirrored].append(site)
+        return [*sides.values()]
 
     def lacks_listed(self, site, present):
         """Tell whether fewer than two of a site's --members are among the `present` sites."""
@@ -99,7 +112,7 @@ class Events:
                 lambda header: step_in(header) == event.step and next(counted) >= event.count,
                 max(0.5, event.at - self.world.now),
             )
-        if event.kind in ("restore", "update"):  # other things happen between their steps
+        if event.kind in ("restore", "update", "recode"):  # other things happen between their steps
             await getattr(self, event.kind)(machine, event)
             return
         async with self._busy[event.who]:
@@ -123,7 +136,12 @@ class Events:
         await machine.kill()
         if event.seconds is FOR_GOOD:
             self.killed.add(machine.name)
-        await self._start_later(machine, event)
+        else:
+            await asyncio.sleep(event.seconds)
+            self._start_after_kill(machine)
+
+    def _start_after_kill(self, machine):
+        machine.start()
         self._moved_until_restart[machine.name] = machine.host.moved
 
     async def sleep(self, machine, event):

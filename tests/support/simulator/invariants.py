@@ -11,6 +11,7 @@ from peer.rounds.sums.masks import Masks
 from peer.storage.checkpoint import usable_checkpoint
 from peer.storage.generations import model_directory
 from tests.support.grouped import GroupSums
+from tests.support.simulator.code_of_models import CodeOfModels
 from tests.support.simulator.loop import PROCESS
 
 
@@ -31,6 +32,7 @@ class Invariants:
         self._spent = defaultdict(float)
         self._indices = {}
         self._have_models = set()
+        self._codes = CodeOfModels(self._world)
         GroupSums(self._world.patch, too_few=self.broken)
         self._owners = {}  # the name of each public key of masks
         self._before(Masks, "masked", self._sum_has_three)
@@ -76,7 +78,7 @@ class Invariants:
             self.broken.append(f"{site} {complaint}")
 
     def look_at_models(self):
-        """Note a site that had a model to predict with, and has none now."""
+        """Note a site that had a model to predict with, and has none now, or a wrong one."""
         for site in self._world.sites.values():
             if site.is_running and site.process.is_killed:
                 continue  # what it writes while it unwinds is undone
@@ -84,6 +86,8 @@ class Invariants:
                 self._have_models.add(self.life_of(site))
             elif self.life_of(site) in self._have_models:
                 self._note(site, "has lost its model")
+            if site.name in self._events.recoded:
+                self._note(site, self._codes.complaint_about(site))
 
     def _sum_has_three(self, site, masks, *_):
         self._owners[masks._own] = site.name

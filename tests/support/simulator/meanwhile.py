@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from peer.base.tasks import background
 from peer.errors import UserError
-from tests.support.simulator.status import LAG
+from tests.support.simulator.status import LAG, OTHER_CODE
 
 _SAMPLE = 1.0
 """Seconds between two looks at the facts. No fault of a story is shorter."""
@@ -18,6 +18,8 @@ _WELL = "all is well"
 _NODE_DOWN = "the node is down"
 _LAGS = "trains while others are ahead"
 _LEARNS = "can learn"
+_SAME_CODE = "all run the same code"
+_TWO_CODES = "the code differs"
 
 
 class Fact(NamedTuple):
@@ -72,12 +74,14 @@ class Meanwhile:
             said = await self._world.status()
         except UserError:  # it could not look, which is right only if the node has just gone
             said = None
+        else:
+            self._events.check_copies(said)
         self._note_facts()  # a look takes time, in which a fact may have ended
         for fact in certain:
             if fact in self._older_than(LAG):
                 self._world.note(f"status is judged: {fact.site or ''} {fact.text}")
                 complaint = f"for {LAG} s, {fact.site or ''} {fact.text}, and status says: "
-                assert said and _agrees(said, fact), f"{complaint}{said and said.text}"
+                assert said and self._agrees(said, fact), f"{complaint}{said and said.text}"
 
     def _judge_progress(self):
         now = self._world.now
@@ -101,6 +105,8 @@ class Meanwhile:
         for site in members:
             # Of a start that never reached it, the node knows only how the one before has ended.
             is_known = site.row is not None and site.process in self._in_reach
+            # At its cap it has left on purpose, and its clone may answer in its place.
+            is_known &= site.name not in self._events.capped | self._events.doubled
             if is_known and (fault := self._fault_of(site)):
                 yield Fact(fault, site, (node.serving, site.process))
             if self._lags(site):
@@ -114,12 +120,28 @@ class Meanwhile:
             if coordinator.finished < max(rounds, default=0):
                 return  # nobody can learn until it has caught up, and status rightly says so
         circumstances = (node.serving, *(site.process for site in running))
+        if of_code := self._fact_of_code(running):
+            yield Fact(of_code, None, circumstances)
         if len(sound) >= world.plan.quorum and all(map(self._events.is_undisturbed, running)):
             is_killed = any(site.process.is_killed for site in world.sites.values())
             if sound == running and not is_killed and self._is_well():
                 yield Fact(_WELL, None, circumstances)
             if not world.plan.epsilon:  # a spent budget is a fault of sound sites, too
                 yield from (Fact(_LEARNS, site, circumstances) for site in sound)
+
+    def _fact_of_code(self, running):
+        if not (self._events.recoded and all(map(self._events.is_undisturbed, running))):
+            return None
+        if len({site.code.is_mirrored for site in running}) == 1:
+            return _SAME_CODE
+        return _TWO_CODES if len(self._sides()) == 2 else None
+
+    def _sides(self):
+        """Return the members that are in their rounds, by their code."""
+        sites = self._world.sites.values()
+        return self._events.by_code(
+            site for site in sites if site.rounds and site.name not in self._events.ended
+        )
 
     def _lags(self, site):
         if not (site.has_learned_since_start and site.process.blocked_since):
@@ -144,11 +166,20 @@ class Meanwhile:
             return "is stuck in its training" if is_late else None
         return "cannot use its data" if site.name in self._events.unfit else None
 
+    def _agrees(self, said, fact):
+        if fact.text == _SAME_CODE:
+            return not said.peers_with(OTHER_CODE)
+        if fact.text == _TWO_CODES:
+            return names_one_side(said, self._sides())
+        if fact.site is None:
+            return said.code_without_copies == (0 if fact.text == _WELL else 1)
+        if fact.text == _LAGS:
+            return fact.site.row.index in said.blamed | said.peers_with("lags")
+        is_named = fact.site.row is not None and fact.site.row.index in said.blamed
+        return not is_named if fact.text == _LEARNS else is_named and said.code_without_copies == 1
 
-def _agrees(said, fact):
-    if fact.site is None:
-        return said.code == (0 if fact.text == _WELL else 1)
-    if fact.text == _LAGS:
-        return fact.site.row.index in said.blamed | said.peers_with("lags")
-    is_named = fact.site.row is not None and fact.site.row.index in said.blamed
-    return not is_named if fact.text == _LEARNS else is_named and said.code == 1
+
+def names_one_side(said, sides):
+    """Tell whether status names all sites with one of two codes, and none with the other."""
+    indices = [{site.rounds.index for site in side} for side in sides]
+    return said.code == 1 and said.peers_with(OTHER_CODE) & set().union(*indices) in indices

@@ -11,9 +11,9 @@ from peer.rounds.live.sums import Phase
 from peer.storage.admission import Admission
 from tests.support.simulator.events import NEW_WIDTH, Events
 from tests.support.simulator.invariants import Invariants
-from tests.support.simulator.meanwhile import Meanwhile
+from tests.support.simulator.meanwhile import Meanwhile, names_one_side
 from tests.support.simulator.seams import EPOCH, simulate
-from tests.support.simulator.status import LAG, peer_status
+from tests.support.simulator.status import LAG, OTHER_CODE, peer_status
 from tests.support.simulator.tables import NEW_CLASS
 from tests.support.simulator.world import World
 
@@ -105,6 +105,14 @@ class Promises:
         return [site for site in self._world.sites.values() if site.is_running]
 
     @property
+    def _in_rounds(self):
+        return [site for site in self._running if site.rounds]
+
+    @property
+    def _has_two_codes(self):
+        return len({site.code.is_mirrored for site in self._running if site.code}) == 2
+
+    @property
     def _learning(self):
         """The running sites, but for those that have started with an unfit table, have another
         module, are far too slow, or miss their listed members."""
@@ -159,6 +167,7 @@ class Promises:
             assert site.has_model or not self._can_learn, f"{site} has no model of the federation"
         for site in self._running:
             has_new_code = site.code and site.code.width == NEW_WIDTH
+            has_new_code = has_new_code or site.name in self._events.recoded
             if has_new_code and site.name in self._events.unfit and not site.rounds:
                 continue  # it may have had no data to train the new layers on
             if site.is_too_slow and (has_new_code or not site.has_model):
@@ -233,7 +242,13 @@ class Promises:
 
     async def _status_is_true(self):
         said = await self._world.status()
-        assert said.code in self._exit_codes(), f"status exits with {said.code}: {said.text}"
+        code = said.code_without_copies
+        assert code in self._exit_codes(), f"status exits with {code}: {said.text}"
+        self._events.check_copies(said)
+        if len(sides := self._events.by_code(self._in_rounds)) == 2:
+            assert names_one_side(said, sides), f"the code of {sides} differs: {said.text}"
+        elif not self._has_two_codes:
+            assert not said.peers_with(OTHER_CODE), f"all run the same code: {said.text}"
         waits = [one for one in said.summary["findings"] if one["cause"].startswith("awaits")]
         assert all(EPOCH < fit["since"] <= time.time() for fit in said.summary["fits"]), said.text
         for site in self._running:
@@ -268,9 +283,10 @@ class Promises:
         has_begun = any(site.round and site.rounds for site in self._learning)
         if any(site.name in events.unfit and site.rounds for site in self._running):
             return {1}
-        if any(map(events.has_other_module, self._running)):
+        is_code_told = len(events.by_code(self._in_rounds)) == 2
+        if is_code_told or any(map(events.has_other_module, self._running)):
             return {1}
-        if any(site.is_too_slow for site in self._running):
+        if self._has_two_codes or any(site.is_too_slow for site in self._running):
             return {0, 1}  # `Meanwhile` knows whether its training has begun
         if has_begun and not self._can_learn and not self._plan.epsilon:
             return {1} if all(site.has_model for site in self._learning) else {0, 1}

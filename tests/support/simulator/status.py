@@ -17,6 +17,8 @@ LAG = 75
 """Seconds by which status may lag."""
 COPIED = "copied"
 """The cause of the finding that names a copied state."""
+OTHER_CODE = "other-code"
+"""That of the finding that names devices whose code differs, although its tensors are the same."""
 
 
 class Said(NamedTuple):
@@ -39,20 +41,20 @@ class Said(NamedTuple):
 
     @property
     def blamed(self) -> set[int]:
-        """The indices of the devices with which something is wrong, other than a copy."""
-        of_copies = {
-            found["text"] for found in self.summary["findings"] if found["cause"] == COPIED
-        }
-        peers = self.summary["peers"]
-        return {peer["index"] for peer in peers if peer["wrong"] not in {"", *of_copies}}
+        """The indices of the devices that have a fault, but for copies and other code."""
+        findings = self.summary["findings"]
+        apart = {found["text"] for found in findings if found["cause"] in (COPIED, OTHER_CODE)}
+        stuck = (found for found in findings if found["is_stuck"] and found["text"] not in apart)
+        wrong = {own["index"] for own in self.summary["peers"] if own["wrong"] not in {"", *apart}}
+        return wrong.union(*(found["peers"] for found in stuck))
 
     @property
-    def is_healthy_but_for_copies(self) -> bool:
-        """Whether the code would be 0 without the copies, which count for longer than a story."""
+    def code_without_copies(self) -> int:
+        """The exit code that would be left without the copies, which outlast a story."""
         if not self.peers_with(COPIED):
-            return self.code == 0
+            return self.code
         stuck = {found["cause"] for found in self.summary["findings"] if found["is_stuck"]}
-        return stuck <= {COPIED} and not (self.blamed or self.summary["trouble"])
+        return int(bool(stuck - {COPIED} or self.blamed or self.summary["trouble"]))
 
     def peers_with(self, cause: str) -> set[int]:
         """Return the indices of the devices that the findings of a cause name."""

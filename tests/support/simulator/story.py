@@ -37,8 +37,43 @@ WITHOUT_FLEET = (
     954740486,
 )
 """These seeds keep the stories that they had before `_with_fleet`. The last have shown faults."""
+OF_FLEETS = (
+    10001,
+    10005,
+    10034,
+    10038,
+    10042,
+    10047,
+    10086,
+    10088,
+    10091,
+    10119,
+    20013,
+    30076,
+    30090,
+    500006,
+    600233,
+    700019,
+    800109,
+    800239,
+    800285,
+    900002,
+    910111,
+    920008,
+    931004,
+    931359,
+    931421,
+    931457,
+    960074,
+    960268,
+    970266,
+    972075,
+    975081,
+)
+"""These keep the stories that they had before `_with_boards`. Most have shown a fault."""
+_OF_BOARDS = {"cap": 3, "jump": 3, "boot": 2, "clone": 3}
 _OF_FLEETS = {"hang": 3, "drag": 2, "grow": 2, "widen": 2, "shrink": 1, "spoil": 1}
-_CAN_LAST = ("stop", "kill", "shrink", "spoil", "slow", "hang", "drag")
+_CAN_LAST = ("stop", "kill", "shrink", "spoil", "slow", "hang", "drag", "jump")
 _STEPS = ("meet", "share", "list", "offer", "part", "total", "edition", "announce")
 """Kinds and topics of messages, which mark the steps of the protocols."""
 
@@ -113,7 +148,10 @@ def draw(seed):
         opposed = rng.sample(names, len(names) // 2)
         arrivals = [own._replace(is_opposed=own.name in opposed) for own in arrivals]
     story = Story(seed, tickets, wishes, keys, arrivals, events)
-    return story if seed in WITHOUT_FLEET else _with_fleet(story)
+    if seed in WITHOUT_FLEET:
+        return story
+    story = _with_fleet(story)
+    return story if seed in OF_FLEETS else _with_boards(story)
 
 
 def _with_fleet(story):
@@ -137,6 +175,20 @@ def _with_fleet(story):
         if kind == "update":  # an operator rolls out one module at a time
             del kinds[kind]
         events.append(_event(rng, kind, names, durations=(20, 100, 100, 200)))
+    return story._replace(events=events)
+
+
+def _with_boards(story):
+    """Return the story with up to two events of `DeviceEvents` in place of others."""
+    rng = random.Random(f"boards {story.seed}")
+    names = [arrival.name for arrival in story.arrivals]
+    kinds = _OF_BOARDS | ({"recode": 6} if story.arrivals[0].device else {})
+    events = story.events.copy()
+    for place in rng.sample(range(len(events)), rng.choice([0, 1, 1, 2, 2])):
+        kind = _weighted(rng, kinds)
+        if kind == "recode":  # an operator rolls out one version at a time
+            del kinds[kind]
+        events[place] = _event(rng, kind, names, durations=(5, 20, 60, 100))
     return story._replace(events=events)
 
 

@@ -233,10 +233,14 @@ class Site(Machine):
     def is_too_slow(self):
         return self.host.training > self.world.plan.pace
 
-    def load_model(self, **options):
-        """Return what `load_model` gives a program on this host."""
+    def set_clock(self, ahead):
+        self.world.note(f"the clock of {self} is now {ahead} s ahead")
+        self.host.clock = ahead
+
+    def load_model(self, *, code=None, **options):
+        """Return what `load_model` gives a program on this host, which may have other `code`."""
         context = contextvars.copy_context()
-        context.run(PROCESS.set, Process(self.host, self.code))
+        context.run(PROCESS.set, Process(self.host, code or self.code))
         return context.run(load_model, self.state, **options)
 
     async def program(self):
@@ -443,6 +447,7 @@ class World(logging.Handler):
         self.note(f"the state of {site} is copied to {clone}")
         site.back_up().rename(clone.state)
         clone.code = site.code
+        clone.host.clock = site.host.clock
         clone.settings = site.settings.copy()
         if not self.has_tickets:
             clone.settings["listen"] = f"{clone.host.address}:7800"
