@@ -31,12 +31,11 @@ _RUNNING: Final = (DeviceState.ALIVE, DeviceState.JOINING)
 
 
 class _Told(NamedTuple):
-    """The last condition that a peer has told this process, its receipt, and its Unix time."""
+    """The last condition that a peer has told this process, and the receipt for it."""
 
     peer: str
     condition: ToldCondition
     receipt: str
-    time: float
 
 
 class DeviceLog:
@@ -54,7 +53,8 @@ class DeviceLog:
         """Until which monotonic time those are present that do not announce themselves yet."""
         self._unheard: set[int] = set()
         """The devices that this process knows only from its file."""
-        self._loaded: dict[int, DeviceReport] = {}
+        self._told_at: dict[int, float] = {}
+        """The Unix time of each device's last condition. What that lacked is no older."""
 
     def load(self) -> None:
         """Take over the stored reports. A damaged file is as good as none: devices report anew."""
@@ -70,7 +70,7 @@ class DeviceLog:
         self._peers, self._heard = dict(saved.peers), dict(saved.heard)
         self._reports = {report.index: report for report in saved.devices}
         self._unheard = set(self._reports)
-        self._loaded = {report.index: report for report in self.reports()}
+        self._told_at = dict(saved.heard)
         for index, report in self._reports.items():
             if report.state is DeviceState.FINISHED and report.round < self._plan.last:
                 self._set(index, state=DeviceState.LEFT)  # the rounds were raised
@@ -116,8 +116,11 @@ class DeviceLog:
 
     def take_condition(self, index: int, peer: str, condition: ToldCondition, receipt: str) -> None:
         """Take in a peer's condition, and what follows from it for its state."""
-        condition = self._with_possible_times(index, peer, condition)
-        self._told[index] = _Told(peer, condition, receipt, time.time())
+        if self._peers.get(index) == peer:
+            earliest = self._told_at.get(index, 0.0) - _UNTOLD
+            condition = condition.within(earliest, time.time(), self._reports[index].condition)
+        self._told_at[index] = time.time()
+        self._told[index] = _Told(peer, condition, receipt)
         if self._peers.get(index) != peer and not (condition.ending or condition.is_outside):
             return  # its report begins when it has read its table
         self._admit(index, peer)
@@ -133,18 +136,6 @@ class DeviceLog:
             self._enter(index, DeviceState.LEFT)
         elif condition.ending or condition.is_outside or is_starting:
             self._keep_outside(index)
-
-    def _with_possible_times(
-        self, index: int, peer: str, condition: ToldCondition
-    ) -> ToldCondition:
-        """Return a condition whose times fit what this node has heard of the peer before."""
-        told = self._told.get(index)
-        if told is not None and told.peer == peer:
-            return condition.within(told.time - _UNTOLD, time.time(), told.condition)
-        stored = self._loaded.get(index)
-        if stored is not None and self._peers.get(index) == peer:
-            return condition.within((stored.heard or 0.0) - _UNTOLD, time.time(), stored.condition)
-        return condition.within(0.0, time.time(), None)
 
     def note_copy(self, index: int, peer: str) -> None:
         """Take in that a second process of a peer has found the first one running, and ends."""

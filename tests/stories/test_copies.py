@@ -62,6 +62,20 @@ async def test_a_copy_outlasts_restarts_and_is_a_fault_for_a_time(tmp_path, monk
 
 
 @simulated
+async def test_an_old_image_on_a_board_without_a_clock_does_not_oust_the_original(tmp_path):
+    async with World(tmp_path, keys=QUICK) as world:
+        _, b, _ = await learned(world)
+        copy, imaged_at = world.clone(b), world.now
+        await world.wait(10)
+        await b.stop()
+        b.start()
+        await world.wait(LAG)
+        copy.set_clock(imaged_at - world.now)
+        await ended_as_copy(world, copy)
+        assert (await world.status()).peers_with(COPIED) == {b.row.index}
+
+
+@simulated
 async def test_a_copy_joins_as_a_new_device_by_its_hint(tmp_path):
     async with World(tmp_path, keys=QUICK) as world:
         ticket = invite_fleet(world.node.directory, "image", 86_400, uses=3).text()

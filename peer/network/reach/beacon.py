@@ -12,6 +12,7 @@ import logging
 import secrets
 import socket
 import time
+from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -52,6 +53,12 @@ RECHECK: Final = 600.0
 """Seconds between two dial-backs while the address stays."""
 MAX_ANSWERING: Final = 256
 """Notices that are followed at a time."""
+SETTLED: Final = 60.0
+"""[choice] Seconds after which a process outlasts a new one, whatever their clocks say."""
+ANSWERS_TO_LATER: Final = 3
+ANSWERS_TO_NEW: Final = 8
+ANSWERS_TO_SETTLED: Final = 16
+"""[choice] A process ends at so many answers of its rival, which hears about as many."""
 
 
 @dataclass(frozen=True)
@@ -116,7 +123,9 @@ class Beacon:
         self._advertised, self._is_relay, self._on_move = advertised, is_relay, on_move
         self._life = life, secrets.token_hex(16)
         self._serial = 0
-        self._rivals: set[tuple[int, str]] = set()
+        self._started = time.monotonic()
+        self._answers: Counter[tuple[int, str]] = Counter()
+        """How often the last other life of this device was on the board."""
         self._tasks, self._answering = Tasks(), Tasks()
         self._wanted: dict[str, asyncio.Task[None]] = {}
         self._held: dict[str, _Held] = {}
@@ -156,16 +165,28 @@ class Beacon:
 
         [choice] Of two processes the later one ends.
         """
-        if routes.life in self._rivals and routes.life < self._life:
+        answers = self._answers[routes.life] + 1
+        if self._gives_way(routes.life, answers):
             self.is_copy = True
             self._look_again.set()
             return
-        self._rivals = {routes.life} if self._gateway.port else set()
+        self._answers = Counter({routes.life: answers} if self._gateway.port else {})
         self._serial = max(self._serial, routes.serial)
         if self._gateway.port:
             self._publish(anew=True)
         else:  # the stored board comes before the gateway listens
             self._stored = routes
+
+    def _gives_way(self, rival: tuple[int, str], answers: int) -> bool:
+        """Tell whether this process is the later one, when a rival has answered so often.
+
+        A life is only as right as its clock, and a cloned board may boot at the time of its image.
+        So a new process also ends if its rival insists, and a settled one insists for longest.
+        """
+        seems_later = rival < self._life
+        if time.monotonic() < self._started + SETTLED:
+            return answers >= (ANSWERS_TO_LATER if seems_later else ANSWERS_TO_NEW)
+        return seems_later and answers >= ANSWERS_TO_SETTLED
 
     def _publish(self, *, anew: bool = False) -> None:
         home, port = self._home, self._gateway.port

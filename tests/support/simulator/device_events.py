@@ -12,8 +12,8 @@ OVER_CAP = 60_000
 """Bytes that are under way at the cap, and those of the farewell."""
 DAYS_OFF = 3 * 86_400
 _AT_CAP = "this device is offline until"
-_JUMPS = (90, -90, 3600, -3600, DAYS_OFF, -DAYS_OFF, 400 * 86_400, -1_800_000_000)
-"""Seconds. The last one leads to the 1970s."""
+_TO_THE_1970S = -1_800_000_000
+_JUMPS = (90, -90, 3600, -3600, DAYS_OFF, -DAYS_OFF, 400 * 86_400, _TO_THE_1970S)
 
 
 class DeviceEvents:
@@ -80,14 +80,15 @@ class DeviceEvents:
         site.start()
         await asyncio.sleep(LAG)
         assert site.host.moved <= most, f"{site} has gone {site.host.moved - most} over its cap"
-        if len(site.logged(_AT_CAP)) > warnings and event.detail % 3:
+        is_at_cap = len(site.logged(_AT_CAP)) > warnings
+        if is_at_cap and site.host.clock != _TO_THE_1970S and event.detail % 3:
             await self._boot_days_later(site)
         await site.stop()
         self.world.note(f"the cap of {site} is lifted")
         site.settings["daily_bytes"] = "none"  # at every start, since a backup may have the cap
         self.capped.remove(site.name)
         if site.error is None:
-            site.start()
+            self._start_after_kill(site)  # the node may have missed its farewell
 
     async def _boot_days_later(self, site):
         """To the board, it is all the same whether the days have passed for the others, too."""
@@ -102,14 +103,14 @@ class DeviceEvents:
 
     async def clone(self, site, event):
         """A copy of the state, fresh or some seconds old, is started on another host."""
-        if not site.has_model:
+        if not (site.has_model and site.row and (rounds := site.rounds)):
             return
         clone = self.world.clone(site)
         await asyncio.sleep(event.seconds * (event.detail % 2))
         # A change would restart both, after which either may be the later one.
         async with self._busy[NODE]:
             await asyncio.sleep(5)
-            if site.rounds and site.name not in self.ended:
+            if site.rounds is rounds and site.name not in self.ended:
                 self.cloned.add(site.name)
                 self.doubled.add(site.name)
                 await self._run_clone(site, clone)
@@ -129,7 +130,7 @@ class DeviceEvents:
         if must_exit:
             assert has_exited, f"the clone of {site} has not exited as a copy: {clone.error!r}"
             said = await self.world.status()
-            assert site.rounds.index in said.peers_with(COPIED), f"no copy is named: {said.text}"
+            assert site.row.index in said.peers_with(COPIED), f"no copy is named: {said.text}"
             assert said.code == 1, said.text
 
     def check_copies(self, said):

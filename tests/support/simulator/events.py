@@ -74,10 +74,15 @@ class Events(DeviceEvents):
     def has_other_module(self, site):
         return self.world.has_module and site.code.width != self.width
 
+    @property
+    def tells_of_code(self):
+        """Whether the sites have a module, and the plan lets its outputs leave them."""
+        return self.world.has_module and not self.world.plan.hides_scores
+
     def by_code(self, sites):
-        """Return those of the sites with the federation's tensors, by whether they are mirrored."""
+        """Return the sites that have the federation's tensors, by the code that they tell of."""
         sides = defaultdict(list)
-        for site in sites if self.world.has_module else ():
+        for site in sites if self.tells_of_code else ():
             if not self.has_other_module(site):
                 sides[site.code.is_mirrored].append(site)
         return [*sides.values()]

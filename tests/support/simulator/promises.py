@@ -110,7 +110,8 @@ class Promises:
 
     @property
     def _has_two_codes(self):
-        return len({site.code.is_mirrored for site in self._running if site.code}) == 2
+        codes = {site.code.is_mirrored for site in self._running if site.code}
+        return self._events.tells_of_code and len(codes) == 2
 
     @property
     def _learning(self):

@@ -447,7 +447,7 @@ class World(logging.Handler):
         self.note(f"the state of {site} is copied to {clone}")
         site.back_up().rename(clone.state)
         clone.code = site.code
-        clone.host.clock = site.host.clock
+        clone.host.clock = max(0.0, site.host.clock)
         clone.settings = site.settings.copy()
         if not self.has_tickets:
             clone.settings["listen"] = f"{clone.host.address}:7800"
