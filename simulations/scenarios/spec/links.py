@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping, Sequence
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 import networkx as nx
 import numpy as np
@@ -80,6 +80,12 @@ class Links(SpecTable):
         default=0.0, ge=0, le=0.5, description="share of the packets that is lost, felt as delay"
     )
     between: list[Between] = Field(default=[], description="links that are otherwise")
+    mixing: Literal["weights", "metropolis"] | None = Field(
+        default=None,
+        exclude_if=lambda mixing: mixing is None,  # so that scenarios without it keep their digest
+        description="whether dpsgd mixes by the edges' `weight` where that is possible, or ignores "
+        "it; if not given the former, with a warning where the weights may mean something else",
+    )
 
     def check(self, people: PeerGroups, edges: frozenset[tuple[int, int]]) -> None:
         """Raise MistakeError where `between` names classes or links that there are not."""

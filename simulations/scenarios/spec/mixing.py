@@ -17,6 +17,8 @@ from peer.base.logs import warn_once
 
 WEIGHT = "weight"
 """The attribute of an edge that is the share of its start's model in the average at its end."""
+MAY_BE_LENGTHS = "weights may be lengths"
+"""The attribute of a graph whose mixing weights are small numbers, and nothing shows more."""
 _ROUNDING = 0.021
 """[choice] How far from 1 the weights may add up: people write a third as 0.33."""
 
@@ -44,6 +46,12 @@ def mixing_weights(given: Mapping[Edge, Any], source: str, *, directed: bool) ->
     return {}
 
 
+def are_whole_shares(given: Mapping[Edge, Any], *, directed: bool) -> bool:
+    """Tell whether the weights into every node add up to 1, as delays or distances never do."""
+    totals = _totals({edge: _number(value) for edge, value in given.items()}, directed=directed)
+    return all(total >= 1 - _ROUNDING for total in totals.values())
+
+
 def has_weights(graph: nx.Graph[int]) -> bool:
     """Tell whether a scenario's graph has mixing weights. All its edges have one, or none has."""
     return next((WEIGHT in data for *_, data in graph.edges(data=True)), False)
@@ -56,15 +64,21 @@ def _number(value: Any) -> float:
         return math.nan
 
 
+def _totals(weights: Mapping[Edge, float], *, directed: bool) -> dict[Any, float]:
+    """Return the sum of the weights into each node that has any."""
+    totals: dict[Any, float] = defaultdict(float)
+    for (a, b), weight in weights.items():
+        for node in {b} if directed else {a, b}:
+            totals[node] += weight
+    return totals
+
+
 def _fault(weights: Mapping[Edge, float], *, directed: bool) -> str:
     """Return why these are no mixing weights, or "" if they are."""
-    totals: dict[Any, float] = defaultdict(float)
     for (a, b), weight in weights.items():
         if math.isnan(weight) or weight < -1e-6 * (a == b):  # 1 - sum(others) may be rounded
             return f"the edge {(a, b)} has no number of 0 or more"
-        for node in {b} if directed else {a, b}:
-            totals[node] += weight
-    for node, total in totals.items():
+    for node, total in _totals(weights, directed=directed).items():
         if total > 1 + _ROUNDING or ((node, node) in weights and total < 1 - _ROUNDING):
             return (
                 f"those {'into' if directed else 'of'} node {node!r} add up to {total:.3g}, not 1"

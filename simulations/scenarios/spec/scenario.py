@@ -6,7 +6,7 @@ file is meant for every backend; nothing in it is about how it is run.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from importlib.resources import files
@@ -25,6 +25,7 @@ from peer.plan import Plan
 from peer.plan.digests import digest_of
 from peer.plan.mistakes import cause_of
 from peer.plan.plan import Name
+from peer.wording import either
 from simulations.running.plans import load_plan, simulated
 from simulations.scenarios.spec.churn import Absence, Churn
 from simulations.scenarios.spec.devices import (
@@ -36,7 +37,7 @@ from simulations.scenarios.spec.devices import (
     rate,
 )
 from simulations.scenarios.spec.links import Conditions, Links, pair
-from simulations.scenarios.spec.mixing import WEIGHT, has_weights
+from simulations.scenarios.spec.mixing import MAY_BE_LENGTHS, WEIGHT, has_weights
 from simulations.scenarios.spec.script import (
     AddEdge,
     BecomeMalicious,
@@ -107,6 +108,8 @@ class Scenario(SpecTable):
     @cached_property
     def is_weighted(self) -> bool:
         """Whether edges have mixing weights that hold for the whole run."""
+        if self.links.mixing == "metropolis":
+            return False
         added = (event.edge for event in self.script if isinstance(event, AddEdge))
         has_new_edge = not all(self.graph.has_edge(*edge) for edge in added)
         return any(map(has_weights, self.graphs)) and not has_new_edge
@@ -214,8 +217,21 @@ class Scenario(SpecTable):
         select(self.churn.peers or [], self.people, ("churn", "peers"))
         self._check_presence()
         self._check_edges()
-        if not self.is_weighted and any(map(has_weights, self.graphs)):
+        wants_weights = self.links.mixing != "metropolis" and any(map(has_weights, self.graphs))
+        if wants_weights and not self.is_weighted:
             warn_once("the edges' weight is ignored, as add-edge adds an edge that has none")
+        self.warn_of_lengths(self.graphs)
+
+    def warn_of_lengths(self, graphs: Sequence[nx.Graph[int]]) -> None:
+        """Warn if dpsgd mixes by weights of the user's `graphs` that may be meant as lengths."""
+        is_used = self.plan.method == "dpsgd" and self.is_weighted
+        is_doubtful = any(MAY_BE_LENGTHS in graph.graph for graph in graphs)
+        if is_used and is_doubtful and self.links.mixing is None:
+            warn_once(
+                "dpsgd mixes by the edges' weight, which release 0.5.0 ignored; if that is a delay "
+                "or a distance, give " + _mixing("metropolis") + "; if it is a share of the "
+                "average, " + _mixing("weights") + " ends this warning"
+            )
 
     def _check_edges(self) -> None:
         """An edge that is added was not there, and one that is changed or removed is."""
@@ -369,6 +385,10 @@ def _clusters_of_graph(scenario: Scenario) -> list[int] | None:
     except UserError as error:
         warn_once(f"topology.file: its clusters are ignored, as {error.message}; {error.hint}")
         return None
+
+
+def _mixing(value: str) -> str:
+    return either(f'[links] mixing = "{value}"', python=f"links={{'mixing': '{value}'}}")
 
 
 def checked(table: dict[str, Any], source: str = "", text: str = "") -> Scenario:

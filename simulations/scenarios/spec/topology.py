@@ -20,7 +20,7 @@ from peer.base.rng import Purpose, generator
 from peer.errors import UserError
 from simulations.scenarios.spec.edge_lists import read_edge_list
 from simulations.scenarios.spec.links import Quality
-from simulations.scenarios.spec.mixing import WEIGHT
+from simulations.scenarios.spec.mixing import MAY_BE_LENGTHS, WEIGHT
 from simulations.scenarios.spec.toml_location import MistakeError
 from simulations.scenarios.spec.user_graphs import numbered, peer_indices, read_graphml
 from simulations.scenarios.spec.values import SpecTable
@@ -229,7 +229,9 @@ class Edges(Shape):
             values = edge[2].model_dump(exclude_none=True) if len(edge) == 3 else {}
             graph.add_edge(edge[0], edge[1], **values)
         _check_vertices(graph, n, "edges")
-        return numbered(graph, {i: i for i in range(n)}, "topology", strict=False)
+        graph = numbered(graph, {i: i for i in range(n)}, "topology", strict=False)
+        graph.graph.pop(MAY_BE_LENGTHS, None)  # here, `weight` has never meant anything else
+        return graph
 
 
 class GraphML(Shape):

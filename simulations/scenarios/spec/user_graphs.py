@@ -15,7 +15,14 @@ from peer.plan.mistakes import cause_of
 from peer.plan.tables.partition import PartitionPlan
 from simulations.scenarios.spec.edge_lists import MAX_FILE
 from simulations.scenarios.spec.links import Quality
-from simulations.scenarios.spec.mixing import WEIGHT, mixing_weights
+from simulations.scenarios.spec.mixing import (
+    MAY_BE_LENGTHS,
+    WEIGHT,
+    Edge,
+    are_whole_shares,
+    has_weights,
+    mixing_weights,
+)
 
 CLUSTER = "cluster"
 """The attribute of a node that is its true cluster."""
@@ -59,8 +66,7 @@ def numbered(
         graph.add_edge(indices[a], indices[b])
         attributes[a, b] = given.graph.get("edge_default", {}) | data
         weights[a, b] = attributes[a, b].get(WEIGHT)
-    for (a, b), weight in mixing_weights(weights, source, directed=given.is_directed()).items():
-        graph.edges[indices[a], indices[b]][WEIGHT] = weight
+    _take_weights(graph, weights, indices, source)
     names = {str(name) for data in attributes.values() for name in data}
     if unknown := sorted(names - {*Quality.model_fields, WEIGHT, "id"}):
         warn_once(f"{source}: the edges' {', '.join(unknown)} is ignored; {UNITS}")
@@ -75,6 +81,16 @@ def numbered(
         for (a, b), value in values.items():
             graph.edges[indices[a], indices[b]][name] = value
     return graph
+
+
+def _take_weights(
+    graph: nx.Graph[int], weights: Mapping[Edge, Any], indices: Mapping[Hashable, int], source: str
+) -> None:
+    """Give a numbered graph the weights of the user's edges, if they are mixing weights."""
+    for (a, b), weight in mixing_weights(weights, source, directed=graph.is_directed()).items():
+        graph.edges[indices[a], indices[b]][WEIGHT] = weight
+    if has_weights(graph) and not are_whole_shares(weights, directed=graph.is_directed()):
+        graph.graph[MAY_BE_LENGTHS] = True
 
 
 def _values_of(
