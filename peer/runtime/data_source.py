@@ -109,6 +109,8 @@ class DataSource:
         self._plan, self._settings, self._state = plan, settings, state
         self.classes: ArrayClasses | None = None
         """Set if the peers have nothing but these to agree on; see `take_classes` and `follow`."""
+        self.advice: tuple[str, ...] = ()
+        """Warnings on the module, to be given once the federation has accepted these inputs."""
         self._local: LocalData | None = None
         self._encoded_by: Encoding | None = None
         self._sides: Sides | None = None
@@ -143,6 +145,7 @@ class DataSource:
             spec += "&version=3" if "#" in spec else "#version=3"
         local = self._read(spec, index, card, is_new=checkpoint is None)
         self._splits_by_row = local.reading.is_private and local.reading.splits_by_row
+        self.advice = local.advice
         summary = local.summary()
         if summary is None and checkpoint is None and (classes := self._open_classes(local)):
             self._local = local
@@ -216,6 +219,7 @@ class DataSource:
             local = self._read(spec, reading.index or 0, None, is_new=True)
             if fits(local) and (classes := self._open_classes(local)):
                 log.info("the module gets inputs of shape %s, as at the other peers", theirs.shape)
+                self.advice = local.advice
                 self._local = local
                 self.classes = classes
 

@@ -20,6 +20,7 @@ import zmq.asyncio
 
 from peer.base.audit import Audit
 from peer.base.condition import Cause, Ending
+from peer.base.logs import warn_once
 from peer.base.rng import Purpose, generator
 from peer.base.tasks import Start, background, in_own_task
 from peer.errors import (
@@ -473,6 +474,11 @@ class Peer:
                             await swarm.rendezvous.leave()
 
     def _after_round(self, recorder: Recorder, row: MetricRow) -> None:
+        if self._preparation is not None:
+            # Only a round shows that the others read their data by the same rules.
+            for advice in self._preparation.advice:
+                warn_once(advice)
+            self._preparation.advice = ()
         self._row = row
         self._reporter.report(recorder, row)
 

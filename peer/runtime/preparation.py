@@ -61,6 +61,7 @@ class Preparation(OfflinePreparation):
     Attributes:
         budget: what may be spent of the samples' privacy; None without noise.
         members: the ids of the members that count, if the owner's floor lists any.
+        advice: see `DataSource`.
         is_answering: whether the others can ask this peer about the encoding yet.
         newer_learner: see `PeerContext`; set by `run` where the plan takes up changed data.
     """
@@ -97,6 +98,7 @@ class Preparation(OfflinePreparation):
         self.members = Floors.stored(state.path).members
         self._keeper: TableKeeper | None = None
         self._card: ModelCard | None = None
+        self.advice: tuple[str, ...] = ()
         self.is_answering = False
         self.has_agreed_encoding = False  # and not one that the plan gives
         self.newer_learner: Callable[[Learner], Learner | None] | None = None
@@ -150,6 +152,7 @@ class Preparation(OfflinePreparation):
         made = None
         if isinstance(agreement, ClassAgreement):
             made = await self._agree_on_classes(agreement, source)
+        self.advice = source.advice
         dataset, sides = await self._in_worker(source.take)
         learner, card = made or await self._in_worker(self._learner, dataset)
         await self._in_worker(fit_to_checkpoint, learner, card, checkpoint, plan, self._settings)

@@ -51,6 +51,7 @@ class ArrayData(LocalData):
             reading = replace(reading, request=replace(reading.request, targets="numbers"))
         super().__init__(reading)
         self._decide_unit = samples.decide_unit
+        self.advice = samples.advice
         name, seed, request = self.name, self.plan.seed, reading.request
         if samples.text and self.plan.class_names is not None:
             raise UserError(

@@ -118,8 +118,9 @@ def read_data(
         return TableData(found, reading)
     if (x := unread(found.train[0])) and x.ndim == 4:
         check_image_size(request.text, x.shape[1:], len(x), plan)
-    for advice in found.advice:
-        warn_once(advice)
+    if card is not None or not is_new:  # a new peer does not know its federation's rules yet
+        for advice in found.advice:
+            warn_once(advice)
     return ArrayData(found, reading)
 
 

@@ -62,6 +62,9 @@ class LocalData(ABC):
     """Data before their encoding: that of the stored model, else the plan's, else the one that the
     peers agree on. Under privacy nothing is summarised."""
 
+    advice: tuple[str, ...] = ()
+    """See `Samples`."""
+
     def __init__(self, reading: Reading) -> None:
         """Raises UserError for a scale that the plan's privacy forbids."""
         self.reading, self.plan = reading, reading.plan
