@@ -72,22 +72,29 @@ async def honest(_: Request, reply: Reply, chunks: list[bytes]) -> Messages:
 class EvilTransport(Transport):
     """A transport whose answers go through a misdeed, and whose data through a wire."""
 
-    def __init__(self, **arguments: Any) -> None:
+    def __init__(self, misdeed: Misdeed, wire: Wire | None, **arguments: Any) -> None:
         super().__init__(**arguments)
-        self._misdeed, self._wire = _MISDEED.get(), _WIRE.get()
+        self._misdeed, self._wire = misdeed, wire
         self._server._answer = self._answer
 
     async def __aenter__(self) -> Self:
         await super().__aenter__()
         if self._wire is not None:
             self._bound = parse_address(self.data)
-            self._proxy = await asyncio.start_server(self._carry, "127.0.0.1", 0)
-            self.data = f"tcp://127.0.0.1:{self._proxy.sockets[0].getsockname()[1]}"
+            self.data = f"tcp://{self._bound.host}:{await self._open_wire()}"
         return self
+
+    async def _open_wire(self) -> int:
+        """Listen where the wire begins, and return that port."""
+        self._proxy = await asyncio.start_server(self._carry, "127.0.0.1", 0)
+        return self._proxy.sockets[0].getsockname()[1]
+
+    async def _dial_own_socket(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        return await asyncio.open_connection(*self._bound)
 
     async def _carry(self, heard: asyncio.StreamReader, answer: asyncio.StreamWriter) -> None:
         assert self._wire is not None
-        said, told = await asyncio.open_connection(*self._bound)
+        said, told = await self._dial_own_socket()
         with suppress(ConnectionError):
             tasks = [
                 asyncio.create_task(forward(heard, told)),
@@ -184,6 +191,24 @@ class Battle:
             assert rows[-1][0].t == self.plan.rounds
 
 
+def battle_plan(n: int, rounds: int, **network: Any) -> Plan:
+    """Return a plan by which everybody asks everybody in every round, and learns in no time."""
+    table: dict[str, Any] = {
+        "n": n,
+        "rounds": rounds,
+        "method": "panm-grad",
+        "matching": {"l": n - 1, "k": n - 1, "t1": rounds},
+        "partition": {"train_per_peer": 20, "test_per_peer": 20},
+        "training": {"epochs": 1, "batch": 20},
+        "network": {"request_timeout": 4.0, "linger": 20.0, **network},
+    }
+    return Plan.model_validate(table)
+
+
+def _evil_transport(**arguments: Any) -> EvilTransport:
+    return EvilTransport(_MISDEED.get(), _WIRE.get(), **arguments)
+
+
 @contextmanager
 def battle(
     directory: Path,
@@ -194,24 +219,11 @@ def battle(
     rounds: int = 6,
     **network: Any,
 ) -> Iterator[Battle]:
-    """Run honest `peers` in a process of their own, and one hostile peer here for each misdeed.
-
-    Everybody asks everybody in every round, whose digits take no time to learn.
-    """
-    n = peers + len(misdeeds)
-    table: dict[str, Any] = {
-        "n": n,
-        "rounds": rounds,
-        "method": "panm-grad",
-        "matching": {"l": n - 1, "k": n - 1, "t1": rounds},
-        "partition": {"train_per_peer": 20, "test_per_peer": 20},
-        "training": {"epochs": 1, "batch": 20},
-        "network": {"request_timeout": 4.0, "linger": 20.0, **network},
-    }
-    plan = Plan.model_validate(table)
+    """Run honest `peers` in a process of their own, and one hostile peer here for each misdeed."""
+    plan = battle_plan(peers + len(misdeeds), rounds, **network)
     flags = ["--replicas", str(peers), "--log", "json"]
     with (
-        mock.patch("peer.joining.by_address.Transport", EvilTransport),
+        mock.patch("peer.joining.by_address.Transport", _evil_transport),
         FederationProcesses(plan, directory, peers=1, peer_flags=flags) as run,
         _event_loop() as loop,
     ):

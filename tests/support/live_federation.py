@@ -8,7 +8,7 @@ import random
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -113,11 +113,6 @@ def identity(worker: ManagedProcess) -> tuple[str, int | None]:
 def log(worker: ManagedProcess) -> str:
     """Return what a process has written to its terminal."""
     return worker.log.read_text(encoding="utf-8")
-
-
-def longest_round(workers: Sequence[ManagedProcess], since: int = 1) -> float:
-    """Return the seconds of the longest round from round `since` on."""
-    return max(row.seconds.round for w in workers for row in rows(w) if row.t >= since)
 
 
 def kill_at_random(

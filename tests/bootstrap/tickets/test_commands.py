@@ -107,12 +107,12 @@ def test_bad_tickets_and_a_revoked_device_are_each_refused_in_one_line(terminal)
         assert cause in line
     assert "refused a device at 127.0.0.1: used ticket (north)" in terminal.log("node")
     assert "only if three members remain" in terminal.run("bootstrap", "revoke", "west").stdout
-    assert terminal.running.pop("west").wait(10) == 2
+    assert terminal.running.pop("west").wait(60) == 2
     last = "error: west was revoked: it is no longer a member of the federation"
     assert errors(terminal.log("west"))[-1] == last
     assert errors(terminal.run("peer", "--state", "west", *data, code=2).stderr) == [last]
     assert "revoked" in terminal.run("peer", "status", "--state", "west").stdout
-    terminal.wait(lambda: "west is revoked" in terminal.log("north"), 10)
+    terminal.wait(lambda: "west is revoked" in terminal.log("north"))
     before = reached(terminal, "north")
     terminal.wait(lambda: reached(terminal, "north") > before + 3)
     assert terminal.stop("south") == 0

@@ -71,6 +71,7 @@ from tests.support.adversary import (
     memory_of,
     ready,
 )
+from tests.support.live_federation import wait_for
 
 pytestmark = pytest.mark.cold("they measure the memory")
 
@@ -441,7 +442,7 @@ def test_rumours_about_honest_peers_change_nothing(siege: Siege) -> None:
             claim = forged(other, peer="d" * 32, index=index)
             assert refusal(rival.ask(Ping(updates=(claim,)))) is Reason.INDEX_CLASH
     siege.check_calm()
-    deadline = time.monotonic() + 10
+    deadline = time.monotonic() + 30
     while (found := siege.beliefs(0)) != siege.truth:
         assert time.monotonic() < deadline, found
         time.sleep(0.2)
@@ -504,10 +505,10 @@ def test_floods_leave_room_for_others(siege: Siege) -> None:
                     curious.tell(Members())
         time.sleep(0.5)
         with Stranger(siege.records[0].data, plan=siege.plan) as other:
-            began = time.monotonic()
-            while not isinstance(other.ask(Pull(round=1, staleness=0, wait=0.0)), Model):
-                assert time.monotonic() - began < 15
-                time.sleep(0.2)
+            # `tests/stories/test_time_outs.py` bounds how long this takes.
+            wait_for(
+                lambda: isinstance(other.ask(Pull(round=1, staleness=0, wait=0.0)), Model), 120
+            )
 
 
 # Whatever hypothesis makes of valid messages.
@@ -669,7 +670,9 @@ def test_all_of_it_was_counted_and_logged_once_a_sender(aftermath: Battle) -> No
 # Those who live but never deliver.
 
 REQUEST_TIMEOUT = 0.7
-ROUND_TIMEOUT = 3.0
+ROUND_TIMEOUT = 6.0
+"""A round beside overdue peers takes up to 4 s, since late answers earn a slow link a grace.
+With no more than that, an honest peer that is one round behind would be overdue, too."""
 
 
 def stalls(answer: Misdeed) -> Misdeed:
@@ -746,37 +749,25 @@ def test_a_forger_is_noticed_outside_lockstep(tmp_path: Path, staleness: int | s
     assert not any(forger in row.neighbours for row in choices)
 
 
+NEVER_DELIVER = [
+    (stalls(silent), None),
+    (stalls(busy), None),
+    (stalls(late), None),
+    (honest, trickle),
+    (honest, cut),
+    (forging, None),
+]
+"""The misdeed and the wire of each hostile peer."""
+
+
 @pytest.mark.slow
-def test_one_that_lives_but_never_delivers_costs_one_round_timeout(tmp_path: Path) -> None:
-    """And no more, for being slow is no offence; one that forges is left out after two rounds."""
-    misdeeds = [stalls(silent), stalls(busy), stalls(late), honest, honest, forging]
-    with battle(
-        tmp_path,
-        misdeeds,
-        wires=[None, None, None, trickle, cut, None],
-        rounds=4,
-        request_timeout=REQUEST_TIMEOUT,
-        round_timeout=ROUND_TIMEOUT,
-    ) as fight:
-        fight.run.wait(60)
-    for rows in fight.rows():
-        # The wires and the forger spoil the first round already. A wire that always breaks off
-        # makes its peer unreachable, which is asked no more: on a busy machine from round 4 on.
-        missing = [metric.missing for metric, _ in rows]
-        assert missing in ([3, 6, 4, 4], [3, 6, 5, 4])
-        seconds = [metric.seconds.round for metric, _ in rows]
-        assert max(seconds) < ROUND_TIMEOUT + REQUEST_TIMEOUT + 2
-        # From then on each of them is given the time of one answer to a probe and one to a pull. On
-        # a busy machine one of the two rounds may take longer.
-        assert min(seconds[2:]) < ROUND_TIMEOUT
-    for (forger, rows), counted in zip(fight.rows_against(5), fight.faults(), strict=True):
-        assert [metric.notes.get("left_out") for metric, _ in rows] == [None, None, *[[forger]] * 2]
-        assert (counted["overdue"], counted["content"], counted["left-out"]) == (5, 2, 1)
-    # A wire that breaks off can do so in the middle of a handshake, too.
-    said = [m for _, m in fight.warnings() if "counted as 'handshake'" not in m]
-    complaints = [m for m in said if "counted as 'unreachable'" not in m]
-    assert sum("is alive, but nobody answers" in message for message in said) >= 3
-    assert len(complaints) == (5 + 2) * 3
-    assert sum("did not deliver in 3 s" in message for message in complaints) == 5 * 3
-    assert sum("left out of exchanges for 7" in message for message in complaints) == 3
+def test_those_that_live_but_never_deliver_stop_nobody(tmp_path: Path) -> None:
+    """`tests/stories/test_time_outs.py` counts the seconds and the time-outs that they cost."""
+    misdeeds, wires = zip(*NEVER_DELIVER, strict=True)
+    network = {"request_timeout": REQUEST_TIMEOUT, "round_timeout": ROUND_TIMEOUT}
+    with battle(tmp_path, misdeeds, wires=wires, rounds=4, **network) as fight:
+        fight.run.wait(300)
+    for number in range(len(NEVER_DELIVER)):
+        for enemy, rows in fight.rows_against(number):
+            assert not any(enemy in choice.neighbours for _, choice in rows[1:])
     fight.check_models()

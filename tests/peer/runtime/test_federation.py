@@ -1,4 +1,7 @@
-"""Federations of real processes, really killed: whatever dies, the others go on."""
+"""Federations of real processes, really killed: whatever dies, the others go on.
+
+`tests/stories/test_time_outs.py` bounds the time that these faults take.
+"""
 
 from __future__ import annotations
 
@@ -27,8 +30,6 @@ from tests.support.live_federation import (
     identity,
     kill_at_random,
     log,
-    longest_allowed,
-    longest_round,
     rows,
     small,
     wait_for,
@@ -69,7 +70,6 @@ def test_a_killed_peer_goes_on_where_it_was(federation: Start) -> None:
     assert [row.t for row in rows(victim)] == list(range(1, plan.rounds + 1))
     # In stage 2, with NAEM at t = 1000 only, the bag stays what it was.
     assert choices(victim)[last.t + 1].bag == last.matcher["bag"] != []
-    assert longest_round(others) <= longest_allowed(plan)
     assert all(finished(other) == plan.rounds for other in others)
 
 
@@ -87,8 +87,11 @@ def test_killed_at_any_moment_it_resumes(federation: Start) -> None:
 
 
 @pytest.mark.system
-def test_sigterm_ends_a_peer_that_trains_and_the_others_know_at_once(tmp_path: Path) -> None:
-    plan = small(n=2, model="cnn", training={"epochs": 1000}, rounds=2, matching={})
+def test_sigterm_ends_a_peer_that_trains_and_the_others_are_told(tmp_path: Path) -> None:
+    # Neither a round nor a time-out ends within this test, however busy the machine is.
+    patient = NETWORK | {"probe_timeout": 60.0, "suspicion": 60.0}
+    endless = {"epochs": 1000, "batch": 1}
+    plan = small(n=2, model="cnn", training=endless, rounds=2, matching={}, network=patient)
     file = tmp_path / "plan.toml"
     file.write_text(plan.to_toml())
     where = f"127.0.0.1:{free_port()}"
@@ -98,17 +101,15 @@ def test_sigterm_ends_a_peer_that_trains_and_the_others_know_at_once(tmp_path: P
         stays.start()
         goes.start()
         wait_for(lambda: stays.log.exists() and "peer 1 joined" in log(stays), 90)
-        time.sleep(1)  # both are in the middle of round 1, which takes minutes
-        asked = time.monotonic()
+        time.sleep(1)  # both are in the middle of round 1
         for worker, number in ((goes, signal.SIGTERM), (stays, signal.SIGINT)):
             worker.send(number)
             assert worker.process is not None
-            code = worker.process.wait(10)
+            code = worker.process.wait(60)
             assert code == (0 if number == signal.SIGTERM else 130)
             if worker is goes:
-                wait_for(lambda: "peer 1 left" in log(stays), 2)
+                wait_for(lambda: "peer 1 left" in log(stays), 60)
                 assert "suspected" not in log(stays)
-        assert time.monotonic() - asked < 10
         assert "Traceback" not in log(goes) + log(stays)
         assert f"stopped; the state stays in {tmp_path / 'stays'}" in log(stays).splitlines()[-1]
     finally:
@@ -145,7 +146,6 @@ def test_the_bootstrap_node_is_needed_to_meet_only(federation: Start) -> None:
     for row, least in ((first, 0.2), (last, 0.1)):
         theirs = [accuracy(other) for w in early for other in rows(w) if other.t == row.t]
         assert accuracy(row) > fmean(theirs) - least
-    assert longest_round(early) <= longest_allowed(plan)
     for worker, (_, other) in zip(early[:2], reversed(indices[:2]), strict=True):
         life = log(worker).rpartition("resuming after round")[2]
         # Or the third has told that it was dead, before it was there again.
@@ -184,7 +184,6 @@ def test_a_peer_that_stood_still_catches_up(federation: Start) -> None:
     run.wait(300)
     assert any("caught_up_with" in row.notes for row in rows(sleeper))
     assert all(finished(worker) == plan.rounds for worker in run.peers)
-    assert longest_round(others) <= longest_allowed(plan)
 
 
 @pytest.mark.slow

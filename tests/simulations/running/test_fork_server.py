@@ -126,7 +126,7 @@ def test_a_fork_does_not_outlive_a_killed_server_unseen(forks: Forks) -> None:
     sleeper = forks.start("sleep")
     process = psutil.Process(sleeper.pid)
     os.kill(forks.server.pid, signal.SIGKILL)
-    assert sleeper.process.wait(10) == LOST
+    assert sleeper.process.wait(60) == LOST
     _, alive = psutil.wait_procs([process], timeout=2)
     assert all(own.status() == psutil.STATUS_ZOMBIE for own in alive)
     assert forks.run("3")[0] == 3

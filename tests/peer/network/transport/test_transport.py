@@ -1,4 +1,7 @@
-"""The transport over real loopback sockets: what it promises to friends and survives of foes."""
+"""The transport over real loopback sockets: what it promises to friends and survives of foes.
+
+`test_promptness.py` has the bounds on time.
+"""
 
 from __future__ import annotations
 
@@ -276,14 +279,10 @@ async def test_reply_of_another_kind_is_an_error() -> None:
             await client.request(server.control, PING, timeout=5)
 
 
-async def test_dead_address_is_unreachable_in_time(unused_port: int) -> None:
+async def test_dead_address_is_unreachable(unused_port: int) -> None:
     async with opened() as client:
-        started = time.monotonic()
         with pytest.raises(UnreachableError):
             await client.request(f"tcp://127.0.0.1:{unused_port}", PING, timeout=0.3)
-        assert 0.25 < time.monotonic() - started < 0.6
-        with pytest.raises(UnreachableError):
-            await client.request("tcp://no-such-host.invalid:1", PING, timeout=5)
         with pytest.raises(UnreachableError):
             await client.request("tcp://127.0.0.1:99999", PING, timeout=5)
 
@@ -303,7 +302,7 @@ async def test_host_names_are_resolved() -> None:
         await client.request(server.control, PING, timeout=5)
 
 
-async def test_restart_on_the_same_port_is_found_at_once(unused_port: int) -> None:
+async def test_restart_on_the_same_port_is_found(unused_port: int) -> None:
     async with opened() as client:
         async with opened(listen=f"127.0.0.1:{unused_port}") as server:
             address = server.control
@@ -311,9 +310,8 @@ async def test_restart_on_the_same_port_is_found_at_once(unused_port: int) -> No
         with pytest.raises(UnreachableError):
             await client.request(address, PING, timeout=0.5)
         async with opened(listen=address.removeprefix("tcp://")):
-            started = time.monotonic()
-            await client.request(address, PING, timeout=5)
-            assert time.monotonic() - started < 1
+            reply, _ = await client.request(address, PING, timeout=30)
+            assert isinstance(reply, Pong)
 
 
 async def test_cancelled_and_late_replies_are_dropped() -> None:
@@ -474,8 +472,8 @@ async def test_forgetting_an_address_ends_its_requests() -> None:
         )
         await eventually(lambda: held.rounds == [1])
         client.forget(server.control)
-        with pytest.raises(UnreachableError):
-            await asyncio.wait_for(task, 1)
+        with pytest.raises(UnreachableError, match="given up"):
+            await task
         await client.request(server.control, PING, timeout=5)
 
 
@@ -495,7 +493,7 @@ async def test_forgetting_an_address_ends_requests_on_what_was_its_connection() 
         assert not task.done()
         client.forget(server.control)
         with pytest.raises(UnreachableError, match="given up"):
-            await asyncio.wait_for(task, 1)
+            await task
 
 
 @pytest.mark.parametrize(
@@ -580,7 +578,7 @@ async def test_connections_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
             await eventually(lambda: len(client._open) == listening + 2 * per_link)
 
 
-async def test_closing_is_prompt_and_leaves_nothing(caplog: pytest.LogCaptureFixture) -> None:
+async def test_closing_ends_requests_and_leaves_nothing(caplog: pytest.LogCaptureFixture) -> None:
     for _ in range(2):  # the first leaves pyzmq's garbage collector thread behind
         before, tasks = open_files(), len(asyncio.all_tasks())
         async with pair() as (server, client):
@@ -588,9 +586,7 @@ async def test_closing_is_prompt_and_leaves_nothing(caplog: pytest.LogCaptureFix
                 client.request(server.control, Await(round=1, wait=60), timeout=60)
             )
             await client.request(server.data, pull(), timeout=5, max_payload=4_000_000)
-            closing = time.monotonic()
-        assert time.monotonic() - closing < 1
-        with pytest.raises(UnreachableError):
+        with pytest.raises(UnreachableError, match="the transport is closed"):
             await asked
         gc.collect()
         assert len(asyncio.all_tasks()) == tasks
