@@ -239,6 +239,7 @@ def test_what_the_command_refuses(
     assert not (tmp_path / "runs").exists()
 
 
+@pytest.mark.system
 @pytest.mark.study
 def test_a_healed_partition_is_made_good_within_ten_rounds(tmp_path: Path) -> None:
     parted = load(find("partition-heals"))
@@ -297,6 +298,7 @@ def test_one_coordinator_for_all_sets_the_pace(tmp_path: Path) -> None:
     assert seconds("cfl", upload=50, download=50, latency=0) < 0.7 * led
 
 
+@pytest.mark.system
 @pytest.mark.study
 def test_peers_learn_as_well_as_if_they_knew_their_like(tmp_path: Path) -> None:
     small = {"plan.n": 16, "plan.rounds": 24, "plan.partition.clusters": 2}

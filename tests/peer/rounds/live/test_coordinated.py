@@ -225,7 +225,7 @@ async def test_newcomers_find_their_clusters(tmp_path: Path) -> None:
     ]
 
 
-@pytest.mark.parametrize("method", ["ifca", pytest.param("fedavg", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("method", ["ifca", pytest.param("fedavg", marks=pytest.mark.system)])
 async def test_a_newcomer_to_other_methods_gets_a_model(tmp_path: Path, method: str) -> None:
     plan = small(method, n=9, min_peers=8, rounds=4)
     async with coordinated_federation(plan, tmp_path) as made:

@@ -173,8 +173,8 @@ async def test_half_precision(tmp_path: Path, method: str) -> None:
     "method",
     [
         "cfl",
-        pytest.param("ifca", marks=pytest.mark.slow),
-        pytest.param("fedavg", marks=pytest.mark.slow),
+        pytest.param("ifca", marks=pytest.mark.system),
+        pytest.param("fedavg", marks=pytest.mark.system),
     ],
 )
 async def test_bytes_are_those_of_the_virtual_network(tmp_path: Path, method: str) -> None:
