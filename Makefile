@@ -2,9 +2,9 @@
 #   make demo     8 peers in 2 hidden clusters find each other, live, on this machine
 #   make test     the quick tests, in three minutes
 #   make check    ruff, mypy, the reference
-#   make rest     the other tests that CI runs: the long ones, and those of system and share
+#   make first    a few stories, and real runs of the fleet's guide and of the tutorial
+#   make rest     the other tests that CI runs: the long ones, and the remainder of system
 #   make system   the whole-system tests, with short forms of slow, soak and studies
-#   make share    the slow, soak and study tests that a commit draws: this one, or SHARE=COMMIT
 #   make slow     the slow tests           make soak    new stories, and long runs under faults
 #   make studies  the tests that repeat measurements
 #   make lowest   the wheel in a clean environment of the lowest versions that pyproject.toml allows:
@@ -40,9 +40,12 @@ unexport PYTHONDONTWRITEBYTECODE
 # One worker runs a whole file: its tests share fixtures. WORKERS=0 runs all in one process.
 WORKERS ?= 2
 PARALLEL = --numprocesses $(WORKERS) --dist loadfile --no-loadscope-reorder
-SHARE ?= $(shell git rev-parse HEAD)
+# The system tests that CI runs before its first verdict.
+FIRST := tests/docs/test_fleet.py::test_the_guide_takes_a_fleet_from_its_first_device_to_a_rollback \
+	tests/docs/test_tutorial.py::test_every_command_of_the_tutorial_runs \
+	$(foreach seed,0 1 4 6 7 9 10001 10005,tests/stories/test_drawn.py::test_the_promises_hold[$(seed)])
 
-.PHONY: demo dev test rest system share slow soak studies lowest newest installs check docker \
+.PHONY: demo dev test first rest system slow soak studies lowest newest installs check docker \
 	docker-short docs dist clean
 .DEFAULT_GOAL := demo
 
@@ -54,12 +57,12 @@ dev: $(DEV)
 test: $(DEV)
 	$(BIN)/python -m pytest $(PARALLEL) -m 'not (long or slow or docker or install)'
 
-rest: $(DEV)
-	$(BIN)/python -m pytest $(PARALLEL) --warm-starts --share '$(SHARE)' \
-		-m '(long and not slow) or system or share'
+first: $(DEV)
+	$(BIN)/python -m pytest $(PARALLEL) --warm-starts -m 'system' $(FIRST:%='%')
 
-share: $(DEV)
-	$(BIN)/python -m pytest $(PARALLEL) --warm-starts -m share --share '$(SHARE)'
+rest: $(DEV)
+	$(BIN)/python -m pytest $(PARALLEL) --warm-starts -m '(long and not slow) or system' \
+		$(FIRST:%=--deselect '%')
 
 system: $(DEV)
 	$(BIN)/python -m pytest $(PARALLEL) --warm-starts -m system

@@ -43,6 +43,16 @@ temporary_files_in() {
   echo "== temporary files are in ${TMPDIR:-/tmp}"
 }
 
+# first_verdict: tell how the steps that have ended so far went. The run goes on either way.
+first_verdict() {
+  local verdict=green
+  if grep --quiet FAILED "$ledger/verdicts"; then
+    verdict=RED
+  fi
+  echo "== first verdict after $SECONDS s: $verdict"
+  cat "$ledger/verdicts"
+}
+
 # finish: repeat all verdicts, and exit with 0 only if no step has failed.
 finish() {
   wait

@@ -15,6 +15,7 @@ from contextlib import nullcontext
 import numpy as np
 import pytest
 from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
 
 import tests.support.arrays_are_no_frames  # noqa: F401
 from peer.base.logs import warn_once
@@ -105,6 +106,16 @@ def _no_pool_in_this_process():
     from simulations.experiments.sites import workers
 
     workers.MOST_WORKERS = 1
+
+
+@pytest.fixture(autouse=True, scope="session")
+def _examples_of_the_test_alone() -> Iterator[None]:
+    """Hypothesis also draws from the constants of the modules that are loaded, and so by the tests
+    that a worker happened to run before. It has no setting for that."""
+    with pytest.MonkeyPatch.context() as patch:
+        if settings.default.derandomize:
+            patch.setattr(providers, "_get_local_constants", providers.Constants)
+        yield
 
 
 @pytest.fixture(autouse=True)

@@ -121,3 +121,41 @@ def test_a_skip_for_what_can_be_installed_fails(tmp_path: Path, source: str, pas
     done = session(tmp_path, source, "--no-skips")
     assert (done.returncode == 0) == passes, done.stdout
     assert ("SKIPPED" if passes else "--no-skips: ") in done.stdout
+
+
+@pytest.mark.long
+def test_a_known_fault_passes_only_while_its_test_runs_and_fails(tmp_path: Path) -> None:
+    source = """
+@pytest.mark.xfail(reason="known")
+def test_still_there(): assert False
+@pytest.mark.xfail(reason="known")
+def test_gone(): pass
+@pytest.mark.xfail(reason="known", run=False)
+def test_not_run(): assert False
+@pytest.mark.xfail(reason="known")
+def test_skipped(): pytest.importorskip("no_such_package")
+"""
+    done = session(tmp_path, source, "--no-skips", "-rfEx")
+    outcomes = re.findall(r"^(FAILED|ERROR|XFAIL) .*::test_(\w+)", done.stdout, flags=re.M)
+    assert {name: outcome for outcome, name in outcomes} == {
+        "still_there": "XFAIL",
+        "gone": "FAILED",
+        "not_run": "ERROR",
+        "skipped": "FAILED",
+    }
+    assert done.returncode == 1
+
+
+@needs_timeout
+@pytest.mark.parametrize(("command", "verdict"), [("true", "green"), ("false", "RED")])
+def test_the_first_verdict_is_of_the_steps_that_have_ended(command: str, verdict: str) -> None:
+    script = f"""
+step early 60 {command}
+step late 60 bash -c 'touch "$0/begun"; until [ -e "$0/told" ]; do sleep 0.01; done' "$ledger" &
+until [ -e "$ledger/begun" ]; do sleep 0.01; done
+first_verdict
+touch "$ledger/told"
+"""
+    done = steps(script)
+    assert re.search(rf"== first verdict after \d+ s: {verdict}\n", done.stdout), done.stdout
+    assert (done.returncode == 0) == (verdict == "green")

@@ -1,14 +1,17 @@
-"""`make test` and `make rest` run every test once between them, and a commit draws a fair share."""
+"""`make test`, `make first` and `make rest` run one fixed set of tests, and each of them once."""
 
+import importlib.util
 import json
-import random
 import re
-from collections import Counter
+import shlex
+import sys
+from itertools import pairwise
 
-import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
 
-from tests.deploy.test_ci import ROOT, session
-from tests.support.tiers.choice import SHARE_SECONDS, long_tests, share_of
+from tests.deploy.test_ci import ROOT, run, session
+from tests.support.tiers.choice import long_tests
 from tests.support.tiers.durations import FILE, read_seconds
 
 TESTS = """
@@ -43,11 +46,10 @@ def test_the_two_targets_divide_the_recorded_tests_between_them(tmp_path):
     assert recorded == {"first_user", "second_user", "kept"}
 
     quick = session(tmp_path, TESTS, "-rp", "-m", selection_of("test")).stdout
-    rest = session(tmp_path, TESTS, "-rp", "-m", selection_of("rest"), "--share=abc").stdout
+    rest = session(tmp_path, TESTS, "-rp", "-m", selection_of("rest")).stdout
     passed = re.compile(r"PASSED .*::test_(\w+)")
     assert passed.findall(quick) == ["new", "kept"]
-    assert passed.findall(rest) == ["first_user", "second_user", "marked", "system", "soak"]
-    assert re.search(r"passed test_inner.py::test_soak\n.*make share SHARE=abc\n", rest)
+    assert passed.findall(rest) == ["first_user", "second_user", "marked", "system"]
 
 
 def test_a_sweep_and_a_folder_keep_their_shortest_test():
@@ -65,19 +67,48 @@ def test_a_sweep_and_a_folder_keep_their_shortest_test():
     assert quick == {"a/x.py::sweep[2]", "a/x.py::new", "b/x.py::shorter"}
 
 
-@pytest.mark.parametrize("seed", range(3))
-def test_a_share_repeats_keeps_its_time_and_reaches_every_test_that_fits(seed):
-    rng = random.Random(seed)
-    seconds = {f"test {at}": rng.uniform(1, 1.2 * SHARE_SECONDS) for at in range(20)}
-    drawn = Counter()
-    for commit in range(200):
-        share = share_of(commit, seconds, seconds)
-        assert share == share_of(commit, reversed(seconds), seconds)
-        assert 0 < sum(map(seconds.get, share)) <= SHARE_SECONDS
-        drawn.update(share)
-    assert set(drawn) == {test for test in seconds if seconds[test] <= SHARE_SECONDS}
+def recipe_of(target):
+    """Return the words of the pytest command that make would run."""
+    command = ["make", "--dry-run", "--old-file=.venv/.dev", target]
+    return shlex.split(run(command, MAKEFLAGS="", MAKELEVEL="").stdout.replace("\\\n", " "))
 
 
-def test_ci_makes_both_targets():
+def test_rest_leaves_out_only_what_first_runs():
+    first = [word for word in recipe_of("first") if "::" in word]
+    left_out = [test for flag, test in pairwise(recipe_of("rest")) if flag == "--deselect"]
+    assert left_out == first != []
+    for test in first:
+        file, _, name = test.partition("::")
+        function = name.partition("[")[0]
+        # Pytest deselects every test whose name begins so.
+        assert (ROOT / file).read_text(encoding="utf-8").count(f"def {function}") == 1
+
+
+def test_ci_makes_the_three_targets_in_order():
     script = (ROOT / ".ci" / "run").read_text(encoding="utf-8")
-    assert {"test", "rest"} <= set(re.findall(r"^step \w+ \d+ make (\w+)", script, flags=re.M))
+    made = re.findall(r"^step \w+ \d+ make (test|first|rest)\b", script, flags=re.M)
+    assert made == ["test", "first", "rest"]
+
+
+def test_the_commit_chooses_no_test():
+    for file in ("Makefile", ".ci/run"):
+        assert "rev-parse" not in (ROOT / file).read_text(encoding="utf-8")
+
+
+def test_no_loaded_module_changes_the_examples_of_a_property(tmp_path, monkeypatch):
+    def examples():
+        drawn = []
+
+        @settings(max_examples=100, derandomize=True)
+        @given(st.integers())
+        def draw(number):
+            drawn.append(number)
+
+        draw()
+        return drawn
+
+    before = examples()
+    (tmp_path / "constants.py").write_text(f"NUMBERS = {list(range(70_001, 70_900))}")
+    spec = importlib.util.spec_from_file_location("constants", tmp_path / "constants.py")
+    monkeypatch.setitem(sys.modules, "constants", importlib.util.module_from_spec(spec))
+    assert examples() == before

@@ -79,8 +79,16 @@ def pytest_make_collect_report(
 
 
 def _without_skip(report: Any, config: pytest.Config) -> Any:
-    if report.skipped and config.getoption("no_skips") and not hasattr(report, "wasxfail"):
+    if not (report.skipped and config.getoption("no_skips")):
+        return report
+    if hasattr(report, "wasxfail"):
+        reason = report.wasxfail
+        # A known fault counts only if its test has run, and so could have shown it to be gone.
+        if not reason.startswith("[NOTRUN]"):
+            return report
+        del report.wasxfail
+    else:
         reason = report.longrepr[2]
-        if not NOT_INSTALLABLE.search(reason):
-            report.outcome, report.longrepr = "failed", f"--no-skips: {reason}"
+    if not NOT_INSTALLABLE.search(reason):
+        report.outcome, report.longrepr = "failed", f"--no-skips: {reason}"
     return report

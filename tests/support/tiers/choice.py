@@ -1,15 +1,11 @@
 """The rules that sort tests by their recorded seconds. A test is named by pytest's node id."""
 
 from collections import defaultdict
-from hashlib import sha256
 from pathlib import Path
 
 QUICK_SECONDS = 0.1
 SAMPLE_SECONDS = 0.3
 """A sweep whose cases are all long keeps its shortest one among the quick tests, up to this."""
-SHARE_SECONDS = 150
-UNKNOWN_SECONDS = 30
-"""What a slow test counts for until it is recorded."""
 
 
 def long_tests(tests, seconds):
@@ -29,16 +25,3 @@ def long_tests(tests, seconds):
         if long.issuperset(of_folder):
             long.remove(min(of_folder, key=seconds.get))
     return long
-
-
-def share_of(commit, tests, seconds):
-    """Return the slow `tests` that a commit draws: as many as fit into `SHARE_SECONDS`."""
-    drawn = sorted(tests, key=lambda test: sha256(f"{commit} {test}".encode()).digest())
-    share = []
-    left = SHARE_SECONDS
-    for test in drawn:
-        needed = seconds.get(test, UNKNOWN_SECONDS)
-        if needed <= left:
-            share.append(test)
-            left -= needed
-    return share
