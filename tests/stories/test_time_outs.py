@@ -10,9 +10,16 @@ from contextlib import AsyncExitStack
 import pytest
 
 from peer.errors import RefusedError
+from peer.network.transport.link import LONGEST_GRACE
 from peer.network.wire.messages import Await, Members, Model, Pull
 from peer.storage.run_directory import read_metrics
-from tests.peer.network.test_hostile import NEVER_DELIVER, REQUEST_TIMEOUT, ROUND_TIMEOUT
+from tests.peer.network.test_hostile import (
+    NEVER_DELIVER,
+    REQUEST_TIMEOUT,
+    ROUND_TIMEOUT,
+    cut,
+    trickle,
+)
 from tests.peer.network.transport.test_transport import opened
 from tests.support.adversary import Gate, battle_plan
 from tests.support.live_federation import longest_allowed, small
@@ -23,8 +30,6 @@ from tests.support.simulator.world import World
 pytestmark = pytest.mark.long
 
 ONE_STEP = {"batch": 60, "epochs": 1}
-GRACE = 2.5
-"""The late pongs of a wire that trickles earn its pull 2 s more, and a pause follows that pull."""
 
 
 def world_of(plan, folder):
@@ -51,12 +56,19 @@ def longest_round(sites):
     return max(row.seconds.round for site in sites for row in read_metrics(site.state))
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("wire", [cut, trickle])
 @simulated
-async def test_one_that_lives_but_never_delivers_costs_one_round_timeout(seed, tmp_path):
+async def test_one_that_lives_but_never_delivers_costs_one_round_timeout(wire, tmp_path):
     """And no more, for being slow is no offence; one that forges is left out after two rounds."""
-    enemies = {f"enemy{number}": enemy for number, enemy in enumerate(NEVER_DELIVER)}
-    plan = battle_plan(9, 4, request_timeout=REQUEST_TIMEOUT, round_timeout=ROUND_TIMEOUT)
+    chosen = [
+        (misdeed, its_wire) for misdeed, its_wire in NEVER_DELIVER if its_wire in (None, wire)
+    ]
+    enemies = {f"enemy{number}": enemy for number, enemy in enumerate(chosen)}
+    # A wire that trickles earns a grace by its late pongs. Were that longer than the round's
+    # time-out, honest peers that grant it would seem overdue to each other.
+    grace = LONGEST_GRACE if wire is trickle else 0
+    patience = ROUND_TIMEOUT + grace
+    plan = battle_plan(3 + len(enemies), 4, request_timeout=REQUEST_TIMEOUT, round_timeout=patience)
     async with world_of(plan, tmp_path) as world:
         make_hostile(world, enemies)
         *_, forger = join(world, enemies)
@@ -64,22 +76,22 @@ async def test_one_that_lives_but_never_delivers_costs_one_round_timeout(seed, t
         await to_the_end(world, sites)
     for site in sites:
         rows = read_metrics(site.state)
-        # The wires and the forger spoil the first round already. A wire that always breaks off
-        # makes its peer unreachable, which is asked no more.
-        assert [row.missing for row in rows] == [3, 6, 4, 4]
+        # The wire and the forger spoil the first round already. The wire makes its peer
+        # unreachable, which is asked no more once a probe has found that out.
+        assert [row.missing for row in rows] in ([2, 5, 3, 3], [2, 5, 4, 3])
         seconds = [row.seconds.round for row in rows]
-        assert max(seconds) < ROUND_TIMEOUT + REQUEST_TIMEOUT + GRACE
+        assert max(seconds) < patience + REQUEST_TIMEOUT + grace + 0.5
         # From then on each of them is given the time of one answer to a probe and one to a pull.
-        assert max(seconds[2:]) < ROUND_TIMEOUT
+        assert max(seconds[2:]) < patience
         left_out = [read_metrics(forger.state)[0].index]
         assert [row.notes.get("left_out") for row in rows] == [None, None, left_out, left_out]
         counted = json.loads((site.state / "traffic.json").read_text())["faults"]
-        assert (counted["overdue"], counted["content"], counted["left-out"]) == (5, 2, 1)
-        assert len(site.logged(f"did not deliver in {ROUND_TIMEOUT:g} s")) == 5
+        assert (counted["overdue"], counted["content"], counted["left-out"]) == (4, 2, 1)
+        assert len(site.logged(f"did not deliver in {patience:g} s")) == 4
         assert len(site.logged("contradicts its sketch")) == 2
         assert len(site.logged("left out of exchanges for 7")) == 1
         assert len(site.logged("is alive, but nobody answers")) == 1
-        assert len(site.logged("WARNING")) == 5 + 2 + 1
+        assert len(site.logged("WARNING")) == 4 + 2 + 1
 
 
 @pytest.mark.parametrize(

@@ -670,9 +670,7 @@ def test_all_of_it_was_counted_and_logged_once_a_sender(aftermath: Battle) -> No
 # Those who live but never deliver.
 
 REQUEST_TIMEOUT = 0.7
-ROUND_TIMEOUT = 6.0
-"""A round beside overdue peers takes up to 4 s, since late answers earn a slow link a grace.
-With no more than that, an honest peer that is one round behind would be overdue, too."""
+ROUND_TIMEOUT = 3.0
 
 
 def stalls(answer: Misdeed) -> Misdeed:
