@@ -76,8 +76,8 @@ async def test_one_that_lives_but_never_delivers_costs_one_round_timeout(wire, t
         await to_the_end(world, sites)
     for site in sites:
         rows = read_metrics(site.state)
-        # The wire and the forger spoil the first round already. The wire makes its peer
-        # unreachable, which is asked no more once a probe has found that out.
+        # The wire and the forger spoil the first round already. The peer behind the wire is asked
+        # no more once it is found unreachable, or has hurried through its own rounds and left.
         assert [row.missing for row in rows] in ([2, 5, 3, 3], [2, 5, 4, 3])
         seconds = [row.seconds.round for row in rows]
         assert max(seconds) < patience + REQUEST_TIMEOUT + grace + 0.5
@@ -90,8 +90,9 @@ async def test_one_that_lives_but_never_delivers_costs_one_round_timeout(wire, t
         assert len(site.logged(f"did not deliver in {patience:g} s")) == 4
         assert len(site.logged("contradicts its sketch")) == 2
         assert len(site.logged("left out of exchanges for 7")) == 1
-        assert len(site.logged("is alive, but nobody answers")) == 1
-        assert len(site.logged("WARNING")) == 4 + 2 + 1
+        unreachable = len(site.logged("is alive, but nobody answers"))
+        assert unreachable == (1 if wire is cut else 0)
+        assert len(site.logged("WARNING")) == 4 + 2 + unreachable
 
 
 @pytest.mark.parametrize(
