@@ -32,6 +32,7 @@ from peer.network.wire.messages import plan_text
 from peer.plan import Plan
 from peer.runtime.plan_check import check_plan, warn_of_choice
 from peer.storage.run_directory import INVITATIONS
+from peer.text.terminal import print
 
 if TYPE_CHECKING:
     from bootstrap.registry.results import Results

@@ -184,7 +184,8 @@ def _parsed(text: str, option: str) -> dict[str, Any]:
     if text.endswith(".toml") and "=" not in text:
         return dotted(_table_in(user_path(text), "the config"))
     pairs = _PAIR.findall(text)
-    has_commas = any(re.fullmatch(r"[^\"']*,(\S*=.*)?", value) for _, value in pairs)
+    bare = [value for _, value in pairs if not value.startswith(('"', "'"))]
+    has_commas = any(value.endswith(",") or "=" in value.partition(",")[2] for value in bare)
     if has_commas or _PAIR.sub("", text).strip():
         raise UserError(
             flag(option) + f": cannot read {text!r}",

@@ -16,7 +16,6 @@ from typing import Final
 from peer.base.files.secrets import check_keeps_secrets
 from peer.base.logs import collected_warnings
 from peer.cli import what_leaves
-from peer.cli.process import harmless
 from peer.data.dataset.dataset import Dataset
 from peer.data.loading.local_data import LocalData
 from peer.errors import ConsentError, StateError, UserError
@@ -36,6 +35,7 @@ from peer.settings import PeerSettings
 from peer.storage.checkpoint import CHECKPOINTS, newest_checkpoint
 from peer.storage.kept_models import MOST_KEPT, kept_models
 from peer.storage.state import stored_spent
+from peer.text.terminal import print
 
 LEAST_FREE: Final = 50 * 10**6
 """Bytes that a peer with a small model needs; a large one needs three more checkpoints."""
@@ -52,9 +52,9 @@ def doctor(settings: PeerSettings) -> bool:
     findings[1:1] = map(_noted, what_leaves.personal_notes(guard.data))
     findings += [*network, *_disk(settings), *_floors(settings, preview, has_data=has_data)]
     for check, level, text, hint in findings:
-        print(harmless(f"{level:<8}{check + ':':<14}{text}"))
+        print(f"{level:<8}{check + ':':<14}{text}")
         if hint:
-            print(harmless(f"{'':<22}hint: {hint}"))
+            print(f"{'':<22}hint: {hint}")
     with suppress(UserError, StateError):  # the findings have said why
         _print_what_leaves(settings, preview, guard.data)
     return all(finding.level is not Level.FAILED for finding in findings)
@@ -106,7 +106,7 @@ def _print_what_leaves(settings: PeerSettings, preview: Preview, data: LocalData
         parts.append([*what_leaves.name_lines(data)])
         parts.append(what_leaves.promise_lines(plan, floors))
     for lines in filter(None, parts):
-        print("", *map(harmless, lines), sep="\n")
+        print("", *lines, sep="\n")
 
 
 def check_data(

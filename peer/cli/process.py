@@ -25,7 +25,6 @@ from peer.errors import StateError, UserError
 from peer.runtime.file_limit import allow_open_files
 from peer.settings import unread
 from peer.storage.run_directory import panmesh_version
-from peer.text.characters import harmless
 from peer.text.terminal import print
 
 log = logging.getLogger(__name__)
@@ -59,7 +58,7 @@ def run_command(command: Callable[[], Any]) -> NoReturn:
     _allow_any_text()
     try:
         for line in unread(os.environ):
-            print(f"warning: {harmless(line)}", file=sys.stderr)
+            print(f"warning: {line}", file=sys.stderr)
         try:
             command()
         finally:

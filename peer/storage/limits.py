@@ -50,7 +50,7 @@ class Limits(Checksummed):
 
     def replaced(self, given: Mapping[str, Any]) -> Self:
         """Return these limits with the `given` ones. None keeps a limit, and `LIFTED` lifts it."""
-        changes = {}
+        changes: dict[str, Any] = {}
         for name, value in given.items():
             if value is None:
                 continue

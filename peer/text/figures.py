@@ -51,7 +51,7 @@ class _HarmlessTicks(ticker.Formatter):
         return [harmless(str(label)) for label in self._formatter.format_ticks(values)]
 
 
-def _guard_ticks(axis: Axis) -> list[Text]:
+def _guard_ticks(axis: Axis) -> list[Artist]:
     """Make the names along an axis harmless. Return its labels that can only be numbers."""
     formatter = axis.get_major_formatter()
     if isinstance(formatter, _OF_NUMBERS):

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Mapping, Sequence
 from itertools import takewhile
 
-from rich.console import Console, Group, RenderableType
+from rich.console import Group, RenderableType
 from rich.table import Table
 from rich.text import Text
 
@@ -23,6 +23,8 @@ from peer.observing.federation_log import Event, FederationLog
 from peer.observing.fit_text import fit_lines
 from peer.observing.presence import Presence
 from peer.plan import Plan
+from peer.text.console import Console
+from peer.text.terminal import print
 from peer.views.terminal import LiveView, cluster_mark, table
 from peer.views.web.intervals import MEANINGS
 

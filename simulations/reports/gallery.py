@@ -7,13 +7,13 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import numpy as np
-from matplotlib.figure import Figure
 from safetensors.numpy import load_file
 
 from peer.metrics.headline import headline_of
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.plan import Plan
 from peer.storage.run_directory import COMPARISON, MODELS, perplexity, read_json
+from peer.text.figures import Figure
 from simulations.reports.collection import Collection
 from simulations.reports.curves import Values
 from simulations.reports.figures.bags import evolution_figure, matching_figure, topology_figure

@@ -13,12 +13,13 @@ import typer
 from peer.base.logs import configure_logging
 from peer.cli.command_classes import is_typed
 from peer.cli.parsing import AsJson, FlagGroup, Flags, WebToken, flag
-from peer.cli.process import end_on_signal, harmless
+from peer.cli.process import end_on_signal
 from peer.cli.setting_options import BROKER, settings_of
 from peer.errors import StateError, UserError
 from peer.plan import Plan
 from peer.settings import PeerSettings
 from peer.storage.run_directory import ADMISSION, INVITATIONS, PLAN, replica_states
+from peer.text.terminal import print
 
 if TYPE_CHECKING:
     from peer.cli.observe import Observer
@@ -101,7 +102,7 @@ def status(context: typer.Context, *, source: SourceFlags, as_json: AsJson = Fal
             print("\nAdd --local for this device's own record, with the words of its errors.")
         elif len(paths) == 1 and _is_member(paths[0]):
             print("\nThis is one device's own record. To ask the node and the others, run:")
-            print(harmless(f"peer status --state {shlex.quote(str(paths[0]))} --ask"))
+            print(f"peer status --state {shlex.quote(str(paths[0]))} --ask")
     for state in paths or ([] if _named_places(settings, source) else [settings.state]):
         _tell_of_pin(state, sys.stderr if as_json else sys.stdout)
         is_healthy &= not _waits_for_consent(state, says_so=not as_json)
@@ -164,9 +165,9 @@ def _tell_of_pin(state: Path, output: TextIO) -> None:
 
     try:
         if (pinned := pinned_model(state)) is not None:
-            print(f"\nIn {harmless(str(state))}, {pin_notice(pinned)}.", file=output)
+            print(f"\nIn {state}, {pin_notice(pinned)}.", file=output)
     except StateError as error:  # the device learns all the same
-        print(harmless(f"\n{error.message}; {error.hint}"), file=output)
+        print(f"\n{error.message}; {error.hint}", file=output)
 
 
 def _waits_for_consent(state: Path, *, says_so: bool) -> bool:
@@ -175,8 +176,8 @@ def _waits_for_consent(state: Path, *, says_so: bool) -> bool:
     consent = Consent.stored(state) if state.is_dir() else Consent()
     if consent.asked is not None and says_so:
         print()
-        print(harmless(f"This device waits for your consent to {'; '.join(consent.question())}."))
-        print(harmless(f"To agree, run: {consent.command(state)}"))
+        print(f"This device waits for your consent to {'; '.join(consent.question())}.")
+        print(f"To agree, run: {consent.command(state)}")
     return consent.asked is not None
 
 

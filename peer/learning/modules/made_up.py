@@ -49,7 +49,7 @@ def made_up_batch(fields: Sequence[Field], input: MadeUpInput, number: int) -> d
 def _whole_numbers(draws: np.ndarray[Any, Any], below: int) -> np.ndarray[Any, Any]:
     """Return numbers that can pass for lengths, tokens, masks or pixels."""
     if draws.ndim == 1:  # torch packs sequences only if their lengths are positive, and fall
-        return np.minimum([3, 1], below - 1)
+        return np.array([min(3, below - 1), min(1, below - 1)])
     numbers = (draws * below).astype(np.int64)
     numbers[:, 0] = below - 1  # no mask hides a whole sample
     numbers[-1, max(1, 3 * draws.shape[1] // 4) :] = 0  # the last sample ends in padding
@@ -84,4 +84,5 @@ def made_up_weights(manifest: Manifest, initial: Vector) -> Vector:
 def jiggled(model: Vector) -> Vector:
     """Return weights [e] that differ from `model` [e] by some ten times their rounding."""
     factors = 1 + 1e-6 * np.random.RandomState(0).choice([-1, 1], 4099)
-    return model * np.resize(factors.astype(np.float32), model.shape)
+    nearby: Vector = model * np.resize(factors.astype(np.float32), model.shape)
+    return nearby

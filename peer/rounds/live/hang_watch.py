@@ -42,6 +42,7 @@ class HangWatch:
         has_begun = threading.Event()
         busy = 0.0
         has_told = False
+        timer: asyncio.TimerHandle
 
         def marked() -> Any:
             has_begun.set()

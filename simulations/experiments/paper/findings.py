@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from matplotlib.figure import Figure
 from rich.table import Table
 
+from peer.text.figures import Figure
 from simulations.experiments.paper.claims import reading
 from simulations.experiments.paper.separation import separation, separation_rows, separation_table
 from simulations.experiments.paper.tables import OURS, PaperTable

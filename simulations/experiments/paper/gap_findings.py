@@ -11,10 +11,10 @@ from typing import NamedTuple
 
 import numpy as np
 from matplotlib.axes import Axes
-from matplotlib.figure import Figure
 from rich.table import Table
 
 from peer.metrics.formatting import CLUSTER_COLOURS
+from peer.text.figures import Figure
 from simulations.experiments.paper.claims import how_often
 from simulations.experiments.paper.findings import CSV, Findings
 from simulations.experiments.paper.gap import GRADIENTS, UPDATES, Gap

@@ -18,7 +18,7 @@ from simulations.experiments.topology.trial import Trial, by_setting
 from simulations.reports import topology_text
 
 if TYPE_CHECKING:
-    from matplotlib.figure import Figure
+    from peer.text.figures import Figure
 
 _TEXT_COLUMNS = 2
 

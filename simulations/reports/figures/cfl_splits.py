@@ -12,14 +12,13 @@ from typing import Any
 
 import numpy as np
 from matplotlib.axes import Axes
-from matplotlib.figure import Figure
 from matplotlib.lines import Line2D
 
 from peer.metrics.headline import ACCURACY, Headline, headline_of
 from peer.metrics.rows import MetricRow
 from peer.plan import Plan
 from peer.plan.catalog import model_of
-from peer.text.figures import Formula
+from peer.text.figures import Figure, Formula
 from simulations.reports.curves import over_rounds_by_cluster
 from simulations.reports.figures.style import (
     FAINT,

@@ -11,7 +11,6 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 from matplotlib.axes import Axes
-from matplotlib.figure import Figure
 from matplotlib.image import AxesImage
 from matplotlib.patches import Rectangle
 from matplotlib.ticker import MaxNLocator
@@ -20,6 +19,7 @@ from peer.metrics.formatting import CLUSTER_COLOURS, human_bytes
 from peer.metrics.headline import Headline, headline_of
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.plan import Plan
+from peer.text.figures import Figure
 from simulations.reports.curves import (
     Curve,
     Measure,

@@ -13,11 +13,11 @@ from typing import Any
 import matplotlib as mpl
 import numpy as np
 from matplotlib.axes import Axes
-from matplotlib.figure import Figure
 from matplotlib.ticker import MaxNLocator
 
 from peer.metrics.formatting import CLUSTER_COLOURS, human_bytes
 from peer.metrics.headline import Headline, common_headline
+from peer.text.figures import Figure
 from simulations.reports.collection import Collection, Group, Run, setting_name
 from simulations.reports.curves import Band, Curve, Measure, band, has_time, over_rounds
 from simulations.reports.figures.bags import draw_theory, theory_mark

@@ -11,11 +11,11 @@ from collections.abc import Sequence
 import networkx as nx
 import numpy as np
 from matplotlib.axes import Axes
-from matplotlib.figure import Figure
 from matplotlib.lines import Line2D
 from matplotlib.ticker import MaxNLocator
 
 from peer.metrics.rows import MetricRow
+from peer.text.figures import Figure
 from simulations.reports.curves import start_of
 from simulations.reports.figures.events import draw_churn
 from simulations.reports.figures.style import (

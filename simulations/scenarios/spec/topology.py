@@ -243,7 +243,7 @@ class GraphML(Shape):
 
     def edges_of(self, n: int, seed: int) -> nx.Graph[int]:  # noqa: ARG002
         """With its directions, its edges' `Quality` and its vertices' clusters."""
-        return _of_file(self.file, n, read_graphml)
+        return _of_file(self.file, n, partial(read_graphml, n=n))
 
 
 Fixed = (

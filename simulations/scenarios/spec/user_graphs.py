@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Hashable, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
+from xml.etree.ElementTree import ParseError, iterparse
 
 import networkx as nx
 from pydantic import ValidationError
@@ -12,6 +14,7 @@ from pydantic import ValidationError
 from peer.base.logs import warn_once
 from peer.errors import UserError
 from peer.plan.mistakes import cause_of
+from peer.plan.tables.common import MAX_PEERS
 from peer.plan.tables.partition import PartitionPlan
 from simulations.scenarios.spec.edge_lists import MAX_FILE
 from simulations.scenarios.spec.links import Quality
@@ -26,6 +29,8 @@ from simulations.scenarios.spec.mixing import (
 
 CLUSTER = "cluster"
 """The attribute of a node that is its true cluster."""
+_NODES_OF = {"node": ("id",), "edge": ("source", "target")}
+"""The attributes by which the elements of GraphML name nodes."""
 UNITS = (
     "an edge may have latency (seconds), bandwidth (Mbit/s), loss (a share up to 0.5) and a mixing "
     "weight"
@@ -137,14 +142,32 @@ def clusters_of(graph: nx.Graph[int], partition: PartitionPlan) -> list[int] | N
     return [names.index(str(label)) for label in labels]
 
 
-def read_graphml(file: Path) -> nx.Graph[Any]:
-    """Return the graph of a GraphML file. Raises UserError."""
+def read_graphml(file: Path, n: int = MAX_PEERS) -> nx.Graph[Any]:
+    """Return the graph of a GraphML file, which may have up to `n` nodes. Raises UserError."""
     _check_size(file)
+    _check_nodes(file, n)
     try:
         given: nx.Graph[Any] = nx.read_graphml(file)
     except Exception as error:  # the parser raises whatever its parts raise
         raise UserError(f"cannot read {file} as GraphML: {error}") from None
     return given
+
+
+def _check_nodes(file: Path, n: int) -> None:
+    """Stop at the first graph's first node too many: networkx would parse the whole file."""
+    nodes: set[str | None] = set()
+    depth = 0
+    # What cannot be parsed is left to networkx, which also opens compressed files.
+    with suppress(OSError, ParseError, LookupError, ValueError), file.open("rb") as content:
+        for event, element in iterparse(content, ("start", "end")):  # noqa: S314 - as networkx
+            tag = element.tag.rpartition("}")[2]
+            depth += 1 if event == "start" else -1
+            if event == "end" and (tag, depth) == ("graph", 1):
+                return
+            if event == "start" and depth == 3:
+                nodes.update(map(element.get, _NODES_OF.get(tag, ())))
+            if len(nodes) > n:
+                raise UserError(f"{file} has {n + 1} vertices or more for {n} peers")
 
 
 def _check_size(file: Path) -> None:

@@ -3,7 +3,9 @@
 import pytest
 
 from peer.base.files.spreadsheet import csv_text
+from peer.base.flower_app import _parsed
 from peer.data.loading.labels import is_comparison
+from peer.errors import UserError
 from simulations.scenarios.spec.toml_location import line_of
 
 LONG = 500_000
@@ -23,3 +25,9 @@ def test_a_label_of_digits_and_a_letter_is_no_comparison():
 @pytest.mark.parametrize("start", ["[" + " " * LONG, "1." * LONG], ids=["blanks", "dots"])
 def test_a_key_is_found_below_a_long_line(start):
     assert line_of(f"a = [\n{start}\n]\n[ plan ] # ours\nn . x = 1", ("plan", "n", "x")) == 5
+
+
+def test_a_long_word_in_the_config_of_a_flower_app():
+    with pytest.raises(UserError, match="cannot read"):
+        _parsed("a" * LONG, "run_config")
+    assert _parsed("a=" + "1," * LONG + "1", "run_config") == {"a": "1," * LONG + "1"}

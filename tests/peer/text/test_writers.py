@@ -48,12 +48,6 @@ EXCEPTIONS = {
     "peer/matching/indices.py": {"__repr__"},  # numbers
     "peer/network/security/identity.py": {"__repr__"},  # ids
 }
-WAITING = {
-    "bootstrap/cli/main.py",
-    "peer/cli/commands/observing.py",
-    "peer/cli/doctor.py",
-    "peer/views/status_text.py",
-}
 UNESCAPED = {"gain.style", "gain.own", "groups", "verdicts.drawing", "by_size"}
 """The values of templates that are markup, from files that use the guard."""
 
@@ -130,9 +124,7 @@ def sources(suffix):
 def test_no_writer_goes_past_the_guard():
     """To mend a failure, import the same name from peer.text. No exception is left unused."""
     found = {
-        name: bypasses(source)
-        for name, source in sources(".py")
-        if not name.startswith(GUARD) and name not in WAITING
+        name: bypasses(source) for name, source in sources(".py") if not name.startswith(GUARD)
     }
     assert {name: ways for name, ways in found.items() if ways} == EXCEPTIONS
 

@@ -200,3 +200,11 @@ def test_a_very_long_cell_is_read_as_any_other(tmp_path, unit):
 def test_thousands_of_leading_zeros_are_still_a_number(tmp_path):
     (tmp_path / "g").write_text("0 " + "0" * 5000 + "1\n")
     assert [*read_edge_list(tmp_path / "g", 2).edges] == [(0, 1)]
+
+
+@pytest.mark.parametrize("element", ['<node id="{}"/>', '<edge source="0" target="{}"/>'])
+def test_the_first_node_too_many_ends_the_reading_of_graphml(tmp_path, element):
+    text = "<graphml><graph>" + "".join(map(element.format, MANY))
+    (tmp_path / "g").write_bytes(text.encode() + UNREADABLE)
+    with pytest.raises(UserError, match="5 vertices or more for 4 peers"):
+        checked({"plan": {"n": 4}, "topology": {"kind": "graphml", "file": tmp_path / "g"}})
