@@ -12,7 +12,7 @@ from tests.support.simulator.events import Events
 from tests.support.simulator.promises import Promises, check
 from tests.support.simulator.story import OF_FLEETS, WITHOUT_FLEET, draw
 
-OF_BOARDS = (2000000, 2000006, 2000015, 2000034, 2000036)
+OF_BOARDS = (2000000, 2000006, 2000015, 2000034, 2000036, 3000013)
 """These have new code, caps, wrong clocks and clones."""
 SEEDS = [*WITHOUT_FLEET, *OF_FLEETS, *OF_BOARDS]
 

@@ -1,15 +1,19 @@
 """What happens to the boards of a fleet: new code, caps on bytes, wrong clocks and cloned cards."""
 
 import asyncio
+import math
 
+from peer.base.tasks import background
 from peer.errors import UserError
 from tests.support.simulator.status import COPIED, LAG
 from tests.support.simulator.story import FOR_GOOD, NODE
 
 CAP = 100_000
 """Bytes a day: the least that a device takes."""
-OVER_CAP = 60_000
-"""Bytes that are under way at the cap, and those of the farewell."""
+UNDER_WAY = 30_000
+"""Bytes that reach a host after its program has ended, and that it therefore cannot count."""
+GOODBYE = 10
+"""Seconds for which a device at its cap may still say goodbye, as the manual allows."""
 DAYS_OFF = 3 * 86_400
 _AT_CAP = "this device is offline until"
 _TO_THE_1970S = -1_800_000_000
@@ -70,16 +74,16 @@ class DeviceEvents:
         await site.stop()
         self.world.note(f"{site} gets a cap of {CAP} bytes")
         self.capped.add(site.name)
-        most = site.host.moved + CAP + OVER_CAP
-        site.settings["daily_bytes"] = CAP
-        site.start()
-        await asyncio.sleep(event.seconds)
-        del site.settings["daily_bytes"]
-        await (site.kill() if event.detail % 2 else site.stop())
-        warnings = len(site.logged(_AT_CAP))
-        site.start()
-        await asyncio.sleep(LAG)
-        assert site.host.moved <= most, f"{site} has gone {site.host.moved - most} over its cap"
+        async with background() as start:
+            start(self._check_silence_at_cap(site), "cap")
+            site.settings["daily_bytes"] = CAP
+            site.start()
+            await asyncio.sleep(event.seconds)
+            del site.settings["daily_bytes"]
+            await (site.kill() if event.detail % 2 else site.stop())
+            warnings = len(site.logged(_AT_CAP))
+            site.start()
+            await asyncio.sleep(LAG)
         is_at_cap = len(site.logged(_AT_CAP)) > warnings
         if is_at_cap and site.host.clock != _TO_THE_1970S and event.detail % 3:
             await self._boot_days_later(site)
@@ -89,6 +93,15 @@ class DeviceEvents:
         self.capped.remove(site.name)
         if site.error is None:
             self._start_after_kill(site)  # the node may have missed its farewell
+
+    async def _check_silence_at_cap(self, site):
+        """Fail if the host goes on moving bytes after its cap and the time for a goodbye."""
+        at_cap = site.host.moved + CAP + UNDER_WAY
+        await self.world.until(lambda: site.host.moved > at_cap, math.inf)
+        await asyncio.sleep(GOODBYE)
+        most = site.host.moved + UNDER_WAY // 3
+        await self.world.until(lambda: site.host.moved > most, math.inf)
+        raise AssertionError(f"{site} goes on sending beyond its cap")
 
     async def _boot_days_later(self, site):
         """To the board, it is all the same whether the days have passed for the others, too."""
