@@ -7,12 +7,13 @@ of the user's enters them. `peer.learning.modules.probing` computes them.
 from __future__ import annotations
 
 import math
-from typing import Annotated, Final
+from typing import Annotated, Final, Self
 
-from pydantic import BaseModel, ConfigDict, Field, field_validator
+from pydantic import BaseModel, ConfigDict, Field, model_validator
 
-MOST_VALUES: Final = 1 << 24
-"""Values of one made-up sample. An export may come from anybody, and names the shapes."""
+MOST_VALUES: Final = 1 << 25
+"""Values of one made-up batch. An export may come from anybody, and names the shapes."""
+MOST_ROWS: Final = 256
 
 _Finite = Annotated[float, Field(allow_inf_nan=False)]
 _Shape = Annotated[tuple[Annotated[int, Field(ge=1, le=MOST_VALUES)], ...], Field(max_length=8)]
@@ -37,17 +38,23 @@ class Answer(_Record):
 
 
 class MadeUpInput(_Record):
-    """The `shapes` of a sample's inputs, and the number that its whole numbers stay `below`."""
+    """Batches of so many `rows`, with the `shapes` of a sample's inputs, and for each input the
+    number that it stays `below` if it has whole numbers."""
 
+    rows: Annotated[int, Field(ge=2, le=MOST_ROWS)]
     shapes: Annotated[tuple[_Shape, ...], Field(max_length=32)]
-    below: Annotated[int, Field(ge=1, le=256)]
+    below: Annotated[tuple[Annotated[int, Field(ge=1, lt=2**63)], ...], Field(max_length=32)]
 
-    @field_validator("shapes")
-    @classmethod
-    def _check_size(cls, shapes: tuple[_Shape, ...]) -> tuple[_Shape, ...]:
-        if sum(map(math.prod, shapes)) > MOST_VALUES:
-            raise ValueError(f"a made-up sample has at most {MOST_VALUES:,} values")
-        return shapes
+    @property
+    def values(self) -> int:
+        """The number of values of one sample."""
+        return sum(map(math.prod, self.shapes))
+
+    @model_validator(mode="after")
+    def _check_size(self) -> Self:
+        if self.rows * self.values > MOST_VALUES:
+            raise ValueError(f"a made-up batch has at most {MOST_VALUES:,} values")
+        return self
 
 
 class CodeProbe(_Record):

@@ -13,6 +13,8 @@ from torch.nn import functional
 from torch.nn.utils.rnn import pad_sequence
 from torch.utils import data as td
 
+from tests.own_code.made_up import is_probed
+
 SITES = ("north", "south")
 SHAPES = ((7,), (3, 6), (5, 5, 3), (1, 4, 4), (6, 2, 1), None, None)
 """None stands for sequences of several lengths."""
@@ -249,7 +251,8 @@ class _Net(nn.Module):
         TRAINED_ON.append((self, t, batch))
 
     def forward(self, x, extra=None):
-        SEEN.append((x.clone(), extra, self.training))
+        if self.training or not is_probed():
+            SEEN.append((x.clone(), extra, self.training))
         values = x.flatten(1).float() / 50 - 1
         lengths = torch.zeros(len(x)) if extra is None else extra / 10
         features = torch.column_stack([values[:, :5], values.mean(1), lengths])

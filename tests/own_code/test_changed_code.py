@@ -180,6 +180,49 @@ def test_sites_with_texts_of_other_lengths_have_one_probe_of_their_code(tmp_path
         load_model(results[0].state, model=partial(recurrent, reads_padding=True))
 
 
+def gauge(*, centre=1013, scale=10, most=None):
+    def forward(first, last, x):
+        x = (x.flatten(1) - centre) / scale
+        return last(first(x if most is None else x.clamp(-most, most)).tanh())
+
+    return Calls(forward, nn.Linear(6, 8), nn.Linear(8, 3))
+
+
+@pytest.mark.parametrize("most", [None, 5])
+@pytest.mark.parametrize(("centre", "scale"), [(1013, 10), (101_325, 900), (-70, 4), (0, 1e-3)])
+def test_a_module_that_scales_raw_readings_is_probed_near_them(tmp_path, centre, scale, most):
+    def readings(count):
+        x, y = clouds(count)
+        return x * scale + centre, y
+
+    trained = partial(gauge, centre=centre, scale=scale, most=most)
+    export = tmp_path / "model.safetensors"
+    federated(loaders(readings), trained, rounds=2).models["north"].export(export)
+    load_model(export, model=trained)
+    for edit in ({"centre": centre - scale}, {"scale": 2 * scale}):
+        with pytest.raises(UserError, match=OTHER_CODE):
+            load_model(export, model=partial(trained, **edit))
+
+
+def bag_of_words(keeps=lambda tokens: tokens >= 0):
+    def forward(embedding, last, tokens):
+        return last((embedding(tokens) * keeps(tokens)[..., None]).mean(1))
+
+    return Calls(forward, nn.Embedding(1000, 4), nn.Linear(4, 3))
+
+
+def test_the_whole_vocabulary_is_probed(tmp_path):
+    def words(count):
+        tokens = torch.randint(1000, (count, 5))
+        return tokens, tokens[:, 0] % 3
+
+    export = tmp_path / "model.safetensors"
+    federated(loaders(words), bag_of_words, rounds=1).models["north"].export(export)
+    for keeps in (lambda x: x != 0, lambda x: x != 1, lambda x: x != 999, lambda x: x < 500):
+        with pytest.raises(UserError, match=OTHER_CODE):
+            load_model(export, model=partial(bag_of_words, keeps))
+
+
 def test_personal_layers_are_probed_with_the_shared_ones(tmp_path):
     state = run_on(tmp_path, loaders(clouds), Signals, personal=["head"])[0].state
     load_model(state, model=Signals).export(tmp_path / "model.safetensors")

@@ -1,6 +1,6 @@
 """The two promises to a user's PyTorch code, on drawn data, modules, tasks and steps.
 
-1. `forward` gets what the user's data give.
+1. `forward` gets what the user's data give, and in evaluation also the probe of its code.
 2. `network()` has, on the user's test loader, the score that is reported for it.
 """
 

@@ -12,47 +12,63 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 import numpy as np
+import numpy.typing as npt
 import torch
 
 from peer.base.code_probe import MadeUpInput
 from peer.data.dataset.fields import Field
 from peer.learning.learner import Manifest, Vector
 
-RANGES: Final = ((-2.0, 2.0), (0.0, 1.0), (0.0, 200.0))
-"""The floats of each batch. Nothing tells the scale of the real inputs, and a change such as a new
-clipping shows only at one."""
-ROWS: Final = 2
-"""Samples of a batch. A module may squeeze away the axis of a single one."""
+_SWEEPS: Final = ((1e-4, 1.0), (1.0, 1e2), (1e2, 1e4), (1e4, 1e6), (-1.0, -1e3))
+"""From its first row to its last, a batch's floats go through one of these ranges. Nothing tells
+the scale of the real inputs, and far from it a module may give the same whatever its code is."""
+BATCHES: Final = 1 + len(_SWEEPS)
 _SENTENCES: Final = ("a made up text", "and this is another, longer one")
+_Array = npt.NDArray[Any]
+
+
+def has_whole_numbers(field: Field) -> bool:
+    """Tell whether an input has whole numbers whose range nothing but the module knows."""
+    return "int" in field.dtype and field.name != "attention_mask"
 
 
 def made_up_batch(fields: Sequence[Field], input: MadeUpInput, number: int) -> dict[str, Any]:
-    """Return the inputs [ROWS, *shape] of the batch with a `number` in `RANGES`, by name."""
+    """Return the inputs [rows, *shape] of the batch with a `number` below `BATCHES`, by name."""
     batch: dict[str, Any] = {}
-    for place, (field, shape) in enumerate(zip(fields, input.shapes, strict=True)):
+    parts = zip(fields, input.shapes, input.below, strict=True)
+    for place, (field, shape, below) in enumerate(parts):
         if field.dtype == "object":
-            batch[field.name] = list(_SENTENCES)
+            batch[field.name] = [_SENTENCES[row % 2] for row in range(input.rows)]
             continue
         dtype = getattr(torch, field.dtype)
-        draws = np.random.RandomState([number, place]).random_sample((ROWS, *shape))
+        generator = np.random.RandomState([number, place])
         if dtype.is_floating_point or dtype.is_complex:
-            low, high = RANGES[number]
-            values = low + (high - low) * draws
-        elif dtype == torch.bool or field.name == "attention_mask":
-            values = _whole_numbers(draws, 2)
+            values = _floats(generator.random_sample((input.rows, *shape)), number)
         else:
-            values = _whole_numbers(draws, input.below)
+            values = _whole_numbers(generator, (input.rows, *shape), below)
         batch[field.name] = torch.from_numpy(values).to(dtype)
     return batch
 
 
-def _whole_numbers(draws: np.ndarray[Any, Any], below: int) -> np.ndarray[Any, Any]:
+def _floats(draws: _Array, number: int) -> _Array:
+    """Return standardised numbers for the first batch, and else a sweep, of draws from 0 to 1."""
+    if not number:
+        return 4 * draws - 2
+    first, last = _SWEEPS[number - 1]
+    rows = np.arange(len(draws)).reshape(-1, *[1] * (draws.ndim - 1))
+    return np.asarray(first * (last / first) ** ((rows + draws) / len(draws)))
+
+
+def _whole_numbers(generator: np.random.RandomState, shape: tuple[int, ...], below: int) -> _Array:
     """Return numbers that can pass for lengths, tokens, masks or pixels."""
-    if draws.ndim == 1:  # torch packs sequences only if their lengths are positive, and fall
-        return np.array([min(3, below - 1), min(1, below - 1)])
-    numbers = (draws * below).astype(np.int64)
+    if len(shape) == 1:  # torch packs sequences only if their lengths are positive, and fall
+        return np.linspace(3, 1, shape[0]).round().astype(np.int64).clip(max=below - 1)
+    numbers = (generator.random_sample(shape) * below).astype(np.int64)
+    # The special tokens of a vocabulary, such as its padding, are among its first or its last.
+    special = ((generator.random_sample(shape) * 12).astype(np.int64) - 4) % below
+    numbers = np.where(generator.random_sample(shape) < 0.3, special, numbers)
     numbers[:, 0] = below - 1  # no mask hides a whole sample
-    numbers[-1, max(1, 3 * draws.shape[1] // 4) :] = 0  # the last sample ends in padding
+    numbers[-1, max(1, 3 * shape[1] // 4) :] = 0  # the last sample ends in padding
     return numbers
 
 

@@ -6,9 +6,9 @@ gives the module its weights again.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import numpy as np
 import numpy.typing as npt
@@ -16,7 +16,7 @@ import torch
 from pydantic import ValidationError
 from torch import nn
 
-from peer.base.code_probe import Answer, CodeProbe, MadeUpInput
+from peer.base.code_probe import MOST_ROWS, Answer, CodeProbe, MadeUpInput
 from peer.base.user_code import user_code_errors
 from peer.compute.seeding import seeded
 from peer.data.dataset.card import ModelCard
@@ -25,13 +25,21 @@ from peer.data.sources.own_module.batches import tensors_in
 from peer.errors import UserError
 from peer.learning.learner import Vector
 from peer.learning.modules.calling import Batch
-from peer.learning.modules.made_up import RANGES, ROWS, jiggled, made_up_batch, made_up_weights
+from peer.learning.modules.made_up import (
+    BATCHES,
+    has_whole_numbers,
+    jiggled,
+    made_up_batch,
+    made_up_weights,
+)
 from peer.learning.modules.untouched import copied, traceless
 from peer.learning.training.torch_learner import TorchLearner
 from peer.plan.digests import digest_of
 
-_BOUNDS: Final = (256, 32, 8, 2, 1)
-"""Whole numbers stay below the first of these that the module takes. No card has a vocabulary."""
+_BOUNDS: Final = (256, 32, 8)
+"""Whole numbers stay below the largest of these and of the module's vocabularies that it takes."""
+_WORK: Final = 1 << 30
+"""[choice] The most rows times values times weights of a batch with more than two rows."""
 _LENGTHS: Final = (32, 256)
 """An axis of any length gets the first of these that the module takes, at all members alike."""
 _SUMS: Final = 4
@@ -48,6 +56,7 @@ class Prober:
     def __init__(self, learner: TorchLearner, card: ModelCard) -> None:
         self._learner = learner
         self._is_ragged = card.calling is not None and card.calling.is_ragged
+        self._is_batch_first = card.calling is None or card.calling.is_batch_first
         self._has_fields = bool(card.fields)
         only_input = Field("0", card.schema.shape, "int32" if card.schema.text else "float32")
         self._fields = card.fields or (only_input,)
@@ -60,17 +69,17 @@ class Prober:
         """Return the probe of `model` [e]; None if the module takes no made-up input."""
         module = self._module(model)
         shapes = tuple(field.shape for field in self._fields)
-        for below in _BOUNDS:
-            try:
-                input = MadeUpInput(shapes=shapes, below=below)
-            except ValidationError:  # too many inputs, or too large ones
-                return None
-            if self._takes(module, input):
-                break
-        else:
+        # A module may squeeze away the axis of a single row.
+        simplest = ({"rows": 2, "shapes": shapes, "below": (own,) * len(shapes)} for own in (2, 1))
+        if (input := self._first_taken(module, simplest)) is None:
             return None
         if self._is_ragged:
             input = self._with_common_lengths(module, input)
+        input = self._with_all_numbers(module, input)
+        if self._is_batch_first:
+            weights = sum(tensor.numel() for tensor in module.parameters())
+            rows = min(MOST_ROWS, _WORK // (input.values * weights))
+            input = self._first_taken(module, [dict(input) | {"rows": rows}]) or input
         return self.probe(model, input)
 
     def probe(self, model: Vector, input: MadeUpInput) -> CodeProbe:
@@ -87,39 +96,64 @@ class Prober:
         # A GPU may compute in fewer bits, and a token that is too large would end its use.
         return module if next(module.parameters()).is_cpu else copied(module).cpu()
 
-    def _takes(self, module: nn.Module, input: MadeUpInput) -> bool:
-        return any(outputs is not None for outputs in self._outputs(module, input))
+    def _first_taken(
+        self, module: nn.Module, candidates: Iterable[dict[str, Any]]
+    ) -> MadeUpInput | None:
+        """Return the first input within the limits of which the module takes a batch."""
+        for fields in candidates:
+            with suppress(ValidationError):
+                input = MadeUpInput(**fields)
+                if any(outputs is not None for outputs in self._outputs(module, input)):
+                    return input
+        return None
 
     def _with_common_lengths(self, module: nn.Module, input: MadeUpInput) -> MadeUpInput:
         """Return the input without the lengths that it has from this site's largest sample."""
         for axis in range(max(map(len, input.shapes))):
-            for length in _LENGTHS:
-                shapes = tuple(
-                    (*shape[:axis], length, *shape[axis + 1 :]) if axis < len(shape) else shape
-                    for shape in input.shapes
-                )
-                with suppress(ValidationError):
-                    if self._takes(module, other := MadeUpInput(shapes=shapes, below=input.below)):
-                        input = other
-                        break
+            candidates = [
+                dict(input) | {"shapes": tuple(_with(own, axis, length) for own in input.shapes)}
+                for length in _LENGTHS
+            ]
+            input = self._first_taken(module, candidates) or input
+        return input
+
+    def _with_all_numbers(self, module: nn.Module, input: MadeUpInput) -> MadeUpInput:
+        """Return the input with as wide a range of whole numbers as the module takes."""
+        tables = (part for part in module.modules() if hasattr(part, "num_embeddings"))
+        bounds = sorted({*_BOUNDS, *(int(cast(Any, own).num_embeddings) for own in tables)})
+        for place, field in enumerate(self._fields):
+            if has_whole_numbers(field):
+                largest = np.iinfo(field.dtype).max
+                candidates = [
+                    dict(input) | {"below": _with(input.below, place, bound)}
+                    for bound in reversed(bounds)
+                    if bound - 1 <= largest
+                ]
+                input = self._first_taken(module, candidates) or input
         return input
 
     def _outputs(self, module: nn.Module, input: MadeUpInput) -> Iterator[torch.Tensor | None]:
         """Yield all outputs of each batch as one row; None if the module fails on that batch."""
-        for number in range(len(RANGES)):
+        for number in range(BATCHES):
             try:
                 with user_code_errors("the module takes no made-up input"):
-                    outputs = self._apply(module, made_up_batch(self._fields, input, number))
+                    outputs = self._apply(module, input, number)
             except UserError:
                 yield None
             else:
                 yield outputs
 
-    def _apply(self, module: nn.Module, inputs: dict[str, Any]) -> torch.Tensor:
-        given = Batch(inputs, ROWS) if self._has_fields else inputs["0"]
+    def _apply(self, module: nn.Module, input: MadeUpInput, number: int) -> torch.Tensor:
+        inputs = made_up_batch(self._fields, input, number)
+        given = Batch(inputs, input.rows) if self._has_fields else inputs["0"]
         with seeded(0), traceless(module), torch.no_grad():
             output = self._learner.caller.raw(module, given)
             return torch.cat([tensor.flatten() for tensor in tensors_in(output)])
+
+
+def _with(numbers: tuple[int, ...], place: int, number: int) -> tuple[int, ...]:
+    """Return the numbers with another one at a place, if they have that place."""
+    return tuple(number if at == place else own for at, own in enumerate(numbers))
 
 
 def _answer(outputs: torch.Tensor | None, nearby: torch.Tensor | None) -> Answer | None:
