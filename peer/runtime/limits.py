@@ -40,6 +40,11 @@ class DeviceLimits(Limits):
     federation: Path | None = None
     mqtt_ca: Path | None = None
 
+    def _in_words(self, name: str) -> str:
+        if name == "listen" and self.listen is not None:
+            return f"the host of {flag(name, self.listen.removesuffix(':0'))}"
+        return super()._in_words(name)
+
 
 def with_kept_limits(settings: PeerSettings) -> PeerSettings:
     """Return the settings with the limits that their state keeps, where they give none.

@@ -75,8 +75,13 @@ class Limits(Checksummed):
             if value is not None and getattr(self, name) is None:
                 log.warning("%s is lifted", flag(name, value))
 
+    def _in_words(self, name: str) -> str:
+        return flag(name, getattr(self, name))
+
     def tell_of(self, names: Collection[str]) -> None:
         """Log that a start has taken these options from its state, as far as they are set."""
-        taken = [flag(name, value) for name, value in self if name in names and value is not None]
+        taken = [
+            self._in_words(name) for name, value in self if name in names and value is not None
+        ]
         if taken:
             log.info("the state keeps these limits of an earlier start: %s", ", ".join(taken))

@@ -91,6 +91,10 @@ def parse_toml(text: str) -> dict[str, Any]:
         table = tomllib.loads(text)
     except RecursionError:
         raise ValueError(_TOO_DEEP) from None
+    except tomllib.TOMLDecodeError:
+        raise
+    except ValueError:  # Python's own words advise a call of sys
+        raise ValueError("a number has thousands of digits") from None
     check_depth(table)
     return table
 

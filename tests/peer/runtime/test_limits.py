@@ -75,7 +75,10 @@ def test_a_limit_is_kept_until_it_is_lifted(tmp_path, monkeypatch, caplog, sourc
     assert "keeps these limits" not in caplog.text
     for _ in range(2):
         assert getattr(start(tmp_path, **needs), name) == kept
-    assert f"of an earlier start: --{name.replace('_', '-')} {kept}" in caplog.text
+    said = f"--{name.replace('_', '-')} {kept}"
+    if name == "listen":  # its port is kept with the admission
+        said = f"the host of {said.removesuffix(':0')}\n"
+    assert f"of an earlier start: {said}" in caplog.text
     if lift is not None:
         assert getattr(give(lift), name) in (None, lift)
         assert "is lifted" in caplog.text
