@@ -19,14 +19,8 @@ from peer.errors import StateError, UserError
 from peer.metrics.headline import headline_of
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.storage import run_directory as run
-from peer.storage.checkpoint import (
-    CHECKPOINTS,
-    USABLE,
-    Header,
-    header_of,
-    usable_checkpoint,
-    usable_file,
-)
+from peer.storage.checkpoint import USABLE, Header, header_of, usable_checkpoint, usable_file
+from peer.storage.module_files import Layout
 from peer.storage.originals import copy_whole
 from peer.storage.remembered import REMEMBERED
 from peer.storage.state import CARD_COPY, MODEL_CARD, NOTES, SIDES
@@ -51,7 +45,7 @@ class _Pin(Checksummed):
 class KeptModel(NamedTuple):
     """What an owner chooses a model by. `time` is in Unix seconds, and `score` is the plan's
     `metric` on the test samples of that time. These are None if it is damaged. It
-    `has_other_code` if the device has since trained with code that computes other outputs."""
+    `has_other_code` if the device last started with code that computes other outputs."""
 
     number: int
     generation: int | None = None
@@ -194,10 +188,9 @@ def describe_model(folder: Path) -> KeptModel:
 
 
 def _has_other_code(kept: Header, state: Path) -> bool:
-    """Tell whether a kept model's code is not that of the state's last round. It imports none."""
-    headers = filter(None, map(header_of, state.glob(CHECKPOINTS)))
-    newest = max(headers, key=lambda header: header.t, default=None)
-    if newest is None or newest.probes is None or kept.probes is None:
+    """Tell whether a kept model's code is not that of the device's last start. It imports none."""
+    layout = Layout.stored(state)
+    if layout is None or layout.code is None or kept.probes is None:
         return False
-    last, own = newest.probes.of_code, kept.probes.of_code
-    return own.layout != last.layout or own.differs_from(last)
+    own = kept.probes.of_code
+    return own.layout != layout.code.layout or own.differs_from(layout.code)

@@ -31,10 +31,12 @@ CODE_AT_UPGRADE: Final = "code-at-upgrade.json"
 
 
 class Layout(Checksummed):
-    """The name of the `module` that a state learns, and the `manifest` of its checkpoints."""
+    """The name of the `module` that a state learns, the `manifest` of its checkpoints, and the
+    probe of the `code` that it last took part with."""
 
     module: str
     manifest: Manifest
+    code: CodeProbe | None = None
 
     @classmethod
     def stored(cls, state: Path) -> Layout | None:

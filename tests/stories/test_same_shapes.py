@@ -74,7 +74,7 @@ async def test_a_restart_a_server_and_a_pin_keep_code_and_weights_together(tmp_p
 
         listed = json.loads(peer(f"rollback --state {a.state} --json"))["models"]
         assert [model.get("has_other_code") for model in (listed[0], listed[-1])] == [True, None]
-        assert "with earlier code" in peer(f"rollback --state {a.state}")
+        assert "with other code" in peer(f"rollback --state {a.state}")
         pin_model(a.state, listed[0]["number"])
         with pytest.raises(UserError, match=OTHER_CODE):
             a.load_model()
@@ -91,8 +91,11 @@ async def test_the_old_code_brings_its_model_back(tmp_path):
         await restart(a, is_mirrored=True)
         await world.until(lambda: a.logged("the module's code has changed"))
         assert a.load_model().is_made_alone
+        listed = peer(f"rollback --state {a.state}")
+        assert ("with other code" in listed, "A stand-in" in listed) == (True, True)
         await restart(a, is_mirrored=False)
         await world.wait(20)
+        assert "with other code" not in peer(f"rollback --state {a.state}")
         np.testing.assert_equal(a.load_model().arrays, before)
 
 

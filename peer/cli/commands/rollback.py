@@ -36,6 +36,7 @@ def rollback(
     Predictions, exports and reports use a pinned model until you lift the pin. The peer may be
     running, and goes on learning.
     """
+    from peer.storage.generations import stand_in
     from peer.storage.kept_models import describe_model, kept_models, lift_pin, pin_model
     from peer.storage.state import IDENTITY
 
@@ -62,6 +63,8 @@ def rollback(
         print("\n".join(map(_line, models)), end="\n\n")
     if (pinned := _pinned_number(path)) is not None:
         print(f"Model {pinned} is pinned. To use the newest one again, add --lift.")
+    elif models and stand_in(path) is not None:
+        print("A stand-in for the new code is in use. To pin a model instead, add its number.")
     elif models:
         print("No model is pinned, so the newest one is in use. To pin one, add its number.")
     else:
@@ -106,5 +109,5 @@ def _line(model: KeptModel) -> str:
     made = time.strftime("%Y-%m-%d %H:%M", time.localtime(model.time))
     score = headline_named(model.metric).text(model.score)
     if model.has_other_code:
-        score += ", with earlier code"
+        score += ", with other code"
     return f"{model.number:5}  {model.generation:10}  {model.round:5}  {made}  {score}"

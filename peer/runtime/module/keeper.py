@@ -167,7 +167,7 @@ class ModuleKeeper:
         personal = learner.manifest.personal
         self._condition.module = name = new_code.module_name(card, personal)
         new_code.check_module(self._plan, card, personal, name)
-        Layout(module=name, manifest=learner.manifest).keep(self._state)
+        Layout(module=name, manifest=learner.manifest, code=self.probes.of_code).keep(self._state)
 
     def resumed(self, checkpoint: Checkpoint) -> Checkpoint:
         """Return what the accepted module can go on from, of the state's checkpoint."""
