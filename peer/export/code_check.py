@@ -58,10 +58,11 @@ def check_same_code(stored: CodeProbe, present: CodeProbe | None, source: Path |
     hint = "use the code that it was trained with"
     if isinstance(source, Path) and source.is_dir():
         hint += "; or lift any pin, and start the peer and any server again with the new code"
+    evidence = "gives other outputs for the same input and weights"
+    if not any(present.answers):
+        evidence = "raises an error for made-up inputs that the other took, so it cannot be checked"
     raise OtherCodeError(
-        f"the model of {source} was trained with other code: this module gives other outputs for "
-        "the same input and weights",
-        hint,
+        f"the model of {source} was trained with other code: this module {evidence}", hint
     )
 
 

@@ -114,6 +114,11 @@ def test_code_that_computes_the_same_loads(stores, store, edit):
     np.testing.assert_allclose(edited.scores(x), expected, atol=1e-5)
 
 
+def test_code_that_takes_no_made_up_input_any_more_is_refused_for_that(stores):
+    with pytest.raises(UserError, match="raises an error for made-up inputs"):
+        load_model(stores["export"], model=partial(Signals, **CHANGED["failing"]))
+
+
 def test_a_pickle_is_refused_after_an_edit(stores, monkeypatch):
     stored = pickle.dumps(load_model(stores["state"]))
     assert pickle.loads(stored).checkpoint.t == 3
@@ -160,9 +165,10 @@ def texts(count, longest=12):
     return [(own, int(own[-1]) % 3) for own in tokens]
 
 
-def recurrent(*, reads_padding=False):
+def recurrent(*, reads_padding=False, longest=None):
     def forward(embedding, cell, last, tokens, lengths):
         steps = embedding(tokens)
+        lengths = lengths if longest is None else lengths.clamp(max=longest)
         if not reads_padding:
             steps = pack_padded_sequence(steps, lengths, batch_first=True)
         return last(cell(steps)[1][0])
@@ -176,8 +182,9 @@ def test_sites_with_texts_of_other_lengths_have_one_probe_of_their_code(tmp_path
     first, second = (usable_checkpoint(result.state).probes.of_code for result in results)
     assert first == second
     load_model(results[0].state, model=recurrent)
-    with pytest.raises(UserError, match=OTHER_CODE):
-        load_model(results[0].state, model=partial(recurrent, reads_padding=True))
+    for edit in ({"reads_padding": True}, {"longest": 10}):
+        with pytest.raises(UserError, match=OTHER_CODE):
+            load_model(results[0].state, model=partial(recurrent, **edit))
 
 
 def gauge(*, centre=1013, scale=10, most=None):
@@ -202,6 +209,28 @@ def test_a_module_that_scales_raw_readings_is_probed_near_them(tmp_path, centre,
     for edit in ({"centre": centre - scale}, {"scale": 2 * scale}):
         with pytest.raises(UserError, match=OTHER_CODE):
             load_model(export, model=partial(trained, **edit))
+
+
+def test_one_channel_is_probed_beside_others_of_another_unit(tmp_path):
+    centres = torch.tensor([101_325, 20, 50, 3.3, 0, 0])
+    scales = torch.tensor([900, 5, 15, 0.1, 1, 1])
+
+    def readings(count):
+        x, y = clouds(count, shape=(6,))
+        return x * scales + centres, y
+
+    def station(most_humid=np.inf):
+        def forward(first, last, x):
+            x = torch.column_stack([x[:, :2], x[:, 2].clamp(max=most_humid), x[:, 3:]])
+            return last(first((x - centres) / scales).tanh())
+
+        return Calls(forward, nn.Linear(6, 8), nn.Linear(8, 3))
+
+    export = tmp_path / "model.safetensors"
+    federated(loaders(readings), station, rounds=2).models["north"].export(export)
+    load_model(export, model=station)
+    with pytest.raises(UserError, match=OTHER_CODE):
+        load_model(export, model=partial(station, 50))
 
 
 def bag_of_words(keeps=lambda tokens: tokens >= 0):
@@ -268,9 +297,10 @@ class Deep(nn.Module):
         self.attention = nn.TransformerEncoderLayer(32, 4, 64, batch_first=True)
         self.cell = nn.LSTM(32, 16, batch_first=True)
         self.last = nn.Linear(16, 3)
+        self.register_buffer("waves", torch.randn(24, 24), persistent=False)
 
     def forward(self, x):
-        steps = self.attention(self.convolutions(x).transpose(1, 2))
+        steps = self.attention(self.convolutions((x @ self.waves).cos()).transpose(1, 2))
         return self.last(self.cell(steps)[0].mean(1))
 
 
@@ -279,19 +309,21 @@ def test_the_rounding_of_another_processor_is_no_other_code(tmp_path):
     sites = loaders(partial(clouds, shape=(2, 24)), train=40, test=20)
     finished, unfinished = (result.state for result in run_on(tmp_path, sites, Deep))
     (unfinished / "checkpoint-1.safetensors").unlink()
+    load_model(finished).export(export := tmp_path / "model.safetensors")
     plain = {
         "ATEN_CPU_CAPABILITY": "default",
         "ONEDNN_MAX_CPU_ISA": "SSE41",
         "MKL_ENABLE_INSTRUCTIONS": "SSE4_2",
     }
     program = (
-        "import panmesh, sys\nprint([panmesh.load_model(own).checkpoint.t for own in sys.argv[1:]])"
+        f"import panmesh, sys; from {__name__} import Deep\n"
+        "print([panmesh.load_model(own, model=Deep).checkpoint.t for own in sys.argv[1:]])"
     )
     done = subprocess.run(
-        [sys.executable, "-c", program, finished, unfinished],
+        [sys.executable, "-c", program, finished, unfinished, export],
         env=os.environ | plain,
         capture_output=True,
         text=True,
         check=False,
     )
-    assert done.stdout.strip() == "[3, 2]", done.stderr
+    assert done.stdout.strip() == "[3, 2, 3]", done.stderr

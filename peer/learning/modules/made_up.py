@@ -23,6 +23,9 @@ _SWEEPS: Final = ((1e-4, 1.0), (1.0, 1e2), (1e2, 1e4), (1e4, 1e6), (-1.0, -1e3))
 """From its first row to its last, a batch's floats go through one of these ranges. Nothing tells
 the scale of the real inputs, and far from it a module may give the same whatever its code is."""
 BATCHES: Final = 1 + len(_SWEEPS)
+MUTED_BATCHES: Final = (2, 3)
+"""These are given a second time, to `muted` weights."""
+_LONGEST: Final = 255
 _SENTENCES: Final = ("a made up text", "and this is another, longer one")
 _Array = npt.NDArray[Any]
 
@@ -32,7 +35,9 @@ def has_whole_numbers(field: Field) -> bool:
     return "int" in field.dtype and field.name != "attention_mask"
 
 
-def made_up_batch(fields: Sequence[Field], input: MadeUpInput, number: int) -> dict[str, Any]:
+def made_up_batch(
+    fields: Sequence[Field], input: MadeUpInput, number: int, *, is_jiggled: bool = False
+) -> dict[str, Any]:
     """Return the inputs [rows, *shape] of the batch with a `number` below `BATCHES`, by name."""
     batch: dict[str, Any] = {}
     parts = zip(fields, input.shapes, input.below, strict=True)
@@ -44,6 +49,7 @@ def made_up_batch(fields: Sequence[Field], input: MadeUpInput, number: int) -> d
         generator = np.random.RandomState([number, place])
         if dtype.is_floating_point or dtype.is_complex:
             values = _floats(generator.random_sample((input.rows, *shape)), number)
+            values = jiggled(values) if is_jiggled else values
         else:
             values = _whole_numbers(generator, (input.rows, *shape), below)
         batch[field.name] = torch.from_numpy(values).to(dtype)
@@ -62,7 +68,9 @@ def _floats(draws: _Array, number: int) -> _Array:
 def _whole_numbers(generator: np.random.RandomState, shape: tuple[int, ...], below: int) -> _Array:
     """Return numbers that can pass for lengths, tokens, masks or pixels."""
     if len(shape) == 1:  # torch packs sequences only if their lengths are positive, and fall
-        return np.linspace(3, 1, shape[0]).round().astype(np.int64).clip(max=below - 1)
+        longest = min(below - 1, _LONGEST)
+        lengths = np.ceil(generator.random_sample(shape) * longest).astype(np.int64)
+        return np.sort(lengths)[::-1].copy()
     numbers = (generator.random_sample(shape) * below).astype(np.int64)
     # The special tokens of a vocabulary, such as its padding, are among its first or its last.
     special = ((generator.random_sample(shape) * 12).astype(np.int64) - 4) % below
@@ -97,8 +105,15 @@ def made_up_weights(manifest: Manifest, initial: Vector) -> Vector:
     return vector
 
 
-def jiggled(model: Vector) -> Vector:
-    """Return weights [e] that differ from `model` [e] by some ten times their rounding."""
+def muted(manifest: Manifest, model: Vector) -> Vector:
+    """Return `model` [e] with a hundredth of its first tensor. Where inputs have several units, a
+    made-up one is far off in some, and would saturate the first layer for all the others."""
+    vector = model.copy()
+    vector[: manifest.entries[0].size] *= 0.01
+    return vector
+
+
+def jiggled(values: _Array) -> _Array:
+    """Return floats that differ from `values` by some ten times the rounding of float32."""
     factors = 1 + 1e-6 * np.random.RandomState(0).choice([-1, 1], 4099)
-    nearby: Vector = model * np.resize(factors.astype(np.float32), model.shape)
-    return nearby
+    return np.asarray(values * np.resize(factors.astype(values.dtype), values.shape))

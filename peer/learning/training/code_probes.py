@@ -6,7 +6,7 @@ gives the module its weights again.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Any, Final, cast
 
@@ -27,10 +27,12 @@ from peer.learning.learner import Vector
 from peer.learning.modules.calling import Batch
 from peer.learning.modules.made_up import (
     BATCHES,
+    MUTED_BATCHES,
     has_whole_numbers,
     jiggled,
     made_up_batch,
     made_up_weights,
+    muted,
 )
 from peer.learning.modules.untouched import copied, traceless
 from peer.learning.training.torch_learner import TorchLearner
@@ -44,7 +46,7 @@ _LENGTHS: Final = (32, 256)
 """An axis of any length gets the first of these that the module takes, at all members alike."""
 _SUMS: Final = 4
 _ROUNDING_FACTOR: Final = 50
-"""[choice] The tolerance is so many times what `jiggled` weights do to an answer."""
+"""[choice] The tolerance is so many times what `jiggled` weights and inputs do to an answer."""
 _LEAST_TOLERANCE: Final = 2e-5
 _LEAST_HALF_TOLERANCE: Final = 2e-2
 """These are shares of the largest output, in float32 and where a module computes in 16 bits."""
@@ -84,12 +86,20 @@ class Prober:
 
     def probe(self, model: Vector, input: MadeUpInput) -> CodeProbe:
         """Return the probe of `model` [e] for the `input` of an earlier one."""
-        outputs = list(self._outputs(self._module(model), input))
-        nearby = list(self._outputs(self._module(jiggled(model)), input))
         manifest = self._learner.manifest
         layout = {entry.name: entry.shape for entry in (*manifest.entries, *manifest.frozen)}
-        answers = tuple(map(_answer, outputs, nearby))
+        answers = self._answers(model, input, range(BATCHES))
+        answers += self._answers(muted(manifest, model), input, MUTED_BATCHES)
         return CodeProbe(input=input, layout=digest_of(layout), answers=answers)
+
+    def _answers(
+        self, model: Vector, input: MadeUpInput, batches: Sequence[int]
+    ) -> tuple[Answer | None, ...]:
+        module = self._module(model)
+        outputs = [self._outputs(module, input, number) for number in batches]
+        module = self._module(jiggled(model))
+        nearby = [self._outputs(module, input, number, is_jiggled=True) for number in batches]
+        return tuple(map(_answer, outputs, nearby))
 
     def _module(self, model: Vector) -> nn.Module:
         module = self._learner.module(model)
@@ -103,7 +113,7 @@ class Prober:
         for fields in candidates:
             with suppress(ValidationError):
                 input = MadeUpInput(**fields)
-                if any(outputs is not None for outputs in self._outputs(module, input)):
+                if any(self._outputs(module, input, own) is not None for own in range(BATCHES)):
                     return input
         return None
 
@@ -132,23 +142,17 @@ class Prober:
                 input = self._first_taken(module, candidates) or input
         return input
 
-    def _outputs(self, module: nn.Module, input: MadeUpInput) -> Iterator[torch.Tensor | None]:
-        """Yield all outputs of each batch as one row; None if the module fails on that batch."""
-        for number in range(BATCHES):
-            try:
-                with user_code_errors("the module takes no made-up input"):
-                    outputs = self._apply(module, input, number)
-            except UserError:
-                yield None
-            else:
-                yield outputs
-
-    def _apply(self, module: nn.Module, input: MadeUpInput, number: int) -> torch.Tensor:
-        inputs = made_up_batch(self._fields, input, number)
-        given = Batch(inputs, input.rows) if self._has_fields else inputs["0"]
-        with seeded(0), traceless(module), torch.no_grad():
-            output = self._learner.caller.raw(module, given)
-            return torch.cat([tensor.flatten() for tensor in tensors_in(output)])
+    def _outputs(
+        self, module: nn.Module, input: MadeUpInput, number: int, *, is_jiggled: bool = False
+    ) -> torch.Tensor | None:
+        """Return all outputs [n] of the batch with a `number`; None if the module fails on it."""
+        with suppress(UserError), user_code_errors("the module takes no made-up input"):
+            inputs = made_up_batch(self._fields, input, number, is_jiggled=is_jiggled)
+            given = Batch(inputs, input.rows) if self._has_fields else inputs["0"]
+            with seeded(0), traceless(module), torch.no_grad():
+                output = self._learner.caller.raw(module, given)
+                return torch.cat([tensor.flatten() for tensor in tensors_in(output)])
+        return None
 
 
 def _with(numbers: tuple[int, ...], place: int, number: int) -> tuple[int, ...]:
@@ -157,7 +161,7 @@ def _with(numbers: tuple[int, ...], place: int, number: int) -> tuple[int, ...]:
 
 
 def _answer(outputs: torch.Tensor | None, nearby: torch.Tensor | None) -> Answer | None:
-    """Return the answer of some outputs [n]. `nearby` are those of slightly other weights."""
+    """Return the answer of some outputs [n]. `nearby` are those of the `jiggled` run."""
     if outputs is None or nearby is None or outputs.shape != nearby.shape or not len(outputs):
         return None
     values, others = _bounded(outputs), _bounded(nearby)
