@@ -26,6 +26,7 @@ BATCHES: Final = 1 + len(_SWEEPS)
 MUTED_BATCHES: Final = (2, 3)
 """These are given a second time, to `muted` weights."""
 _LONGEST: Final = 255
+_JIGGLES: Final = 1 + 1e-6 * np.random.RandomState(0).choice([-1, 1], 4099)
 _SENTENCES: Final = ("a made up text", "and this is another, longer one")
 _Array = npt.NDArray[Any]
 
@@ -115,5 +116,4 @@ def muted(manifest: Manifest, model: Vector) -> Vector:
 
 def jiggled(values: _Array) -> _Array:
     """Return floats that differ from `values` by some ten times the rounding of float32."""
-    factors = 1 + 1e-6 * np.random.RandomState(0).choice([-1, 1], 4099)
-    return np.asarray(values * np.resize(factors.astype(values.dtype), values.shape))
+    return np.asarray(values * np.resize(_JIGGLES.astype(values.dtype), values.shape))

@@ -18,7 +18,7 @@ from torch import nn
 
 from peer.base.code_probe import MOST_ROWS, Answer, CodeProbe, MadeUpInput
 from peer.base.user_code import user_code_errors
-from peer.compute.seeding import seeded
+from peer.compute.seeding import seed_torch, seeded
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.fields import Field
 from peer.data.sources.own_module.batches import tensors_in
@@ -95,10 +95,8 @@ class Prober:
     def _answers(
         self, model: Vector, input: MadeUpInput, batches: Sequence[int]
     ) -> tuple[Answer | None, ...]:
-        module = self._module(model)
-        outputs = [self._outputs(module, input, number) for number in batches]
-        module = self._module(jiggled(model))
-        nearby = [self._outputs(module, input, number, is_jiggled=True) for number in batches]
+        outputs = self._outputs(self._module(model), input, batches)
+        nearby = self._outputs(self._module(jiggled(model)), input, batches, is_jiggled=True)
         return tuple(map(_answer, outputs, nearby))
 
     def _module(self, model: Vector) -> nn.Module:
@@ -113,7 +111,7 @@ class Prober:
         for fields in candidates:
             with suppress(ValidationError):
                 input = MadeUpInput(**fields)
-                if any(self._outputs(module, input, own) is not None for own in range(BATCHES)):
+                if self._takes(module, input):
                     return input
         return None
 
@@ -142,17 +140,28 @@ class Prober:
                 input = self._first_taken(module, candidates) or input
         return input
 
+    def _takes(self, module: nn.Module, input: MadeUpInput) -> bool:
+        return any(self._outputs(module, input, [own])[0] is not None for own in range(BATCHES))
+
     def _outputs(
-        self, module: nn.Module, input: MadeUpInput, number: int, *, is_jiggled: bool = False
-    ) -> torch.Tensor | None:
-        """Return all outputs [n] of the batch with a `number`; None if the module fails on it."""
-        with suppress(UserError), user_code_errors("the module takes no made-up input"):
-            inputs = made_up_batch(self._fields, input, number, is_jiggled=is_jiggled)
-            given = Batch(inputs, input.rows) if self._has_fields else inputs["0"]
-            with seeded(0), traceless(module), torch.no_grad():
-                output = self._learner.caller.raw(module, given)
-                return torch.cat([tensor.flatten() for tensor in tensors_in(output)])
-        return None
+        self,
+        module: nn.Module,
+        input: MadeUpInput,
+        batches: Sequence[int],
+        *,
+        is_jiggled: bool = False,
+    ) -> list[torch.Tensor | None]:
+        """Return all outputs [n] of each of some batches; None where the module fails."""
+        found: list[torch.Tensor | None] = [None] * len(batches)
+        with seeded(0), traceless(module), torch.no_grad():
+            for place, number in enumerate(batches):
+                seed_torch(0)
+                with suppress(UserError), user_code_errors("the module takes no made-up input"):
+                    inputs = made_up_batch(self._fields, input, number, is_jiggled=is_jiggled)
+                    given = Batch(inputs, input.rows) if self._has_fields else inputs["0"]
+                    output = self._learner.caller.raw(module, given)
+                    found[place] = torch.cat([tensor.flatten() for tensor in tensors_in(output)])
+        return found
 
 
 def _with(numbers: tuple[int, ...], place: int, number: int) -> tuple[int, ...]:
