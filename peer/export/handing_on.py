@@ -81,6 +81,7 @@ def common_model(learned: LearnedModel, state: Path) -> tuple[LearnedModel, str]
     said = _private(plan) if plan.has_noise else f"it has no noise, and is not private: {risk}"
     found = model_of_tensors(card, tensors, checkpoint.plan, checkpoint.t, device=learned.device)
     found.card = shared
+    found._has_probe = not plan.hides_scores  # a site's code may hold figures of its data
     if shared.base is not None and shared.base.folder is not None:
         remark += f"; it names the folder of its pretrained model, {shared.base.folder}"
     return found, f"it is the common model, {source}, without this site's own parts; {said}{remark}"

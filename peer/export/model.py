@@ -113,6 +113,7 @@ class LearnedModel:
         self.device = device
         self._learner = learner
         self._single = single_in(checkpoint.local)
+        self._has_probe = True
         # A learner loads each network's weights into one module, so it serves one call at a time.
         self._lock = threading.RLock() if card.base is None else _BASES
 
@@ -138,8 +139,10 @@ class LearnedModel:
     def _marks(self) -> dict[str, str]:
         """Return the `export_marks`, with the probe of a user's module."""
         checkpoint = self.checkpoint
-        with self._lock, plain_torch():
-            probe = probe_of_model(self._learner, self.card, checkpoint.exported)
+        probe = None
+        if self._has_probe:
+            with self._lock, plain_torch():
+                probe = probe_of_model(self._learner, self.card, checkpoint.exported)
         return export_marks(self.card, checkpoint.plan, checkpoint.t) | marks_of(probe)
 
     def _check_code(self, marks: dict[str, str], source: Path | str) -> None:
@@ -158,6 +161,7 @@ class LearnedModel:
         card = replace(self.card, threshold=checked_threshold(threshold, self.card))
         chosen = LearnedModel(self._learner, card, self.checkpoint, self.device)
         chosen._lock = self._lock
+        chosen._has_probe = self._has_probe
         return chosen
 
     @property

@@ -4,9 +4,12 @@ import json
 
 import numpy as np
 import pytest
+from safetensors import safe_open
 
+from panmesh import load_model
 from peer.errors import UserError
 from peer.export.following import Follower
+from peer.export.handing_on import common_model
 from peer.learning.blend.progress import OWN
 from peer.learning.learner import MAKING
 from peer.network.wire.devices import DEVICES
@@ -34,6 +37,10 @@ def load_with(site, code):
         return site.load_model()
     finally:
         site.code = installed
+
+
+async def export_common(state, file):
+    common_model(load_model(state), state)[0].export(file)
 
 
 async def with_other_code(world):
@@ -145,3 +152,8 @@ async def test_the_probe_leaves_only_where_numbers_may(tmp_path, wishes):
         await world.wait(40)
         heard = (world.node.state / "run" / DEVICES).read_text()
         assert ('"answers"' in heard) == (not wishes)
+        await world.until(lambda: a.has_model)
+        common = tmp_path / "common.safetensors"
+        await a.run(export_common(a.state, common))
+        with safe_open(common, "numpy") as file:
+            assert ("probe" in file.metadata()) == (not wishes)

@@ -60,7 +60,7 @@ def made_up_batch(
 def _floats(draws: _Array, number: int) -> _Array:
     """Return standardised numbers for the first batch, and else a sweep, of draws from 0 to 1."""
     if not number:
-        return 4 * draws - 2
+        return np.asarray(4 * draws - 2)
     first, last = _SWEEPS[number - 1]
     rows = np.arange(len(draws)).reshape(-1, *[1] * (draws.ndim - 1))
     return np.asarray(first * (last / first) ** ((rows + draws) / len(draws)))

@@ -202,7 +202,7 @@ def test_a_device_exports_its_network_and_a_common_one(method, tmp_path):
         assert score(module, sites[result.site][1]) == pytest.approx(cost.network, rel=1e-4)
         assert "single network" not in peer(f"{export} --common")
         with safe_open(file, framework="numpy") as opened:
-            assert opened.metadata().keys() == {"card", "plan", "round"}
+            assert opened.metadata().keys() == {"card", "plan", "probe", "round"}
         common.append(load_file(file))
         assert common[-1].keys() == module.state_dict().keys()
     torch.testing.assert_close(*common, rtol=0, atol=2e-3)
