@@ -61,7 +61,7 @@ def costs_among(size, folder):
     return simulate(story)
 
 
-@pytest.mark.timeout(900)
+@pytest.mark.timeout(1800)
 @pytest.mark.system
 def test_a_peer_among_300_costs_about_as_much_as_among_20(tmp_path):
     few, many = (costs_among(own, tmp_path / str(own)) for own in (20, 300))

@@ -17,8 +17,9 @@ pytestmark = pytest.mark.filterwarnings("ignore::peer.errors.PanmeshWarning")
 PRICES = {"data": "own", "rounds": 1, "task": {"kind": "regression"}, "matching": {"k": 1}}
 
 
-@pytest.mark.parametrize("method", ["fedavg", "cfl", "panm-grad"])
-@pytest.mark.quick
+@pytest.mark.parametrize(
+    "method", ["fedavg", "cfl", pytest.param("panm-grad", marks=pytest.mark.quick)]
+)
 def test_real_peers_learn_what_the_simulation_has(method):
     simulated = simulate_sites(sites(), model=Net, methods=method, rounds=2)
     results = run(simulated.plan, data=dict(reversed(sites().items())), model=Net)
