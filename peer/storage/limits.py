@@ -40,6 +40,8 @@ class Limits(Checksummed):
     @classmethod
     def stored(cls, state: Path) -> Self:
         """Return what a state keeps; no limits if it has no such file. Raises StateError."""
+        if not state.is_dir():  # whoever opens the state says what is wrong with it
+            return cls()
         try:
             return cls.load(state / LIMITS)
         except FileNotFoundError:
