@@ -25,7 +25,8 @@ pytestmark = [
 ]
 
 X = torch.randn(64, 4, generator=torch.Generator().manual_seed(0))
-Y = (X[:, 0] > 0).long()
+Y = (X[:, 0] > 0).long()from tests.own_code.made_up import is_probed
+
 SITES = ("north", "south")
 TRAINING = {"steps": 2, "batch": 8}
 PLAN = {"rounds": 2, "method": "random", "training": TRAINING}
@@ -38,7 +39,8 @@ class Net(nn.Module):
         self.layers = nn.Sequential(nn.Linear(4, 6), nn.Tanh(), nn.BatchNorm1d(6), nn.Linear(6, 2))
 
     def forward(self, x):
-        SEEN_ON.add(x.device.type)
+        if not is_probed():  # which happens on the CPU
+            SEEN_ON.add(x.device.type)
         return self.layers(x)
 
 
