@@ -62,7 +62,7 @@ def costs_among(size, folder):
 
 
 @pytest.mark.timeout(1800)
-@pytest.mark.system
+@pytest.mark.slow
 def test_a_peer_among_300_costs_about_as_much_as_among_20(tmp_path):
     few, many = (costs_among(own, tmp_path / str(own)) for own in (20, 300))
     assert [name for name in few if many[name] > 1.5 * few[name]] == []
