@@ -17,6 +17,7 @@ import panmesh
 from peer.cli.main import app
 from peer.export.serving import ModelServer, answers
 from peer.learning.build import prepare
+from tests.own_code.made_up import is_probed
 from tests.support.torch_settings import all_settings
 
 pytestmark = [
@@ -25,8 +26,7 @@ pytestmark = [
 ]
 
 X = torch.randn(64, 4, generator=torch.Generator().manual_seed(0))
-Y = (X[:, 0] > 0).long()from tests.own_code.made_up import is_probed
-
+Y = (X[:, 0] > 0).long()
 SITES = ("north", "south")
 TRAINING = {"steps": 2, "batch": 8}
 PLAN = {"rounds": 2, "method": "random", "training": TRAINING}
