@@ -42,7 +42,7 @@ class DeviceLimits(Limits):
 
     def _in_words(self, name: str) -> str:
         if name == "listen" and self.listen is not None:
-            return f"the host of {flag(name, self.listen.removesuffix(':0'))}"
+            return "the host of " + flag(name, self.listen.removesuffix(":0"))
         return super()._in_words(name)
 
 
