@@ -64,6 +64,19 @@ def test_tensors_of_the_loaders_shape_get_the_answers_of_the_network(shape, lear
     torch.testing.assert_close(model.module()(x), network(x))
 
 
+@pytest.mark.long
+@pytest.mark.xfail(reason="loading sets torch to one thread", raises=AssertionError)
+def test_loading_leaves_the_threads_of_torch_as_they_were(learn, tmp_path):
+    learn(Net, x := drawn(5)).export(tmp_path / "model.safetensors")
+    usual = torch.get_num_threads()
+    torch.set_num_threads(2)
+    try:
+        load_model(tmp_path / "model.safetensors", model=Net).scores(x)
+        assert torch.get_num_threads() == 2
+    finally:
+        torch.set_num_threads(usual)
+
+
 @pytest.mark.parametrize("method", ["network", "module"])
 def test_training_a_copy_leaves_the_model_as_it_was(method, learn):
     model = learn(Net, x := drawn(5))
