@@ -14,7 +14,6 @@ from pathlib import Path
 import pytest
 
 from peer.rounds.program import round_of
-from tests.support.marks import first_in_ci
 
 PAGE = (Path(__file__).parents[1] / "docs" / "guides/extending.md").read_text(encoding="utf-8")
 
@@ -85,7 +84,8 @@ def test_every_command_of_the_page_runs(command: str, folder: Path) -> None:
     assert all(float(row["accuracy_mean"]) > 0.2 for row in rows.values())
 
 
-@pytest.mark.parametrize("backend", first_in_ci("laboratory", "one-process", "processes", count=2))
+@pytest.mark.in_ci("laboratory", "one-process")
+@pytest.mark.parametrize("backend", ["laboratory", "one-process", "processes"])
 def test_a_metric_is_in_every_row_and_its_mean_in_the_summary(backend: str, folder: Path) -> None:
     (command,) = (
         line.removeprefix("$ simulate ").replace("laboratory", backend)

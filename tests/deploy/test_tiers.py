@@ -52,6 +52,29 @@ def test_the_two_targets_divide_the_recorded_tests_between_them(tmp_path):
     assert passed.findall(rest) == ["first_user", "second_user", "marked", "system"]
 
 
+SWEEP = """
+@pytest.mark.in_ci("auto", "cfl")
+@pytest.mark.parametrize("method", ["auto", "fedavg", "cfl"])
+def test_sweep(method): pass
+"""
+
+
+def test_make_slow_runs_the_cases_that_ci_leaves(tmp_path):
+    def cases_of(target):
+        said = session(tmp_path, SWEEP, "-rp", "-m", selection_of(target)).stdout
+        return re.findall(r"PASSED .*\[(\w+)]", said)
+
+    assert cases_of("test") == []
+    assert cases_of("rest") == ["auto", "cfl"]
+    assert cases_of("slow") == ["fedavg"]
+
+
+def test_a_renamed_case_does_not_leave_ci_in_silence(tmp_path):
+    done = session(tmp_path, SWEEP.replace('"cfl"]', '"clustered"]'))
+    assert done.returncode != 0
+    assert "in_ci names no case: test_sweep[cfl]" in done.stdout
+
+
 def test_a_sweep_and_a_folder_keep_their_shortest_test():
     seconds = {
         "a/x.py::sweep[1/2]": 0.25,

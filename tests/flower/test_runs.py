@@ -70,6 +70,7 @@ def test_the_mean_of_all_equals_flower_s_fedavg(app, driver, method):
     assert [call["server-round"] for call in calls(app, "train", 1)] == [1, 2, 3, 4]
 
 
+@pytest.mark.in_ci("auto", "cfl", "fedavg", "panm-grad", "panm-loss")
 @pytest.mark.parametrize("method", sorted(METHODS.keys() - {"ditto"}))
 def test_all_drivers_agree(tmp_path, method):
     app = write_app(tmp_path)
@@ -189,6 +190,7 @@ def test_what_an_app_cannot_do_is_not_ignored(tmp_path, arguments):
         panmesh.simulate_topology(nx.cycle_graph(4), flower=write_app(tmp_path), **arguments)
 
 
+@pytest.mark.in_ci("plan")
 @pytest.mark.parametrize("kind", ["plan", "scenario"])
 @pytest.mark.cold("a warm start has imported torch")
 def test_real_processes_need_no_torch_and_no_telemetry(tmp_path, kind):

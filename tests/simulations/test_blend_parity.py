@@ -26,8 +26,8 @@ def verdicts(folder):
     return {row.index: row.verdict for run in runs for row in read_metrics(run) if row.verdict}
 
 
+@pytest.mark.in_ci("auto", "cfl", "fedavg", "panm-grad", "panm-loss")
 @pytest.mark.parametrize("method", METHODS)
-@pytest.mark.system
 @pytest.mark.usefixtures("small_forests")
 def test_every_method_has_prior_blend_and_verdict(method, tmp_path):
     _, models = check_simulations(four(method, KEYS), tmp_path)
@@ -38,17 +38,17 @@ def test_every_method_has_prior_blend_and_verdict(method, tmp_path):
     assert verdicts(tmp_path / "exact") == verdicts(tmp_path / "virtual") == expected
 
 
+@pytest.mark.in_ci("auto-changes0", "cfl-changes3")
 @pytest.mark.parametrize(
     ("method", "changes"),
     [
         ("auto", {}),
         ("fedavg", {"central.fraction": 0.5, "rounds": 3}),
-        pytest.param("auto", {"rounds": 3, "training.fine_tune": 2}, marks=pytest.mark.system),
-        pytest.param("cfl", {}, marks=pytest.mark.system),
-        pytest.param("panm-grad", {"rounds": 3}, marks=pytest.mark.system),
+        ("auto", {"rounds": 3, "training.fine_tune": 2}),
+        ("cfl", {}),
+        ("panm-grad", {"rounds": 3}),
     ],
 )
-@pytest.mark.system
 def test_live_peers_do_the_same_with_and_without_a_restart(method, changes, tmp_path):
     check_live(four(method, KEYS | changes), tmp_path)
     expected = verdicts(tmp_path / "reference")
@@ -81,6 +81,7 @@ def test_stacks_agree_to_rounding(sharded, tmp_path):
     assert alone == {i: verdict.alone for i, verdict in verdicts(tmp_path).items()}
 
 
+@pytest.mark.in_ci("auto")
 @pytest.mark.parametrize("method", ["auto", "cfl"])
 def test_stacked_convolutions_finish_on_images_as_devices_have_them(method, tmp_path):
     plan = four(method, PLAIN | {"model": "cnn", "training.fine_tune": 1, "rounds": 2})

@@ -23,6 +23,7 @@ TUNED = {"training.fine_tune": 2}
 PLAIN = {"model": "mlp", "training.personal": []}
 
 
+@pytest.mark.in_ci("auto", "cfl", "fedavg", "panm-grad", "panm-loss")
 @pytest.mark.parametrize("method", METHODS)
 def test_every_method_ends_with_it_in_every_driver(method, tmp_path):
     losses, _ = check_simulations(four(method, TUNED | {"rounds": 2}), tmp_path)
@@ -30,8 +31,8 @@ def test_every_method_ends_with_it_in_every_driver(method, tmp_path):
     assert {t for (t, i), loss in losses.items() if loss != before[t, i]} == {2}
 
 
+@pytest.mark.in_ci("panm-grad")
 @pytest.mark.parametrize("method", ["panm-grad", "fedavg"])
-@pytest.mark.system
 def test_live_peers_do_it_once(method, tmp_path):
     plan = four(method, TUNED)
     _, models = check_live(plan, tmp_path)

@@ -31,7 +31,6 @@ from simulations.running.run import changed
 from simulations.scenarios.run_scenario import make_federation
 from simulations.scenarios.spec.scenario import Scenario
 from tests.support.learners_training import LearnersLearning
-from tests.support.marks import first_in_ci
 from tests.support.notes import said
 
 Script = Sequence[dict[str, Any]]
@@ -158,7 +157,8 @@ def check_choices(state: Path, rows: list[Row]) -> None:
     assert received == list(accumulate(row["payload_received"] for row in rows))
 
 
-@pytest.mark.parametrize("method", first_in_ci("panm-grad", "kith", "random", count=2))
+@pytest.mark.in_ci("panm-grad")
+@pytest.mark.parametrize("method", ["panm-grad", "kith", "random"])
 def test_trainings_with_privacy_are_the_same_everywhere(tmp_path: Path, method: str) -> None:
     pytest.importorskip("opacus", reason="Opacus is not installed")
     plan = eight(method).model_copy(
@@ -173,7 +173,8 @@ def test_trainings_with_privacy_are_the_same_everywhere(tmp_path: Path, method: 
     check_virtual(plan, results)
 
 
-@pytest.mark.parametrize("method", first_in_ci("panm-grad", "panm-loss", "pens", "random", count=2))
+@pytest.mark.in_ci("panm-grad", "panm-loss")
+@pytest.mark.parametrize("method", ["panm-grad", "panm-loss", "pens", "random"])
 def test_a_neighbour_that_is_not_there_is_nobodys_choice(tmp_path: Path, method: str) -> None:
     """The laboratory has no such peer; live and virtual peers choose among the same others."""
     plan = eight(method).model_copy(update={"min_peers": 7})
@@ -182,6 +183,7 @@ def test_a_neighbour_that_is_not_there_is_nobodys_choice(tmp_path: Path, method:
     check_virtual(plan, results, script=[{"round": 10, "do": "join", "peers": [7]}])
 
 
+@pytest.mark.in_ci("average")
 @pytest.mark.parametrize("statistics", ["average", "local"])
 def test_running_statistics_are_averaged_or_stay_everywhere(
     tmp_path: Path, statistics: str
@@ -198,13 +200,13 @@ def test_running_statistics_are_averaged_or_stay_everywhere(
         assert alike.all() == (statistics == "local")
 
 
+@pytest.mark.in_ci("panm-grad", "panm-loss")
 @pytest.mark.parametrize("method", ["panm-grad", "panm-loss", "kith"])
-@pytest.mark.system
 def test_live_peers_reach_what_the_laboratory_computes(tmp_path: Path, method: str) -> None:
     check(eight(method), tmp_path)
 
 
-@pytest.mark.system
+@pytest.mark.in_ci("fedfomo-changes0", "panm-grad-changes2", "panm-loss-changes6")
 @pytest.mark.parametrize(
     ("method", "changes"),
     [
@@ -223,7 +225,7 @@ def test_weighed_personal_and_quantised_models_are_the_same_everywhere(
     check(changed(eight(method), {"rounds": 4, **changes}), tmp_path)
 
 
-@pytest.mark.system
+@pytest.mark.in_ci("bfloat16")
 @pytest.mark.parametrize("precision", ["float32", "bfloat16"])
 def test_models_that_are_set_aside_and_decoded_in_threads_are_the_same(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, precision: str
@@ -280,13 +282,14 @@ def test_every_rule_is_the_same_everywhere(tmp_path: Path, rule: str) -> None:
     )
 
 
+@pytest.mark.in_ci("panm-grad-changes1-0", "kith-changes3-2")
 @pytest.mark.parametrize(
     ("method", "changes", "workers"),
     [
         ("kith", {}, 0),
         ("panm-grad", {"network.quantisation": 2}, 0),
         ("random", {"network.quantisation": 0.25}, 0),
-        pytest.param("kith", {}, 2, marks=pytest.mark.system),
+        ("kith", {}, 2),
     ],
 )
 def test_the_engine_quantises_as_the_reference_does(

@@ -81,6 +81,7 @@ def check_live(plan, folder):
     return expected
 
 
+@pytest.mark.in_ci("auto", "cfl", "fedavg", "panm-grad", "panm-loss")
 @pytest.mark.parametrize("method", METHODS)
 def test_every_method_has_personal_tensors(method, tmp_path):
     _, models = check_simulations(four(method, PLAIN_END), tmp_path)
@@ -93,18 +94,15 @@ def test_every_method_has_personal_tensors(method, tmp_path):
         np.testing.assert_array_equal(first["2.weight"], twin["2.weight"])
 
 
+@pytest.mark.in_ci("panm-loss-changes0", "panm-grad-changes2", "cfl-changes6")
 @pytest.mark.parametrize(
     ("method", "changes"),
     [
         ("panm-loss", {"matching.outer_momentum": 0.5, "matching.ema": 0.5}),
         ("fedavg", {"central.fraction": 0.5}),
-        *(
-            pytest.param(method, {}, marks=pytest.mark.system)
-            for method in ("panm-grad", "kith", "ditto", "ifca", "cfl")
-        ),
+        *((method, {}) for method in ("panm-grad", "kith", "ditto", "ifca", "cfl")),
     ],
 )
-@pytest.mark.system
 def test_live_peers_do_the_same_with_and_without_a_restart(method, changes, tmp_path):
     check_live(four(method, changes), tmp_path)
 

@@ -76,6 +76,7 @@ async def written_during(world, seconds):
     return written
 
 
+@pytest.mark.in_ci("auto-shape0")
 @pytest.mark.parametrize(
     ("method", "shape"),
     [("auto", (3, 64)), ("panm-grad", (3, 64)), ("cfl", (3, 64)), ("auto", (192,))],
@@ -119,6 +120,7 @@ def test_a_run_that_resumes_at_rest_repeats_in_every_bit(tmp_path):
     np.testing.assert_array_equal(resumed, simulate(lambda: final_models(tmp_path / "whole")))
 
 
+@pytest.mark.in_ci("None")
 @pytest.mark.parametrize("damaged", [None, HELD, USABLE])
 @simulated
 async def test_common_models_are_not_written_in_each_round(tmp_path, damaged):

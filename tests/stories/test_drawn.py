@@ -15,25 +15,36 @@ from tests.support.simulator.story import OF_FLEETS, WITHOUT_FLEET, draw
 OF_BOARDS = (2000000, 2000006, 2000015, 2000034, 2000036, 3000013)
 """These have new code, caps, wrong clocks and clones."""
 SEEDS = [*WITHOUT_FLEET, *OF_FLEETS, *OF_BOARDS]
-
-
-@pytest.mark.parametrize(
-    "seed",
-    [
-        pytest.param(own, marks=pytest.mark.quick if own == 2 else pytest.mark.system)
-        for own in SEEDS
-    ],
+QUICK_SEED = 2
+SYSTEM_SEEDS = (
+    *(0, 1, 4, 6, 7, 9, 41, 108, 2315, 954740013, 954740486),
+    *(10001, 10005, 10034, 10042, 920008, 931359, 960268, 972075, 975081),
+    *OF_BOARDS,
 )
+"""With the quick one, these are the seeds that CI runs. `make slow` runs the others."""
+
+
+def tier_of(seed):
+    if seed == QUICK_SEED:
+        return pytest.mark.quick
+    return pytest.mark.system if seed in SYSTEM_SEEDS else pytest.mark.slow
+
+
+@pytest.mark.parametrize("seed", [pytest.param(seed, marks=tier_of(seed)) for seed in SEEDS])
 def test_the_promises_hold(seed, tmp_path):
     assert check(draw(seed), tmp_path)
 
 
-def test_the_seeds_have_every_kind_of_story():
-    stories = [draw(seed) for seed in SEEDS]
+def test_the_seeds_have_every_size_of_story():
+    assert {2, 12} < {len(draw(seed).arrivals) for seed in SEEDS}
+
+
+def test_the_seeds_of_ci_have_every_kind_of_story():
+    assert set(SYSTEM_SEEDS) < set(SEEDS)
+    stories = [draw(seed) for seed in (QUICK_SEED, *SYSTEM_SEEDS)]
     methods = inspect.getmembers(Events, inspect.iscoroutinefunction)
     kinds = {name for name, _ in methods if not name.startswith("_")} - {"run"}
     assert {event.kind for story in stories for event in story.events} == kinds
-    assert {2, 12} < {len(story.arrivals) for story in stories}
     assert any(arrival.is_opposed for story in stories for arrival in story.arrivals)
     assert {story.tickets for story in stories} == {False, True}
     assert {story.keys["method"] for story in stories} == {"auto", "cfl", "panm-grad", "panm-loss"}

@@ -64,7 +64,6 @@ async def test_two_groups_outlast_a_restart_and_a_late_device_finds_its_own(tmp_
         assert sums.too_few == []
 
 
-@pytest.mark.system
 @simulated
 async def test_a_crash_in_the_fit_leaves_a_group_of_two_without_totals(tmp_path):
     async with World(tmp_path, min_peers=6) as world:

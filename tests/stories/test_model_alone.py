@@ -39,6 +39,7 @@ async def made_alone(world, site):
     return model
 
 
+@pytest.mark.in_ci("models", "epsilon", "coordinator")
 @pytest.mark.parametrize("kind", WISHES)
 @simulated
 async def test_the_first_site_has_its_own_model_until_the_others_come(tmp_path, kind):

@@ -24,6 +24,7 @@ def check_lockstep(world, sites):
         assert rounds == [(t, 0) for t in range(1, world.plan.rounds + 1)]
 
 
+@pytest.mark.in_ci("8-100-False")
 @pytest.mark.parametrize(
     ("size", "slowdown", "tickets"), [(30, 20, False), (8, 100, False), (20, 20, True)]
 )
@@ -59,6 +60,7 @@ async def test_only_the_dead_are_declared_dead_under_overload(tmp_path):
         assert blamed == {"0", "1", "2"}
 
 
+@pytest.mark.slow
 @simulated
 async def test_a_starved_peer_finishes_when_all_others_are_gone(tmp_path):
     async with crowd(tmp_path, 20) as (world, (starved, *others)):

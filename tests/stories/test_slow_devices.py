@@ -46,6 +46,7 @@ def is_averaged(site, others):
     return any(site.rounds.index in read_topology(other.state)[-1].neighbours for other in others)
 
 
+@pytest.mark.in_ci("30-too-slow-auto", "inf-hangs-cfl")
 @every_way
 @pytest.mark.parametrize(("seconds", "cause"), [(30, "too-slow"), (math.inf, "hangs")])
 @simulated
@@ -71,6 +72,7 @@ async def test_a_slow_device_costs_at_most_a_tenth_of_the_rounds(tmp_path, way, 
         assert is_averaged(slow, others)
 
 
+@pytest.mark.in_ci("30-auto")
 @pytest.mark.parametrize("way", ["auto", "sums"])
 @pytest.mark.parametrize("seconds", [30, math.inf])
 @simulated
@@ -93,6 +95,7 @@ async def test_a_device_that_does_not_step_aside_is_passed_over(tmp_path, way, s
         assert is_averaged(slow, others)
 
 
+@pytest.mark.in_ci("sums")
 @every_way
 @simulated
 async def test_the_first_rounds_go_on_without_a_hanging_device(tmp_path, way):
@@ -113,6 +116,7 @@ async def test_the_first_rounds_go_on_without_a_hanging_device(tmp_path, way):
         assert is_averaged(slow, others)
 
 
+@pytest.mark.in_ci("sums")
 @every_way
 @simulated
 async def test_a_fleet_that_is_slower_than_its_pace_stays_together(tmp_path, way):
@@ -128,6 +132,7 @@ async def test_a_fleet_that_is_slower_than_its_pace_stays_together(tmp_path, way
         assert not any(site.logged("go on without") for site in sites)
 
 
+@pytest.mark.in_ci("cfl")
 @every_way
 @simulated
 async def test_a_first_step_that_hangs_everywhere_is_told(tmp_path, way):
@@ -139,6 +144,7 @@ async def test_a_first_step_that_hangs_everywhere_is_told(tmp_path, way):
         assert await named(world) == (1, dict.fromkeys("abcd", "hangs"))
 
 
+@pytest.mark.in_ci("auto")
 @every_way
 @simulated
 async def test_a_fleet_whose_first_step_is_very_slow_comes_together(tmp_path, way):
@@ -151,6 +157,7 @@ async def test_a_fleet_whose_first_step_is_very_slow_comes_together(tmp_path, wa
         assert is_averaged(sites[-1], sites[:-1])
 
 
+@pytest.mark.in_ci("auto")
 @every_way
 @simulated
 async def test_a_device_that_keeps_a_long_pace_is_waited_for(tmp_path, way):
@@ -172,6 +179,7 @@ async def test_status_names_the_device_that_a_round_must_wait_for(tmp_path, way,
         assert await named(world) == (1, {"c": "hangs"})
 
 
+@pytest.mark.in_ci("cfl")
 @every_way
 @simulated
 async def test_a_device_that_hangs_through_an_edit_is_named_as_hanging(tmp_path, way):

@@ -157,10 +157,9 @@ def test_doctor_says_what_is_wrong_and_leaves_the_ticket_unused(terminal):
     assert "failed no bootstrap node answers" in findings(code=1)["reachability"]
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize(
-    "sleep", [pytest.param(25, marks=pytest.mark.system), pytest.param(120, marks=pytest.mark.slow)]
-)
+@pytest.mark.parametrize("sleep", [25, 120])
 def test_a_federation_lives_through_a_newcomer_new_rows_a_sleep_and_a_restart(terminal, sleep):
     folder, names = terminal.folder, ["north", "south", "west", "late"]
     flags = ["--label", "state", "--pace", "0.3s", "--listen", f"127.0.0.1:{free_port()}"]

@@ -89,6 +89,7 @@ MODULES = {
 }
 
 
+@pytest.mark.in_ci("BatchNorm", "one logit", "regression", "own step")
 @pytest.mark.parametrize("kind", MODULES)
 def test_the_told_score_is_that_of_the_network(kind):
     make, classes, prior = MODULES[kind]
@@ -108,6 +109,7 @@ def test_the_told_score_is_that_of_the_network(kind):
         assert str(cost) in said or cost.network == pytest.approx(cost.blend, rel=1e-4)
 
 
+@pytest.mark.in_ci("shape0")
 @pytest.mark.parametrize("shape", [(2, 3), (6,)])
 def test_the_plan_key_gives_the_same_network(shape, tmp_path):
     sites = sites_of(shape=shape, names=("north", "south", "west"))

@@ -72,7 +72,7 @@ def test_every_method_runs_to_the_last_round(tmp_path: Path, method: str) -> Non
             assert all(j % 2 == row.index % 2 for row in rows for j in row.neighbours)
 
 
-@pytest.mark.system
+@pytest.mark.in_ci("async")
 @pytest.mark.parametrize("staleness", [1, "async"])
 def test_bounded_and_asynchronous_runs_finish(tmp_path: Path, staleness: int | str) -> None:
     # Rounds enough that it hardly counts by how many one begins before another.

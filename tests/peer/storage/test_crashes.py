@@ -48,7 +48,6 @@ from peer.storage.run_directory import RunWriter, read_json, read_metrics
 from peer.storage.state import Checkpoint, Identity, StateDirectory, newest_checkpoint
 from tests.support.coordinated_federation import Target
 from tests.support.faults import copied, damage, damages, killed
-from tests.support.marks import first_in_ci
 
 PLAN = Plan.model_validate(
     {
@@ -582,7 +581,8 @@ def opened(plan: Plan, directory: Path) -> tuple[Registry, Saved | None]:
     return registry, saved
 
 
-@pytest.mark.parametrize("method", first_in_ci("cfl", "ifca", "fedavg"))
+@pytest.mark.in_ci("cfl")
+@pytest.mark.parametrize("method", ["cfl", "ifca", "fedavg"])
 def test_killed_before_any_file_operation_a_coordinator_goes_on(
     tmp_path: Path, method: str
 ) -> None:

@@ -319,6 +319,7 @@ def test_other_plans_in_this_process(method: str, changes: dict[str, Any]) -> No
         check_against_population(laboratory, plan, method)
 
 
+@pytest.mark.in_ci("panm-grad-changes0-stacked", "panm-loss-changes2-one peer at a time")
 @GPU
 @pytest.mark.parametrize("exact", [False, True], ids=["stacked", "one peer at a time"])
 @pytest.mark.parametrize(

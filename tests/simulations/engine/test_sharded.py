@@ -83,9 +83,16 @@ PLANS = {
 }
 
 
+@pytest.mark.in_ci(
+    "sketch-stacked",
+    "vectors-exact",
+    "loss-stacked",
+    "weighted, local statistics-stacked",
+    "float16, gate-exact",
+    "float32-stacked",
+)
 @pytest.mark.parametrize("exact", [False, True], ids=["stacked", "exact"])
 @pytest.mark.parametrize("name", PLANS)
-@pytest.mark.system
 def test_shards_choose_as_one_engine_does(
     name: str, exact: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -24,7 +24,7 @@ def bench(folder: Path, *words: str) -> tuple[dict, str]:
     return json.loads(file.read_text()), result.output
 
 
-@pytest.mark.system
+@pytest.mark.slow
 def test_live_peers_beside_the_exact_laboratory(tmp_path: Path) -> None:
     (tmp_path / "plan.toml").write_text(Plan(n=4, rounds=3).to_toml())
     found, said = bench(tmp_path, "--live", str(tmp_path / "plan.toml"))

@@ -258,12 +258,13 @@ def test_class_names_stay_text(tmp_path):
     np.testing.assert_allclose(full.iloc[:, 2:].sum(axis=1), 1, rtol=1e-6)
 
 
+@pytest.mark.in_ci("auto---label state --omit cost")
 @pytest.mark.parametrize(
     ("method", "flags"),
     [
-        pytest.param("panm-loss", "--label state --omit cost", marks=pytest.mark.slow),
-        pytest.param("cfl", "--label cost --split-by-time seen", marks=pytest.mark.system),
-        pytest.param("auto", "--label state --omit cost", marks=pytest.mark.system),
+        ("panm-loss", "--label state --omit cost"),
+        ("cfl", "--label cost --split-by-time seen"),
+        ("auto", "--label state --omit cost"),
     ],
 )
 def test_live_peers_with_keys_equal_the_laboratory(tmp_path, method, flags):
@@ -349,6 +350,7 @@ def test_a_site_keeps_its_leading_zeros(tmp_path):
     assert [(site.name, len(site.train) + len(site.test)) for site in sites][1] == ("7", 40)
 
 
+@pytest.mark.in_ci("flags0")
 @pytest.mark.parametrize(
     "flags",
     [

@@ -136,6 +136,7 @@ def test_a_run_goes_on_without_a_common_test(monkeypatch):
     assert [axes.get_ylabel() for axes in result.figures["common"].axes] == ["consensus distance"]
 
 
+@pytest.mark.in_ci("True")
 @pytest.mark.parametrize("is_large", [False, True])
 def test_a_list_a_function_and_the_stored_scenario_agree(tmp_path, monkeypatch, is_large):
     if is_large:

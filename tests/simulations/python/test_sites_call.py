@@ -29,6 +29,7 @@ def by_city(frame):
     return {city: rows.drop(columns="city") for city, rows in frame.groupby("city")}
 
 
+@pytest.mark.in_ci("0-pandas")
 @pytest.mark.parametrize(("seed", "form"), [(0, "pandas"), (1, "polars"), (2, "by name")])
 @pytest.mark.usefixtures("small_forests")
 def test_the_call_and_the_command_predict_the_same(tmp_path, seed, form):

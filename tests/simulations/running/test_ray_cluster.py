@@ -97,7 +97,7 @@ def test_nodes_get_data_that_this_machine_alone_has(
     assert line.accuracy_mean is not None
 
 
-@pytest.mark.system
+@pytest.mark.slow
 def test_a_sweep_of_a_scenario_has_the_rows_of_this_machine(cluster: Any, tmp_path: Path) -> None:
     scenario, grid = Scenario(plan=PLAN), [("plan.seed", ["0", "1"])]
     there = run_sweep(scenario, grid, tmp_path / "ray", ray=RayOptions(cluster.address))

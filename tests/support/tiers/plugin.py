@@ -1,4 +1,4 @@
-"""The pytest plugin that sets the marks `slow` and `long`, before -m selects by them."""
+"""The pytest plugin that sets the marks `system`, `slow` and `long`, before -m selects by them."""
 
 from collections import Counter
 
@@ -22,6 +22,22 @@ def pytest_addoption(parser):
 def pytest_configure(config):
     if config.getoption("record_durations"):
         config.pluginmanager.register(Recorder())
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_pycollect_makeitem(collector, name):
+    """Give the cases that the mark `in_ci` names the mark `system`, and the others `slow`. Only
+    here are all cases of a function at hand, whichever of them the command line names."""
+    made = yield
+    cases = made if isinstance(made, list) else []
+    mark = cases[0].get_closest_marker("in_ci") if cases else None
+    if mark is not None:
+        named = {f"{name}[{case}]" for case in mark.args}
+        if unknown := named - {case.name for case in cases}:
+            raise collector.CollectError(f"in_ci names no case: {', '.join(sorted(unknown))}")
+        for case in cases:
+            case.add_marker("system" if case.name in named else "slow")
+    return made
 
 
 @pytest.hookimpl(wrapper=True)

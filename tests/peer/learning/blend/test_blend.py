@@ -85,8 +85,8 @@ def test_a_safetensors_export_is_all_of_it_and_no_more(blended, tmp_path):
     assert not any(name.startswith("making/") for name in load_file(path))
 
 
-@pytest.mark.parametrize("ending", ["pt2", pytest.param("onnx", marks=pytest.mark.system)])
-@pytest.mark.system
+@pytest.mark.in_ci("classes-pt2", "numbers-onnx")
+@pytest.mark.parametrize("ending", ["pt2", "onnx"])
 def test_other_programs_get_the_same_scores(blended, tmp_path, ending):
     result, new = blended
     model, path = load_model(result.state), tmp_path / f"model.{ending}"

@@ -17,6 +17,7 @@ def opposed(member, table):
     return table.assign(y=table.y * (-1) ** member)
 
 
+@pytest.mark.in_ci("coordinator", "scenario")
 @pytest.mark.parametrize(
     ("driver", "count", "keys"),
     [
@@ -26,7 +27,7 @@ def opposed(member, table):
         ("scenario", 6, {}),
         pytest.param(
             "sockets", 12, {"share": "sums"},
-            marks=[pytest.mark.slow, pytest.mark.real("real sockets and threads")],
+            marks=pytest.mark.real("real sockets and threads"),
         ),
     ],
     ids=["models", "sums", "coordinator", "scenario", "sockets"],

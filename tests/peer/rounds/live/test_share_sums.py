@@ -123,8 +123,8 @@ def _unmasked(words):
     return marked.tobytes()
 
 
-@pytest.mark.parametrize("noise", [False, pytest.param(True, marks=pytest.mark.system)])
-@pytest.mark.system
+@pytest.mark.in_ci("True")
+@pytest.mark.parametrize("noise", [False, True])
 def test_live_peers_have_the_bits_of_the_laboratory_also_after_a_restart(noise, tmp_path):
     data, keys = write(tmp_path, 3), {"partition": {"kind": "sites", "names": [*"012"]}}
     plan = summed_plan(share="sums", matching={"weighting": "samples"}, **keys)
@@ -228,7 +228,7 @@ async def test_a_floor_refuses_a_plan_before_anything_leaves_and_is_remembered(t
     assert {own.kind for own in read_audit(tmp_path / "site")[0]} == {"handshake", "presence"}
 
 
-@pytest.mark.system
+@pytest.mark.in_ci("sums")
 @pytest.mark.parametrize("share", ["models", "sums"])
 def test_live_peers_adapt_to_tails_as_the_laboratory_does(share, tmp_path):
     for i in range(3):

@@ -36,15 +36,11 @@ def from_sums(verdict):
     return sum(verdict.parts.get(name, 0) for name in FROM_SUMS)
 
 
+@pytest.mark.in_ci("auto-1-pt2")
 @pytest.mark.parametrize(
     ("method", "classes", "ending"),
-    [
-        ("auto", 1, "pt2"),
-        ("fedavg", 2, "safetensors"),
-        pytest.param("panm-loss", 3, "onnx", marks=pytest.mark.system),
-    ],
+    [("auto", 1, "pt2"), ("fedavg", 2, "safetensors"), ("panm-loss", 3, "onnx")],
 )
-@pytest.mark.system
 @pytest.mark.usefixtures("small_forests")
 def test_they_are_blended_resumed_and_exported(method, classes, ending, tmp_path, said):
     task = {"kind": "regression" if classes == 1 else "classification"}

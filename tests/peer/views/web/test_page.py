@@ -263,7 +263,7 @@ def test_a_node_that_is_done_ends_its_page_without_a_traceback(tmp_path: Path) -
     assert "Traceback" not in errors
 
 
-@pytest.mark.system
+@pytest.mark.in_ci("simulations view")
 @needs_browser
 @pytest.mark.parametrize("command", ["simulations view", "peer watch"])
 def test_ctrl_c_ends_an_open_page_without_an_error(

@@ -20,7 +20,6 @@ from simulations.scenarios.run_scenario import Isolation, run_real, run_scenario
 from simulations.scenarios.spec.scenario import Scenario
 from tests.simulations.scenarios.real.test_namespaces import needs_root
 from tests.support.invited import Terminal, table_plan, write_site
-from tests.support.marks import first_in_ci
 
 PORTS = """
 import socket, sys
@@ -93,7 +92,7 @@ def test_the_virtual_network_refuses_routers(tmp_path):
         run_scenario(behind_routers(4), tmp_path / "run")
 
 
-@pytest.mark.system
+@pytest.mark.in_ci("8-network namespaces")
 @pytest.mark.parametrize(
     ("n", "isolation"),
     [pytest.param(8, Isolation.NAMESPACES, marks=needs_root), (4, Isolation.PROCESSES)],
@@ -133,8 +132,9 @@ def learn_on(terminal, names, count=10):
     terminal.wait(lambda: all(rounds(terminal.folder, n) > before[n] + count for n in names))
 
 
+@pytest.mark.slow
 @needs_root
-@pytest.mark.parametrize("fault", first_in_ci("node-killed", "relay-killed", "node-silent"))
+@pytest.mark.parametrize("fault", ["node-killed", "relay-killed", "node-silent"])
 def test_a_dead_relay_is_no_dead_peer(tmp_path, fault):
     lost, number = fault.split("-")[0], signal.SIGKILL if "killed" in fault else signal.SIGSTOP
     hidden = ["a", "b", "c"]
