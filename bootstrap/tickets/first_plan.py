@@ -228,10 +228,10 @@ def example_of(
     pretrained model, it has only the classes or the label's range. Raises UserError."""
     from peer.cli.table_options import table_spec
     from peer.data.encoding.summary import merge
-    from peer.data.loading.labels import infer_task
     from peer.data.loading.loading import read_data
-    from peer.data.loading.table_data import TableData
-    from peer.data.tables.table import Dialect
+    from peer.tables.files.table import Dialect
+    from peer.tables.loading.table_data import TableData
+    from peer.tables.sources.labels import infer_task
 
     if not roles.labels:
         raise UserError("which column of the example is the label?", "give --label COLUMN")
@@ -267,7 +267,7 @@ def _task_lines(wishes: Wishes, card: ModelCard | None) -> str:
 
 def check_labels(roles: TablePlan, card: ModelCard) -> None:
     """Raise UserError for a label, or positive classes, that the model to start from has not."""
-    from peer.data.loading.labels import positives
+    from peer.tables.sources.labels import positives
 
     wanted, learned = ({*map(name_key, own.labels)} for own in (roles, card))
     if wanted and learned and wanted != learned:

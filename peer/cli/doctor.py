@@ -184,7 +184,7 @@ def _without_plan(spec: str, *, is_invited: bool) -> Finding:
     """Check that a table can be read; its label is the plan's to name. Raises UserError."""
     from peer.data.dataset.classes import ClassPlan
     from peer.data.sources.registry import parse_spec
-    from peer.data.tables.reading import named_files, read_table
+    from peer.tables.files.reading import named_files, read_table
 
     request = parse_spec(spec, ClassPlan())[1]
     unchecked = "not checked yet: label, columns and classes, since the plan is not known"

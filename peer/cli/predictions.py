@@ -15,7 +15,6 @@ from peer.base.names import natural, shown
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Array
 from peer.data.sources.texts import prompt_inputs
-from peer.data.tables.reading import read_prose
 from peer.errors import UserError
 from peer.export.model import LearnedModel
 from peer.export.prediction import (
@@ -26,6 +25,7 @@ from peer.export.prediction import (
     model_inputs,
     read_inputs,
 )
+from peer.tables.files.reading import read_prose
 
 
 class _Part(NamedTuple):

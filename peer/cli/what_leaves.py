@@ -10,12 +10,12 @@ from peer.base.names import printable, shown
 from peer.data.dataset.units import words_of
 from peer.data.loading.array_data import ArrayData
 from peer.data.loading.local_data import LocalData
-from peer.data.loading.table_data import TableData
 from peer.data.sources.spec import encoded
 from peer.network.wire.contents import contents_of
 from peer.plan import Plan
 from peer.plan.safety import GROUPS_REVEAL
 from peer.runtime.floors import Floors
+from peer.tables.loading.table_data import TableData
 
 _PERSONAL = re.compile(r"name\b|\b(e ?mail|phone|address)\b|^(patient|doctor|nurse|customer)$")
 WIDTH = 100

@@ -14,18 +14,18 @@ from peer.data.dataset.shared_card import card_for_others
 from peer.errors import UserError
 from peer.export.model import LearnedModel, model_of_tensors
 from peer.learning.blend.blend import Blend, shares_of, within
-from peer.learning.blend.estimators import Linear
-from peer.learning.blend.logarithm import Exponential
-from peer.learning.blend.summed import estimator_of, linear_of
 from peer.learning.build import rebuild
 from peer.learning.learner import MAKING, frozen_tensors, local_state
-from peer.learning.sums.common import Common
 from peer.learning.training.tasks import output_count, task_of
 from peer.plan import Plan
 from peer.plan.tables.data import LogScale, Scale
 from peer.storage.generations import directory_in_use, earlier_models, stored_plan
 from peer.storage.run_directory import PLAN, read_metrics
 from peer.storage.sums import HELD, stored_sums
+from peer.tables.common.common import Common
+from peer.tables.common.site.summed import estimator_of, linear_of
+from peer.tables.models.estimators import Linear
+from peer.tables.models.logarithm import Exponential
 
 _COMMON = "peer export --common writes the federation's common model alone"
 _MOST_DEVIATIONS = 6.0

@@ -17,17 +17,9 @@ from peer.data.dataset.card import ModelCard
 from peer.data.dataset.classes import ClassPlan
 from peer.data.dataset.dataset import Array, Dataset
 from peer.data.dataset.splits import hashes, keep_sides
-from peer.data.loading.labels import Classes
 from peer.data.loading.loading import read_data
-from peer.data.loading.sites import Site
-from peer.data.loading.table_data import TableData
 from peer.data.sources.registry import parse_spec
-from peer.data.sources.tables import DIALECT, Tables, categorical, joined, read_tables
-from peer.data.tables.rules import FORMS, rules_of
-from peer.data.tables.table import Column, Table
 from peer.errors import UserError
-from peer.export.columns import site_columns, table_columns
-from peer.export.estimator import class_labels
 from peer.export.model import LearnedModel, load_model
 from peer.learning.training.tasks import task_of
 from peer.plan.tables.data import TablePlan
@@ -35,6 +27,14 @@ from peer.storage.generations import directory_in_use
 from peer.storage.remembered import Remembered
 from peer.storage.run_directory import read_plan
 from peer.storage.state import SIDES, stored_sides
+from peer.tables.export.columns import site_columns, table_columns
+from peer.tables.export.estimator import class_labels
+from peer.tables.files.rules import FORMS, rules_of
+from peer.tables.files.table import Column, Table
+from peer.tables.loading.table_data import TableData
+from peer.tables.sources.labels import Classes
+from peer.tables.sources.sites import Site
+from peer.tables.sources.tables import DIALECT, Tables, categorical, joined, read_tables
 from peer.wording import flag
 
 

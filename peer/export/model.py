@@ -30,8 +30,6 @@ from peer.compute.surroundings import plain_torch
 from peer.data.dataset.card import ModelCard, card_text, read_card
 from peer.data.dataset.lazy_rows import makes_batches
 from peer.data.pretrained.base import Base, predicted_tokens
-from peer.data.tables.rules import FORMS
-from peer.data.tables.table import Dialect
 from peer.errors import PanmeshWarning, UserError
 from peer.export import former_meanings, programs
 from peer.export.app_arrays import app_arrays, write_arrays
@@ -43,7 +41,6 @@ from peer.export.code_check import (
     probe_of_model,
     probe_of_unused,
 )
-from peer.export.columns import cell_columns, named_rows, warn_of_order
 from peer.export.intervals import LEVEL, bounds
 from peer.export.own_code import remember_code, with_code
 from peer.export.prediction import Given, model_inputs, read_cells, read_inputs, without_tensors
@@ -75,6 +72,9 @@ from peer.storage.generations import directory_in_use, warn_if_unfinished
 from peer.storage.made_alone import MARK
 from peer.storage.run_directory import replica_states
 from peer.storage.state import MODEL_CARD
+from peer.tables.export.columns import cell_columns, named_rows, warn_of_order
+from peer.tables.files.rules import FORMS
+from peer.tables.files.table import Dialect
 from peer.wording import either, flag
 
 if TYPE_CHECKING:
@@ -205,7 +205,7 @@ class LearnedModel:
         in the order of its sorted `classes_`. It is a `FrozenEstimator`: `fit` and `clone` change
         nothing. Raises UserError for a custom task or a language model.
         """
-        from peer.export.estimator import frozen_estimator
+        from peer.tables.export.estimator import frozen_estimator
 
         return frozen_estimator(self)
 
@@ -221,7 +221,7 @@ class LearnedModel:
 
         Raises UserError without pandas, and if the model holds no common linear model.
         """
-        from peer.export.coefficients import coefficients
+        from peer.tables.export.coefficients import coefficients
 
         with in_python_terms():
             return coefficients(self.card, self.checkpoint.local)

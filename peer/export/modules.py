@@ -11,14 +11,10 @@ import torch
 from torch import Tensor, nn
 
 from peer.data.dataset.calling import Calling
-from peer.data.encoding.inputs import Layout
-from peer.data.encoding.own import OwnEncoding
 from peer.data.sources.own_module.batches import logits_of, mapped
 from peer.data.sources.own_module.label_unit import scale_of, take_in_scale
 from peer.learning.blend.blend import LEAST_PROBABLE, Blend, encoding_of
-from peer.learning.blend.estimators import Estimator
 from peer.learning.blend.finishing import Finishing
-from peer.learning.blend.logarithm import LINK, Exponential
 from peer.learning.blend.networks import Network
 from peer.learning.blend.single import with_prior
 from peer.learning.learner import Vector, local_state, restore
@@ -27,6 +23,10 @@ from peer.learning.modules.untouched import copied
 from peer.learning.training.prior import PRIOR
 from peer.learning.training.torch_learner import TorchLearner
 from peer.plan.tables.data import Encoding, Scale
+from peer.tables.encoding.inputs import Layout
+from peer.tables.encoding.own import OwnEncoding
+from peer.tables.models.estimators import Estimator
+from peer.tables.models.logarithm import LINK, Exponential
 
 
 def final_module(

@@ -9,12 +9,12 @@ from peer.base.names import shown
 from peer.base.user_code import HELD
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Array
-from peer.export.columns import table_columns
 from peer.learning.blend.blend import LEAST, MOST, own_encoding_in, shares_of, single_in
 from peer.learning.blend.candidates import CANDIDATES, NETWORK, NetworkCandidate
 from peer.learning.learner import LocalState
 from peer.learning.training.prior import PRIOR
 from peer.plan.tables.data import Scale
+from peer.tables.export.columns import table_columns
 
 _DIGITS_OF_SPREAD = 5
 """[choice] The digits that show where within the label's spread a number lies."""

@@ -12,16 +12,16 @@ from wsgiref.types import WSGIEnvironment
 import numpy as np
 
 from peer.base.logs import collected_warnings, warn_once
-from peer.data.tables.rules import options_text
 from peer.errors import UserError
-from peer.export.columns import site_columns
-from peer.export.estimator import class_labels
 from peer.export.json_server import MOST_BYTES, TOO_LARGE, JsonServer, Reply, refusal
 from peer.export.model import LearnedModel
 from peer.export.prediction import model_inputs
-from peer.export.stored_rules import conversions, standing_notes
 from peer.network.wire.address import is_loopback, parse_address
 from peer.storage.made_alone import MADE_ALONE
+from peer.tables.export.columns import site_columns
+from peer.tables.export.estimator import class_labels
+from peer.tables.export.stored_rules import conversions, standing_notes
+from peer.tables.files.rules import options_text
 
 _HOW = 'send {"COLUMN": VALUE, ...}, or a list of such'
 _METHODS = {"/": ("GET", "HEAD", "OPTIONS"), "/predict": ("POST", "OPTIONS")}

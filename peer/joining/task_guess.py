@@ -50,11 +50,11 @@ def guess_task(data: Sources | str | None, plan: Plan) -> Guess:
 
     Raises UserError for a table that cannot be read.
     """
-    from peer.data.loading.labels import task_of_labels
     from peer.data.sources.functions import read_import
     from peer.data.sources.objects import read_object
     from peer.data.sources.registry import reader_of
-    from peer.data.sources.tables import Tables, column_of, read_tables
+    from peer.tables.sources.labels import task_of_labels
+    from peer.tables.sources.tables import Tables, column_of, read_tables
 
     sources = as_sources(data)
     read, request = reader_of(sources) if sources.texts.data else (None, None)

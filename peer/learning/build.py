@@ -21,7 +21,6 @@ from peer.data.pretrained.base import Base, check_base, uses_base
 from peer.errors import UserError
 from peer.learning.blend.access import with_verdict
 from peer.learning.blend.finishing import Finishing
-from peer.learning.blend.limits import warn_of_limits
 from peer.learning.learner import FINAL, MAKING, Learner, LocalState
 from peer.learning.personal import with_personal
 from peer.learning.task_check import check_without_base
@@ -32,6 +31,7 @@ from peer.learning.training.tasks import task_for as task_for  # noqa: PLC0414
 from peer.learning.trial import try_learner
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM, LANGUAGE_MODEL, model_of
+from peer.tables.common.site.limits import warn_of_limits
 from peer.wording import either, flag
 
 if TYPE_CHECKING:

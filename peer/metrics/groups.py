@@ -1,6 +1,6 @@
 """What a fit has found out about groups of sites, as people and observers are told it.
 
-`peer.learning.sums.groups` computes it. This module imports neither torch nor numpy.
+`peer.tables.common.groups` computes it. This module imports neither torch nor numpy.
 """
 
 from __future__ import annotations

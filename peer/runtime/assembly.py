@@ -6,6 +6,7 @@ from collections.abc import Callable
 from functools import partial
 
 from peer.learning.blend.access import can_finish
+from peer.masking.live.means import LiveMeans
 from peer.network.wire.address import dial_address
 from peer.plan.history import former_digests
 from peer.rounds.blending import BLENDING
@@ -14,12 +15,11 @@ from peer.rounds.hooks import Hooks
 from peer.rounds.live.context import PeerContext
 from peer.rounds.live.coordinated import Coordinated
 from peer.rounds.live.gossip import GossipRounds
-from peer.rounds.live.means import LiveMeans
 from peer.rounds.live.paced import PacedRounds
-from peer.rounds.live.sums import LiveSums
 from peer.rounds.permutation import Permutation
 from peer.rounds.waiting import has_exchanges
 from peer.settings import PeerSettings
+from peer.tables.common.live.service import LiveSums
 
 Rounds = GossipRounds | Coordinated
 

@@ -39,9 +39,9 @@ from peer.wording import flag
 
 if TYPE_CHECKING:
     from peer.data.loading.array_classes import ArrayClasses
-    from peer.data.loading.labels import Classes
     from peer.data.loading.local_data import LocalData
     from peer.runtime.owner.guard import Guard
+    from peer.tables.sources.labels import Classes
 
 log = logging.getLogger(__name__)
 
@@ -121,9 +121,9 @@ class DataSource:
 
         Raises StateError when the encoding of the checkpoint's model is lost.
         """
-        from peer.data.loading.mended_sides import mended_sides
         from peer.learning.build import check_sources
         from peer.runtime.former_classes import within_head
+        from peer.tables.loading.mended_sides import mended_sides
 
         plan, settings = self._plan, self._settings
         check_sources(plan, settings.sources)
@@ -194,7 +194,7 @@ class DataSource:
 
     def follow(self, theirs: Schema) -> None:
         """Bring the data to the schema of a federation that is under way, as far as they allow."""
-        from peer.data.loading.labels import Classes
+        from peer.tables.sources.labels import Classes
 
         is_complete = theirs.class_names is None or len(theirs.class_names) == theirs.classes
         is_of_samples = not (theirs.text or theirs.features)

@@ -27,10 +27,10 @@ from peer.learning.learner import Learner
 from peer.learning.personal import PartlyPersonal, with_personal
 from peer.learning.training.budget import Budget, SharedBudget
 from peer.learning.trial import try_learner
+from peer.masking.live.scales import MaskedAgreement
 from peer.network.wire.messages import Guess, PeerRecord, Stage
 from peer.plan import Plan
 from peer.plan.tables.data import Encoding
-from peer.rounds.live.scales import MaskedAgreement
 from peer.runtime.data_source import DataSource, UnusableDataError, blaming_data
 from peer.runtime.floors import Floors
 from peer.runtime.flower_start import app_learner

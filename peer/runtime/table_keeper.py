@@ -21,7 +21,6 @@ from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Dataset
 from peer.data.loading.local_data import takes_changes
 from peer.errors import ConsentError, RefusedError, StateError, UserError
-from peer.export.columns import with_order_of
 from peer.learning.learner import Learner, local_state, restore
 from peer.network.transport.router import Router
 from peer.network.wire.messages import Reason, Reply
@@ -41,6 +40,7 @@ from peer.storage.checkpoint import CHECKPOINTS
 from peer.storage.generations import holds_model, model_directory, stored_plan
 from peer.storage.owner.known_table import KnownTable, ShrunkError
 from peer.storage.state import StateDirectory, stored_card
+from peer.tables.export.columns import with_order_of
 
 log = logging.getLogger(__name__)
 

@@ -10,12 +10,12 @@ from operator import methodcaller
 from typing import TYPE_CHECKING, Any
 
 from peer.learning.blend.access import at_finishing, common_of
-from peer.learning.blend.summed import common_program
 from peer.learning.learner import Learner
-from peer.learning.sums.rows import Site, in_one_place
 from peer.learning.training.budget import SharedBudget
 from peer.plan import Plan
 from peer.plan.tables.common import LEAST_MEMBERS
+from peer.tables.common.rows import Site, in_one_place
+from peer.tables.common.site.summed import common_program
 
 if TYPE_CHECKING:
     from simulations.populations.attacks import Threat

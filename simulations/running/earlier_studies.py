@@ -14,10 +14,10 @@ from pathlib import Path
 from peer.base.files.formats import RUN
 from peer.base.logs import warn_once
 from peer.data.loading.loading import read_data
-from peer.data.loading.table_data import TableData
 from peer.data.sources.spec import encoded, split_spec
 from peer.learning.build import load_data
 from peer.storage.run_directory import SUMMARY, read_json, read_plan
+from peer.tables.loading.table_data import TableData
 
 
 def with_earlier_inputs(

@@ -511,7 +511,7 @@ def preloaded(plan: Plan) -> list[str]:
     """Return the modules that every peer of a plan imports, sooner or later."""
     modules = ["peer.cli.main", "peer.cli.last_lines", "peer.runtime.runner", "peer.learning.build"]
     modules += ["peer.views.tracking.tracker", "numpy.ma", "numpy.random", "zmq.utils.garbage"]
-    modules += ["peer.data.loading.mended_sides", "simulations.running.warm_peer"]
+    modules += ["peer.tables.loading.mended_sides", "simulations.running.warm_peer"]
     if plan.traits.matcher:
         modules += [f"peer.matching.{plan.traits.matcher}"]
     if plan.model == FLOWER:

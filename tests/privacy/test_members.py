@@ -10,13 +10,13 @@ from panmesh import PeerSettings
 from peer.base.audit import read_audit
 from peer.cli.doctor import doctor
 from peer.errors import UserError
-from peer.learning.sums import noise
-from peer.learning.sums.noise import NoisySums, colluders, share_of_noise
-from peer.learning.sums.rows import Regrouped, Rows, Sum
 from peer.learning.training.budget import SharedBudget
+from peer.masking.session import Session
 from peer.network.security.identity import IdentityKey
-from peer.rounds.sums.session import Session
 from peer.runtime.floors import Floors
+from peer.tables.common import noise
+from peer.tables.common.noise import NoisySums, colluders, share_of_noise
+from peer.tables.common.rows import Regrouped, Rows, Sum
 from tests.privacy.devices import learned, start
 from tests.privacy.drawn import first_plan
 from tests.support import summed

@@ -14,11 +14,11 @@ import pytest
 
 from peer.base.sources import Sources
 from peer.data.loading.loading import read_data
-from peer.data.tables.reading import SUFFIXES
 from peer.errors import UserError
-from peer.learning.blend.summed import private_site_of
 from peer.learning.build import card_of
-from tests.peer.learning.sums.test_private import questions
+from peer.tables.common.site.summed import private_site_of
+from peer.tables.files.reading import SUFFIXES
+from tests.peer.tables.common.test_private import questions
 from tests.privacy.devices import read
 from tests.privacy.drawn import drawn_change, first_plan, patients, seeds
 from tests.privacy.formats import FILES, FORMATS, READ_ALIKE, TYPED, given_as, typed

@@ -13,12 +13,12 @@ import pytest
 from peer.data.encoding import scales
 from peer.data.encoding.summary import ColumnSummary, Moments, Summary
 from peer.data.encoding.votes import Logs
-from peer.learning.sums import trees
-from peer.learning.sums.common import common_models
-from peer.learning.sums.levels import site_rows_of
-from peer.learning.sums.linear import linear_model
-from peer.learning.sums.rows import FOLDS, SITE_ROWS, X_UNIT, Regrouped, Rows, in_one_place
 from peer.metrics.difference import Errors, Overall, of_federation, of_site, terms_of
+from peer.tables.common import trees
+from peer.tables.common.common import common_models
+from peer.tables.common.levels import site_rows_of
+from peer.tables.common.linear import linear_model
+from peer.tables.common.rows import FOLDS, SITE_ROWS, X_UNIT, Regrouped, Rows, in_one_place
 from tests.privacy.drawn import seeds
 from tests.support.summed import site, summed_plan
 
@@ -56,7 +56,7 @@ def test_every_sum_has_been_checked():
     found = set()
     for file in PEER.rglob("*.py"):
         source = file.read_text(encoding="utf-8")
-        if "peer.learning.sums" not in source:
+        if "peer.tables.common" not in source:
             continue
         for definition in ast.parse(source).body:
             for call in ast.walk(definition):
@@ -127,7 +127,7 @@ def test_the_census_tells_no_mean_label(seed, monkeypatch):
         return np.full((FOLDS, 1, 5), 0.1, np.float32)
 
     monkeypatch.setattr(trees, "_counts", noted_counts)
-    monkeypatch.setattr("peer.learning.sums.common.linear_model", same_linear_model)
+    monkeypatch.setattr("peer.tables.common.common.linear_model", same_linear_model)
     for sites in two_federations(seed):
         next(common_models(sites, seed, tuple(range(len(sites))), 1, counts_inputs=False))
     one, other = censuses

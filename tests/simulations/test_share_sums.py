@@ -6,10 +6,10 @@ from safetensors.numpy import load_file
 
 from peer import Plan
 from peer.errors import UserError
-from peer.learning.sums.rows import Regrouped, in_one_place
-from peer.rounds.sums import means
-from peer.rounds.sums.means import Part, mean_of
+from peer.masking import means
+from peer.masking.means import Part, mean_of
 from peer.runtime.plan_check import check_plan
+from peer.tables.common.rows import Regrouped, in_one_place
 from simulations.experiments.sites.planning import with_public_ranges
 from simulations.running.maker import ComputeOptions, PopulationMaker
 from simulations.running.run import changed, run_population

@@ -8,9 +8,9 @@ import pytest
 from panmesh import load_model
 from peer.export.handing_on import common_model
 from peer.learning.blend.candidates import FROM_SUMS
-from peer.rounds.live.common import holding
-from peer.rounds.live.sums import Phase
 from peer.storage.sums import HELD
+from peer.tables.common.live import holding
+from peer.tables.common.live.service import Phase
 from tests.support.simulator import tables
 from tests.support.simulator.events import SLOW, step_in
 from tests.support.simulator.light import lighten

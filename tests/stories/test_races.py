@@ -3,8 +3,8 @@
 import pytest
 
 from panmesh import load_model
+from peer.masking import session
 from peer.network.wire.devices import DeviceState
-from peer.rounds.sums import session
 from peer.storage.generations import model_directory
 from peer.storage.run_directory import read_metrics
 from tests.support.simulator.events import step_in

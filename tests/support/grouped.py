@@ -3,9 +3,9 @@
 from collections import defaultdict
 from hashlib import sha256
 
-from peer.learning.sums import common
-from peer.learning.sums.groups import fit
-from peer.learning.sums.rows import Rows, Sum
+from peer.tables.common import common
+from peer.tables.common.groups import fit
+from peer.tables.common.rows import Rows, Sum
 
 
 def groups_in(models):

@@ -3,10 +3,10 @@
 import numpy as np
 import pandas as pd
 
-from peer.learning.sums.rows import FOLDS, Site
+from peer.masking.session import Post, Read, Session
 from peer.plan import Plan
 from peer.rounds.program import resume
-from peer.rounds.sums.session import Post, Read, Session
+from peer.tables.common.rows import FOLDS, Site
 
 
 def rule(x):

@@ -14,9 +14,9 @@ import pandas as pd
 
 from panmesh import load_model
 from peer.base.logs import collected_warnings, warn_once
-from peer.export.rows import any_rows
 from peer.learning.build import tell_of_limits
 from peer.plan.tables.data import TablePlan
+from peer.tables.export.rows import any_rows
 from simulations.experiments.sites import jobs
 from simulations.experiments.sites.planning import plan_sites, read_sites
 from simulations.running.maker import ComputeOptions

@@ -18,11 +18,11 @@ from peer.base.sources import Sources
 from peer.data.dataset.calling import Calling
 from peer.data.dataset.fields import Field
 from peer.data.dataset.schema import COLOURS, Schema, Statistics
-from peer.data.encoding.inputs import with_optional
-from peer.data.encoding.own import OwnEncoding
-from peer.data.tables.table import Dialect
 from peer.plan.tables.data import Encoding, Scale
 from peer.plan.tables.pretrained import LoraPlan, PretrainedPlan
+from peer.tables.encoding.inputs import with_optional
+from peer.tables.encoding.own import OwnEncoding
+from peer.tables.files.table import Dialect
 
 Reads = Literal["text", "images"]
 _NOT_STORED = pydantic.Field(exclude=True)

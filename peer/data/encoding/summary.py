@@ -55,7 +55,7 @@ class Summary(BaseModel):
     `ordered`: the order of the columns is the user's, as in a data frame. `standardise`: what the
     peer's option says. `far`: its numbers are far from unit scale. `offer`: the site's key for the
     masked sums of `peer.data.encoding.scales`. Under an adaptive plan, `tails` and
-    `log_target` are what `peer.data.encoding.tails` has found.
+    `log_target` are what `peer.tables.encoding.tails` has found.
     """
 
     model_config = ConfigDict(extra="forbid", frozen=True)

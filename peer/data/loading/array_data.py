@@ -15,7 +15,6 @@ from peer.data.dataset.lazy_rows import as_rows, unread
 from peer.data.dataset.schema import Schema, Statistics
 from peer.data.dataset.splits import DEFAULT_TEST, hashes, mixed, shard_indices, split_items, take
 from peer.data.dataset.units import Content, Evidence, by_keys, content_of, count_of
-from peer.data.encoding.summarising import moments_of
 from peer.data.encoding.summary import ColumnSummary, Summary
 from peer.data.loading.array_classes import ArrayClasses
 from peer.data.loading.by_row.classes import check_classes
@@ -30,12 +29,13 @@ from peer.data.loading.local_data import (
 from peer.data.loading.split_notes import warn_of_copies
 from peer.data.loading.splitting import drawn, may_overlap
 from peer.data.sources.spec import fraction, shard
-from peer.data.tables.table import Column
 from peer.errors import UserError
 from peer.metrics.formatting import human_bytes
 from peer.plan import Plan
 from peer.plan.catalog import DATA_SETS
 from peer.plan.tables.data import MAX_COLUMNS, Encoding, Targets
+from peer.tables.encoding.summarising import moments_of
+from peer.tables.files.table import Column
 from peer.wording import option
 
 _NARROW = 63

@@ -31,21 +31,21 @@ from peer.data.dataset.dataset import Dataset, Samples
 from peer.data.dataset.lazy_rows import unread
 from peer.data.loading.array_data import ArrayData, check_image_size
 from peer.data.loading.by_row.split import check_draw
-from peer.data.loading.item_data import ItemData
 from peer.data.loading.local_data import LocalData, Reading, takes_changes
-from peer.data.loading.table_data import TableData
 from peer.data.pretrained.base import Base, uses_base
 from peer.data.pretrained.items import ArrayImages
 from peer.data.sources.arrays import npz_parts, read_npz
 from peer.data.sources.functions import for_own_module
 from peer.data.sources.registry import parse_spec
 from peer.data.sources.spec import Request, flag, fraction, shard
-from peer.data.sources.tables import Tables
 from peer.data.sources.version_1 import former_reader
 from peer.errors import UserError
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM, LANGUAGE_MODEL
 from peer.plan.tables.data import Encoding, TablePlan, Targets
+from peer.tables.loading.item_data import ItemData
+from peer.tables.loading.table_data import TableData
+from peer.tables.sources.tables import Tables
 
 __all__ = ["LocalData", "data_key", "load_dataset", "read_data"]
 

@@ -9,9 +9,9 @@ import numpy as np
 from peer.base.logs import warn_once
 from peer.base.names import printable
 from peer.data.dataset.units import SUBJECT, Evidence, count_of, known, words_of
-from peer.data.loading.checks.remedies import column_option
-from peer.data.loading.sites import Site
 from peer.plan.tables.data import TablePlan
+from peer.tables.checks.remedies import column_option
+from peer.tables.sources.sites import Site
 
 
 def warn_of_split(source: str, sites: Sequence[Site], roles: TablePlan) -> None:

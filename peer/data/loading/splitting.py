@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 import numpy as np
 
 from peer.base.names import name_key, printable
+from peer.data.dataset.cells import is_missing
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.splits import (
     DEFAULT_TEST,
@@ -31,18 +32,17 @@ from peer.data.dataset.units import (
     tied,
     words_of,
 )
-from peer.data.encoding.columns import Rows, distinct
 from peer.data.loading.by_row.split import held_by_row, held_from, units_by_row
 from peer.data.loading.local_data import Reading
-from peer.data.loading.sites import Site
 from peer.data.sources.spec import shard
-from peer.data.sources.tables import JoinedTable, column_of
-from peer.data.tables.cells import is_missing
-from peer.data.tables.rules import Rule, factor_and_offset, rules_of
-from peer.data.tables.spellings import month_number
-from peer.data.tables.table import Column, Table
 from peer.errors import UserError
 from peer.plan.tables.data import TablePlan
+from peer.tables.encoding.columns import Rows, distinct
+from peer.tables.files.rules import Rule, factor_and_offset, rules_of
+from peer.tables.files.spellings import month_number
+from peer.tables.files.table import Column, Table
+from peer.tables.sources.sites import Site
+from peer.tables.sources.tables import JoinedTable, column_of
 
 SIDES = {"train": 0, "training": 0, "test": 1, "testing": 1}
 _CALENDAR = ("year", "quarter", "month", "week", "day", "hour")

@@ -12,8 +12,7 @@ from peer.base.sources import Sources
 from peer.base.user_code import HELD
 from peer.data.dataset.classes import ClassPlan
 from peer.data.dataset.dataset import Samples
-from peer.data.sources import arrays, functions, objects, tables, texts
-from peer.data.sources.roles import ROLES
+from peer.data.sources import arrays, functions, objects, texts
 from peer.data.sources.spec import (
     COMMON_OPTIONS,
     Request,
@@ -22,9 +21,11 @@ from peer.data.sources.spec import (
     split_list,
     split_spec,
 )
-from peer.data.tables.rules import FORMS
 from peer.errors import UserError
 from peer.plan.catalog import DATA_SETS, DataSet
+from peer.tables.files.rules import FORMS
+from peer.tables.sources import tables
+from peer.tables.sources.roles import ROLES
 
 Reader = Callable[[Request], Samples | tables.Tables]
 

@@ -16,10 +16,10 @@ from peer.base.user_code import HELD
 from peer.data.dataset.calling import Calling
 from peer.data.dataset.classes import ClassPlan
 from peer.data.dataset.schema import Schema
-from peer.data.tables.rules import FORMS
-from peer.data.tables.table import Dialect
 from peer.errors import UserError
 from peer.plan.tables.data import Encoding, TablePlan, Targets
+from peer.tables.files.rules import FORMS
+from peer.tables.files.table import Dialect
 
 _CODES = {"%23": "#", "%25": "%", "%26": "&", "%7C": "|"}
 _CODE = re.compile("|".join(_CODES), re.IGNORECASE)

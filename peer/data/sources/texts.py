@@ -25,9 +25,9 @@ from peer.data.dataset.classes import MAX_CLASSES
 from peer.data.dataset.dataset import Array, Samples
 from peer.data.dataset.schema import Schema
 from peer.data.sources.spec import Request, whole_number
-from peer.data.sources.tables import Tables, own_roles
-from peer.data.tables.reading import from_frame, read_prose
 from peer.errors import UserError
+from peer.tables.files.reading import from_frame, read_prose
+from peer.tables.sources.tables import Tables, own_roles
 from peer.wording import option
 
 if TYPE_CHECKING:

@@ -16,10 +16,11 @@ import numpy as np
 from peer.base.names import printable, shown
 from peer.base.user_code import import_callable, user_code_errors
 from peer.data.dataset.dataset import Array, Samples
-from peer.data.sources import arrays, functions, tables
+from peer.data.sources import arrays, functions
 from peer.data.sources.registry import Reader
 from peer.data.sources.spec import COMMON_OPTIONS, Request
 from peer.errors import UserError
+from peer.tables.sources import tables
 from peer.wording import option
 
 _OPTIONS = (*COMMON_OPTIONS, "label", "group", "size", "words", "window", "vocabulary", "topic")

@@ -12,9 +12,9 @@ from peer.learning.blend.summary import ErrorSummary
 from peer.learning.blend.weights import Advice
 from peer.learning.learner import Learner, Vector
 from peer.learning.personal import PartlyPersonal
-from peer.learning.sums.common import Common
 from peer.plan import Plan
 from peer.plan.catalog import HEAD
+from peer.tables.common.common import Common
 
 Item = TypeVar("Item")
 

@@ -16,14 +16,11 @@ import numpy as np
 
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.partition import PeerData, blank_inputs
-from peer.data.encoding.own import OwnEncoding
 from peer.learning.blend import early_stopping, weights
 from peer.learning.blend.blend import Blend, Inputs, Part, encoding_of, estimator_in
 from peer.learning.blend.bounds import Bounds, bounds_of
 from peer.learning.blend.candidates import CANDIDATES, MEAN, NETWORK, own_estimators
 from peer.learning.blend.comparison import row_errors
-from peer.learning.blend.estimators import MOST_ROWS, fit_linear, scores_of
-from peer.learning.blend.logarithm import LogLabels
 from peer.learning.blend.networks import Network, Networks
 from peer.learning.blend.progress import (
     OWN,
@@ -43,6 +40,9 @@ from peer.learning.training.scoring import Scorer, class_weights
 from peer.learning.training.tallied_tasks import mean_losses
 from peer.plan import Plan
 from peer.plan.tables.data import Scale
+from peer.tables.encoding.own import OwnEncoding
+from peer.tables.models.estimators import MOST_ROWS, fit_linear, scores_of
+from peer.tables.models.logarithm import LogLabels
 
 if TYPE_CHECKING:
     from peer.learning.training.sklearn_learner import EstimatorLearner

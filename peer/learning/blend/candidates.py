@@ -11,7 +11,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from peer.data.dataset.partition import PeerData
-from peer.learning.blend.estimators import (
+from peer.plan import Plan
+from peer.tables.models.estimators import (
     Boosted,
     Estimator,
     Forest,
@@ -21,7 +22,6 @@ from peer.learning.blend.estimators import (
     fit_mean,
     try_forest,
 )
-from peer.plan import Plan
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -55,7 +55,7 @@ class EstimatorCandidate(_Candidate):
 
 @dataclass(frozen=True, kw_only=True)
 class SummedCandidate(_Candidate):
-    """A `model` that the federation fits from sums; see `peer.learning.blend.summed`."""
+    """A `model` that the federation fits from sums; see `peer.tables.common.site.summed`."""
 
     model: type[Estimator]
     applies: Callable[[Plan, bool], bool] = lambda plan, is_table: is_table and plan.has_sums

@@ -22,7 +22,6 @@ from peer.base.rng import Purpose, generator
 from peer.data.dataset.dataset import Array, is_text
 from peer.data.dataset.lazy_rows import unread
 from peer.data.dataset.partition import PeerData
-from peer.data.encoding.own import WIDEST
 from peer.errors import UserError
 from peer.learning.blend import comparison, margins, weights
 from peer.learning.blend.alone import MakeLearner, OwnModels
@@ -40,16 +39,12 @@ from peer.learning.blend.candidates import (
     summarised,
 )
 from peer.learning.blend.networks import Network, Networks
-from peer.learning.blend.place import is_like_nobody
 from peer.learning.blend.progress import OWN, TRIAL, Progress, plan_alone, plan_of_track
 from peer.learning.blend.short_series import towards_plain_mean
 from peer.learning.blend.single import NetworkChoice, for_others
 from peer.learning.blend.summary import LEAST_SHARED, ON_FOLDS, UNNAMED, ErrorSummary, summarise
-from peer.learning.blend.summed import SummedModels, linear_of, private_site_of, site_of
 from peer.learning.blend.tuning import tuned, tuned_heavily
 from peer.learning.learner import MAKING, LocalState, Scores, Vector, Wrapper, local_state, restore
-from peer.learning.sums.common import Common, can_fit
-from peer.learning.sums.rows import Site
 from peer.learning.training.budget import spent_by
 from peer.learning.training.scoring import Scorer
 from peer.learning.training.tallied_tasks import Tallied, task_of_labels
@@ -58,6 +53,11 @@ from peer.metrics.groups import Grouping, Place
 from peer.metrics.verdict import Verdict
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM
+from peer.tables.common.common import Common, can_fit
+from peer.tables.common.rows import Site
+from peer.tables.common.site.place import is_like_nobody
+from peer.tables.common.site.summed import SummedModels, linear_of, private_site_of, site_of
+from peer.tables.encoding.own import WIDEST
 
 if TYPE_CHECKING:
     from peer.learning.training.sklearn_learner import EstimatorLearner

@@ -8,16 +8,16 @@ from typing import NamedTuple
 import numpy as np
 
 from peer.data.dataset.dataset import Array
-from peer.data.encoding.own import OwnEncoding
 from peer.learning.blend.blend import Blend, NetworksOf, as_tensor, under, within
 from peer.learning.blend.networks import Network
 from peer.learning.blend.summary import ErrorSummary
 from peer.learning.learner import MAKING, LocalState
-from peer.learning.sums.common import Common
 from peer.metrics.groups import Place
 from peer.metrics.verdict import Verdict
 from peer.plan import FinalPlan, Plan, PrivacyPlan
 from peer.plan.methods import ALONE
+from peer.tables.common.common import Common
+from peer.tables.encoding.own import OwnEncoding
 
 OWN = "own"
 TRIAL = "trial"

@@ -448,7 +448,7 @@ class Posted(Reply):
 
 class Collect(Request[Posted]):
     """Send what you have posted under `topic` for the masked sums, and wait up to `wait` seconds
-    for it. See `peer.rounds.sums.session`. Only plans with sums have it. `mean` numbers the sums of
+    for it. See `peer.masking.session`. Only plans with sums have it. `mean` numbers the sums of
     the rounds, under `share = "sums"`."""
 
     kind: Literal["collect"] = "collect"

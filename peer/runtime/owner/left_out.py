@@ -17,14 +17,14 @@ from peer.data.dataset.dataset import Dataset
 from peer.data.encoding.summary import ColumnSummary
 from peer.data.loading.array_data import ArrayData
 from peer.data.loading.fixed_head import room_in_module
-from peer.data.loading.labels import Classes
-from peer.data.loading.lacking import spare_columns
 from peer.data.loading.local_data import LocalData
-from peer.data.loading.table_data import TableData
 from peer.plan.tables.data import Encoding
 from peer.runtime.floors import Floors
 from peer.runtime.owner.use import use_of
 from peer.storage.owner.consent import Consent, Extent, Use
+from peer.tables.loading.lacking import spare_columns
+from peer.tables.loading.table_data import TableData
+from peer.tables.sources.labels import Classes
 
 _TEXTS = {
     Cause.COLUMNS_LEFT_OUT: "the federation's models do not read this table's column {}",

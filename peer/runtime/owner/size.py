@@ -7,8 +7,8 @@ from pathlib import Path
 from peer.base.names import name_key
 from peer.data.loading.array_data import ArrayData
 from peer.data.loading.local_data import LocalData
-from peer.data.loading.table_data import TableData
 from peer.storage.owner.known_table import KnownTable, ShrunkError, Size
+from peer.tables.loading.table_data import TableData
 
 
 def size_of(data: LocalData) -> Size:

@@ -75,9 +75,9 @@ def _site_names(sources: Sources, plan: Plan, column: str) -> list[str]:
     """Return the sites in a column of a table; none if the data are no table."""
     import numpy as np
 
-    from peer.data.loading.sites import groups_of
     from peer.data.sources.registry import reader_of
-    from peer.data.sources.tables import Tables, joined
+    from peer.tables.sources.sites import groups_of
+    from peer.tables.sources.tables import Tables, joined
 
     read, request = reader_of(sources)
     found = read(replace(request, roles=plan.table, targets="numbers", pretrained=True))

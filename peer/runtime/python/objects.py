@@ -12,8 +12,8 @@ from peer.base.user_code import takes, user_code_errors
 from peer.data.sources.objects import IMAGE_OPTIONS
 from peer.data.sources.registry import OBJECT_OPTIONS
 from peer.data.sources.spec import encoded
-from peer.data.tables.rules import FORMS
 from peer.errors import UserError
+from peer.tables.files.rules import FORMS
 
 DATA_OPTIONS = (*OBJECT_OPTIONS, *IMAGE_OPTIONS, "test", "version")
 """The options of a spec that a call takes as arguments."""

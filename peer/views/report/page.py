@@ -21,10 +21,8 @@ from peer.base.names import printable
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.partition import to_inputs
 from peer.errors import UserError
-from peer.export.estimator import class_labels
 from peer.export.held_out import HeldOut, find_held_out
 from peer.export.model import LearnedModel, load_model
-from peer.export.rows import any_rows
 from peer.learning.training.tasks import unscaled
 from peer.metrics.formatting import human_bytes, percent
 from peer.observing.directories import Directories
@@ -34,6 +32,8 @@ from peer.storage.checkpoint import usable_checkpoint
 from peer.storage.generations import directory_in_use, stored_plan
 from peer.storage.kept_models import KEPT
 from peer.storage.state import NOTES
+from peer.tables.export.estimator import class_labels
+from peer.tables.export.rows import any_rows
 from peer.text.templates import Environment
 from peer.views.report import quality, records
 from peer.views.report.differences import differences

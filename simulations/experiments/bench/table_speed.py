@@ -97,7 +97,7 @@ def _reading(reader: str, path: Path) -> Callable[[], object]:
 
         return split
     if reader == "read_table":
-        from peer.data.tables.reading import read_table
+        from peer.tables.files.reading import read_table
 
         return lambda: read_table(path, text=["y"], expect=["y"])
     from peer.data.loading.loading import load_dataset

@@ -15,7 +15,6 @@ from peer.base.files.spreadsheet import csv_text
 from peer.base.files.user_files import write_output
 from peer.base.sources import Sources, is_object
 from peer.base.user_code import HELD
-from peer.data.loading.table_data import TableData
 from peer.data.pretrained.base import uses_base
 from peer.data.sources.objects import has_folders
 from peer.learning.build import tell_of_limits
@@ -23,6 +22,7 @@ from peer.plan.catalog import CUSTOM, ESTIMATORS
 from peer.plan.methods import ALONE
 from peer.plan.tables.data import TablePlan
 from peer.storage.run_directory import MODELS, PLAN, SUMMARY, read_json, write_json
+from peer.tables.loading.table_data import TableData
 from simulations.experiments.sites import DEFAULT_METHODS
 from simulations.experiments.sites.findings import Findings
 from simulations.experiments.sites.jobs import Trial, run_trial

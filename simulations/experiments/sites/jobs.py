@@ -19,7 +19,6 @@ from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Array, Dataset
 from peer.data.dataset.lazy_rows import unread
 from peer.data.dataset.partition import to_inputs
-from peer.data.tables.table import Dialect
 from peer.export.model import LearnedModel, model_of_tensors
 from peer.learning.blend.access import finishing_in
 from peer.learning.blend.alone import OwnModels
@@ -37,6 +36,7 @@ from peer.plan import Plan
 from peer.plan.catalog import CUSTOM, ESTIMATORS
 from peer.plan.methods import ALONE
 from peer.storage.run_directory import MODELS
+from peer.tables.files.table import Dialect
 from simulations.experiments.sites import baselines, pooling
 from simulations.experiments.sites.baselines import BEST as BEST  # noqa: PLC0414
 from simulations.experiments.sites.baselines import Scored

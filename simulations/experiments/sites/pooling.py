@@ -18,9 +18,9 @@ from sklearn.ensemble import HistGradientBoostingClassifier, HistGradientBoostin
 from peer.base.rng import Purpose, generator, integer_seed
 from peer.data.dataset.dataset import Array, Dataset
 from peer.data.dataset.partition import PeerData
-from peer.learning.blend.estimators import fit_linear, row_weights, scores_of
 from peer.learning.training.tasks import unscaled
 from peer.plan import Plan
+from peer.tables.models.estimators import fit_linear, row_weights, scores_of
 
 BOOSTING = "pooled-boosting"
 LINEAR = "pooled-linear"

@@ -11,7 +11,6 @@ import numpy as np
 from peer.base.names import printable
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.partition import deal
-from peer.data.loading.table_data import TableData
 from peer.export.printing import prediction_cells
 from peer.learning.blend.blend import LEAST_PROBABLE, shares_of
 from peer.learning.blend.comparison import compare, errors_of, evaluate, with_parts
@@ -23,6 +22,7 @@ from peer.metrics.verdict_text import ONE_CLASS_MARK
 from peer.observing.overview import METHODS, OTHER_METHOD, SUMMED
 from peer.plan.methods import ALONE, AUTO
 from peer.storage.run_directory import read_topology
+from peer.tables.loading.table_data import TableData
 from peer.views.web.intervals import PooledModel
 from simulations.experiments.sites.baselines import OWN_ESTIMATORS
 from simulations.experiments.sites.jobs import BEST, Trial

@@ -8,7 +8,7 @@ import numpy as np
 
 from peer.data.dataset.dataset import Array, Dataset
 from peer.data.loading.local_data import LocalData
-from peer.data.loading.table_data import TableData
+from peer.tables.loading.table_data import TableData
 
 
 class SampleSite(NamedTuple):

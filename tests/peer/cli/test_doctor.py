@@ -12,13 +12,13 @@ from peer.base.logs import warn_once
 from peer.base.tasks import background
 from peer.cli.doctor import check_data
 from peer.data.dataset.schema import Schema
-from peer.data.sources.mending import mending_option
 from peer.errors import DeniedError, UserError
 from peer.joining.preview import Preview
 from peer.network.reach import calls
 from peer.network.reach.sealed import ask_sealed
 from peer.network.security.member_list import ticket_key
 from peer.runtime.diagnosis import check_network
+from peer.tables.sources.mending import mending_option
 from tests.support.invited import federation, table_plan, write_site
 from tests.support.mosquitto import PASSWORD, mosquitto, needs_mosquitto
 from tests.support.waiting import until

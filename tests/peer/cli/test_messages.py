@@ -14,11 +14,11 @@ from peer.cli.main import app
 from peer.cli.parsing import Commands
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.schema import Schema
-from peer.data.tables.rules import parsed
 from peer.errors import UserError
 from peer.plan import Plan
 from peer.plan.tables.data import Encoding
 from peer.storage.state import StateDirectory
+from peer.tables.files.rules import parsed
 
 
 def peer(*words):

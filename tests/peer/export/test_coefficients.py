@@ -11,13 +11,13 @@ from panmesh import load_model
 from peer.base.logs import collected_warnings
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.schema import Schema
-from peer.data.encoding.inputs import inputs_of, width_of
-from peer.data.tables.table import Dialect
 from peer.errors import UserError
-from peer.export.coefficients import coefficients, table_of
 from peer.export.model import model_of_tensors
-from peer.learning.blend.estimators import Linear
 from peer.plan.tables.data import Encoding
+from peer.tables.encoding.inputs import inputs_of, width_of
+from peer.tables.export.coefficients import coefficients, table_of
+from peer.tables.files.table import Dialect
+from peer.tables.models.estimators import Linear
 
 COLUMNS = [
     {"name": "age", "centre": 50, "scale": 12, "fill": 48, "indicator": True},

@@ -14,11 +14,11 @@ from sklearn.utils import estimator_checks
 from panmesh import held_out, load_model
 from peer.data.dataset.card import SiteTable
 from peer.errors import UserError
-from peer.export.columns import table_columns
 from peer.export.model import model_of_tensors
 from peer.export.printing import prediction_cells
 from peer.plan import Plan
 from peer.plan.tables.data import Scale
+from peer.tables.export.columns import table_columns
 from tests.peer.export.asking import ask, records, served
 from tests.peer.export.kinds import COLUMNS, table
 from tests.peer.export.test_every_way import dicts, run_torch

@@ -11,7 +11,7 @@ from peer.base.files.atomic import make_private
 from peer.cli.main import app
 from peer.errors import UserError
 from peer.storage.run_directory import read_metrics
-from tests.peer.rounds.live.test_share_sums import private_plan, write
+from tests.peer.masking.live.test_share_sums import private_plan, write
 from tests.support.bootstrapped import federate
 from tests.support.summed import frame, rule, summed_plan
 

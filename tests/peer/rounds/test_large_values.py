@@ -10,12 +10,12 @@ from torch import nn
 from peer import Plan
 from peer.errors import ProtocolError
 from peer.learning.learner import Entry, Manifest
-from peer.learning.sums.rows import in_one_place
+from peer.masking import means
+from peer.masking.live.company import LiveCompany
+from peer.masking.means import Part, mean_of
 from peer.network.wire.vectors import decode_vector, encode_vector
 from peer.rounds.large_values import is_usable
-from peer.rounds.live.company import LiveCompany
-from peer.rounds.sums import means
-from peer.rounds.sums.means import Part, mean_of
+from peer.tables.common.rows import in_one_place
 from simulations.running.maker import ComputeOptions, PopulationMaker
 from tests.support.bootstrapped import federate
 

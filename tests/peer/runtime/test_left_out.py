@@ -9,7 +9,6 @@ from panmesh import PeerSettings
 from peer.base.condition import Cause
 from peer.base.sources import Sources
 from peer.data.encoding.summary import merge
-from peer.data.loading.checks.units import unit_notes
 from peer.data.loading.loading import read_data
 from peer.errors import UserError
 from peer.learning.build import card_of
@@ -17,6 +16,7 @@ from peer.plan.tables.data import ColumnEncoding
 from peer.runtime.data_source import DataSource
 from peer.runtime.floors import Floors
 from peer.storage.state import StateDirectory
+from peer.tables.checks.units import unit_notes
 from tests.support.invited import table_plan, write_site
 from tests.support.tables import clinic
 

@@ -10,10 +10,10 @@ from safetensors.numpy import save_file
 from peer import Plan
 from peer.data.dataset.splits import keep_sides
 from peer.data.loading.loading import read_data
-from peer.data.loading.mended_sides import mended_sides
 from peer.export.model import export_marks
 from peer.joining.task_guess import guess_task
 from peer.storage.start import Start
+from peer.tables.loading.mended_sides import mended_sides
 from tests.support.tables import card_of
 
 PLAN = Plan(n=2, data="own", table={"label": "y"}, task={"kind": "regression"})

@@ -41,7 +41,7 @@ EXCEPTIONS = {
     "simulations/experiments/bench/table_speed.py": {"numpy.savetxt"},  # random numbers
     "simulations/scenarios/real/peer_process.py": {"sys.stdout.fileno"},  # JSON for its parent
     "peer/export/model.py": {"__repr__"},  # `described` shows each name by `printable`
-    "peer/export/columns.py": {"warnings.warn"},  # so does this warning
+    "peer/tables/export/columns.py": {"warnings.warn"},  # so does this warning
     "peer/base/logs.py": {"logging.Formatter"},  # JSON in ASCII
     "peer/cli/process.py": {"sys.stdout.fileno"},  # to discard the output
     "peer/views/web/parts.py": {"markup"},  # Vue's templates, which get names as values

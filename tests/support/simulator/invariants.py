@@ -3,13 +3,13 @@
 from collections import defaultdict
 
 from peer.learning.blend.finishing import Finishing
-from peer.learning.sums.paid import Paid
 from peer.learning.training.budget import SharedBudget
+from peer.masking.masks import Masks
 from peer.network.security.member_list import ListedCredentials
-from peer.rounds.live.common.holding import Holding
-from peer.rounds.sums.masks import Masks
 from peer.storage.checkpoint import usable_checkpoint
 from peer.storage.generations import model_directory
+from peer.tables.common.live.holding import Holding
+from peer.tables.common.paid import Paid
 from tests.support.grouped import GroupSums
 from tests.support.simulator.code_of_models import CodeOfModels
 from tests.support.simulator.loop import PROCESS

@@ -2,8 +2,8 @@
 
 import sklearn
 
-from peer.learning.blend import estimators
-from peer.learning.sums import common, linear, personal, private, trees
+from peer.tables.common import common, linear, personal, private, trees
+from peer.tables.models import estimators
 
 _FOREST = 4
 

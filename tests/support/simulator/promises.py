@@ -6,9 +6,9 @@ import time
 from peer.base.condition import Cause
 from peer.base.tasks import background
 from peer.learning.blend.access import finishing_in
-from peer.learning.sums.paid import MOST_SUMS
-from peer.rounds.live.sums import Phase
 from peer.storage.admission import Admission
+from peer.tables.common.live.service import Phase
+from peer.tables.common.paid import MOST_SUMS
 from tests.support.simulator.events import NEW_WIDTH, Events
 from tests.support.simulator.invariants import Invariants
 from tests.support.simulator.meanwhile import Meanwhile, names_one_side

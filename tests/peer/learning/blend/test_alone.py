@@ -10,7 +10,6 @@ import torch
 from safetensors.numpy import load_file
 
 from peer import Plan, load_model
-from peer.data.encoding.inputs import inputs_of
 from peer.data.loading.loading import read_data
 from peer.export.model import model_of_tensors
 from peer.learning.blend.access import concluded, summary_of
@@ -18,6 +17,7 @@ from peer.learning.blend.summary import pool
 from peer.learning.blend.weights import Advice
 from peer.learning.build import prepare
 from peer.learning.learner import local_state, restore, tensors_of
+from peer.tables.encoding.inputs import inputs_of
 from simulations.running.maker import ComputeOptions, PopulationMaker
 from simulations.running.run import run_population
 from tests.support.bootstrapped import federate

@@ -5,9 +5,9 @@ import pytest
 
 from peer.base.logs import collected_warnings
 from peer.learning.blend.bounds import bounds_of
-from peer.learning.blend.limits import warn_of_limits
 from peer.learning.blend.margins import Margins
 from peer.plan.tables.data import Scale
+from peer.tables.common.site.limits import warn_of_limits
 from tests.support.summed import summed_plan
 
 AT_90 = 40

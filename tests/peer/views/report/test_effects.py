@@ -12,14 +12,14 @@ import pytest
 
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Dataset, Schema
-from peer.data.encoding.inputs import cells_of, inputs_of
 from peer.data.loading.loading import read_data
-from peer.learning.blend.summed import estimator_of
-from peer.learning.sums.linear import linear_model
-from peer.learning.sums.rare import rare_inputs
-from peer.learning.sums.rows import FOLDS, Rows, Site, in_one_place
 from peer.plan import Plan
 from peer.plan.tables.data import ColumnEncoding, Encoding, LogScale, Scale
+from peer.tables.common.linear import linear_model
+from peer.tables.common.rare import rare_inputs
+from peer.tables.common.rows import FOLDS, Rows, Site, in_one_place
+from peer.tables.common.site.summed import estimator_of
+from peer.tables.encoding.inputs import cells_of, inputs_of
 from peer.views.report.contrasts import OwnColumn, own_columns
 from peer.views.report.effects import MOST_EFFECTS, of_weights
 from tests.support.tables import card_of

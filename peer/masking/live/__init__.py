@@ -1,0 +1,1 @@
+"""Masked sums among live peers."""

@@ -1,0 +1,112 @@
+"""The means that a round takes by masked sums, where the plan says `share = "sums"`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import numpy as np
+
+from peer.base.logs import warn_once
+from peer.learning.blend.summary import ErrorSummary
+from peer.learning.learner import Manifest
+from peer.metrics.difference import TERMS
+from peer.plan.tables.common import LEAST_MEMBERS
+from peer.rounds.addends import Mean, Part
+from peer.rounds.large_values import STANDARDISE, tensor_at
+from peer.tables.common.rows import Program, Regrouped, Sum
+
+_UNIT, _LARGEST = 2.0**30, 2.0**20
+"""A mean has so many steps for each 1, and none of its values is larger."""
+_LARGEST_STATISTIC = 2.0**50
+"""The bound of a network's values that are not trained. Their whole part has a sum of its own."""
+_AT_ONCE = 2**18
+"""Values in one sum. So a collector holds 2 MB of each member, and large models take turns."""
+_MOST_ROWS, _LARGEST_ERROR = 300, 10.0
+"""[choice] No site's errors count for more rows, or are larger for a row: nobody can see in a sum
+that a site is far off."""
+ERROR_SIZES = tuple(count**2 for count in range(2, 12))
+"""Of the summaries of release 0.4.0, whose peers count the same list. This is a format."""
+_ERROR_SIZES_WITH_GROUPS = (*ERROR_SIZES, 12**2, 13**2, 14**2)
+VERDICT_SIZES = (TERMS,)
+
+
+def mean_of(
+    parts: Mapping[int, Part], members: tuple[int, ...], *, is_wide: bool = True
+) -> Program[Mean | None]:
+    """Return the mean of the members' values of the most usual size. This program has the `parts`
+    of some of them, by member.
+
+    There is none if fewer than three give to it. Nor is there one if a member drops out: the same
+    sum without that member would differ by exactly its values.
+
+    Unless the mean `is_wide`, which older peers cannot take, a network's statistics are bounded as
+    its weights are. Values within that bound have the same mean either way, bit by bit.
+    """
+    sizes, _, _, manifest = next(iter(parts.values()))
+    given = [(own.values, own.weight) for own in parts.values() if own.values is not None]
+    counted = yield Sum(np.array([sum(v.size == size for v, _ in given) for size in sizes]))
+    if isinstance(counted, Regrouped) or (givers := int(counted.small.max())) < LEAST_MEMBERS:
+        return None
+    size = sizes[counted.small.argmax()]
+    given = [(values, weight) for values, weight in given if values.size == size]
+    weighed = yield Sum(large=np.array([sum(weight for _, weight in given)], np.int64))
+    if isinstance(weighed, Regrouped) or (whole := int(weighed.large[0])) < givers:
+        return None
+    mean = np.empty(size, np.float32)
+    narrow = manifest.trainable if manifest and is_wide else size
+    for start in range(0, size, _AT_ONCE):
+        place = slice(start, start + _AT_ONCE)
+        count = len(mean[place])
+        wide = slice(min(count, max(0, narrow - start)), count)
+        bounds = np.full(count, _LARGEST)
+        bounds[wide] = _LARGEST_STATISTIC
+        total = np.zeros(count + len(bounds[wide]), np.int64)
+        for values, weight in given:
+            numbers = np.nan_to_num(values[place].astype(np.float64))
+            if (excess := np.abs(numbers) - bounds).max() > 0:
+                at = int(excess.argmax())
+                _warn_of_clipping(start + at, bounds[at], manifest)
+            steps = np.rint(numbers.clip(-bounds, bounds) * (min(1, weight / whole) * _UNIT))
+            # All statistics are split: a sum of only the large ones might be that of one member.
+            ones = np.rint(steps[wide] / _UNIT)
+            steps[wide] -= ones * _UNIT
+            total += np.append(steps, ones).astype(np.int64)
+        if isinstance(answer := (yield Sum(large=total)), Regrouped):
+            return None
+        found = answer.large[:count] / _UNIT
+        found[wide] += answer.large[count:]
+        mean[place] = found
+    return Mean(mean, whole, givers, members)
+
+
+def _warn_of_clipping(place: int, bound: float, manifest: Manifest | None) -> None:
+    clipped = f"is clipped at {bound:.3g} in the masked sum"
+    if manifest is None:
+        warn_once(f"a figure of this site {clipped}, so the verdict over all sites is unreliable")
+        return
+    remedy = STANDARDISE + ', or set share = "models"'
+    if place >= manifest.trainable and bound == _LARGEST:
+        remedy = "a member has an older release: upgrade it, or " + STANDARDISE
+    warn_once(f"the model's tensor {tensor_at(place, manifest)} {clipped}; " + remedy)
+
+
+def errors_part(summary: ErrorSummary | None, *, with_groups: bool = False) -> Part:
+    """Return what a site gives of the summary of its candidates' errors."""
+    sizes = _ERROR_SIZES_WITH_GROUPS if with_groups else ERROR_SIZES
+    if summary is None or not summary.is_possible():
+        return Part(sizes)
+    g = summary.products
+    # One factor for each candidate, so that it stays the product of some errors.
+    factors = np.sqrt(_LARGEST_ERROR / g.diagonal().clip(_LARGEST_ERROR))
+    weight = min(int(summary.rows), _MOST_ROWS)
+    return Part(sizes, (g * np.outer(factors, factors)).ravel(), weight)
+
+
+def pooled_errors(mean: Mean | None, own: ErrorSummary | None) -> ErrorSummary | None:
+    """Return the summary in a mean of `errors_part`, if it is possible and of the candidates of a
+    site's `own` summary."""
+    if mean is None or own is None or mean.values.size != own.products.size:
+        return None
+    g = mean.values.reshape(own.products.shape)
+    found = ErrorSummary.of(own.names, mean.weight, (g + g.T) / 2)
+    return found if found.is_possible() else None

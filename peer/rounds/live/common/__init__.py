@@ -1,1 +1,0 @@
-"""The parts of `peer.rounds.live.sums`: holding, spreading and fitting the common models."""

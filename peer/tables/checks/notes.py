@@ -1,0 +1,71 @@
+"""What all checks share: the rows that they look at, and how their findings are told."""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Callable, Iterable
+from typing import NamedTuple
+
+import numpy as np
+
+from peer.base.logs import warn_once
+from peer.base.names import printable, shown
+from peer.tables.encoding.columns import Rows
+from peer.wording import Phrase
+
+SAMPLE = 4000
+"""[choice] Rows that a check looks at. It counts on all rows what it has found in these."""
+MOST_COLUMNS = 500
+"""Columns of a table that are checked."""
+_MOST_NOTES = 5
+INFLATING = re.compile(
+    "reveal their label|label in every row|known subjects only|promise too much|may be too good"
+)
+"""The words of the notes on faults that make scores better than they will be in use."""
+SKEWED = re.compile("(?i)area|price|cost|income|salary|amount|sales|revenue|population")
+"""Names of quantities that have no usual size."""
+Wording = Callable[[str], str]
+"""Puts a note's advice into the terms of its reader; `Phrase` leaves the options of a file."""
+
+
+class Note(NamedTuple):
+    """A finding of some `kind` in a column, told as "`where`: `found` of `total` `text`"."""
+
+    kind: str
+    where: str
+    column: str
+    found: int
+    total: int
+    text: str
+
+
+def sampled(rows: Rows) -> Rows:
+    """Return at most `SAMPLE` of the rows, in steps that fall in with no period of theirs."""
+    if len(rows) <= SAMPLE:
+        return rows
+    places: Rows = (np.arange(SAMPLE) * 0.6180339887498949 % 1 * len(rows)).astype(np.int64)
+    return rows[np.unique(places)]
+
+
+def quoted(name: str) -> str:
+    """Return a name from a file for a note."""
+    return repr(printable(name))
+
+
+def tell(notes: Iterable[Note], worded: Wording = Phrase) -> None:
+    """Warn of the notes. Equal ones of several sites become one, and so do many of one kind."""
+    kinds: dict[str, dict[str, list[Note]]] = defaultdict(lambda: defaultdict(list))
+    for note in notes:
+        kinds[note.kind][note.text].append(note)
+    for kind, texts in kinds.items():
+        groups = sorted(texts.values(), key=lambda equal: -equal[0].found / equal[0].total)
+        for equal in groups[:_MOST_NOTES]:
+            where = shown([note.where for note in equal], 3)
+            found, total = sum(note.found for note in equal), sum(note.total for note in equal)
+            where = printable(equal[0].where, 200) if len(equal) == 1 else where
+            warn_once(f"{where}: {found:,} of {total:,} " + worded(equal[0].text))
+        if rest := [note for equal in groups[_MOST_NOTES:] for note in equal]:
+            where = shown(list(dict.fromkeys(note.where for note in rest)))
+            columns = shown(list(dict.fromkeys(note.column for note in rest)))
+            warn_once(f"{where}: there are more notes on {kind}, in {columns}")

@@ -1,0 +1,358 @@
+"""The labels of a table's rows: which task they suggest, and the number of each class."""
+
+from __future__ import annotations
+
+import operator
+import re
+from collections.abc import Collection, Sequence
+from dataclasses import replace
+from difflib import get_close_matches
+from itertools import compress
+from typing import NamedTuple
+
+import numpy as np
+
+from peer.base.logs import warn_once
+from peer.base.names import name_key, natural, printable, shown
+from peer.base.sources import Sources, as_sources
+from peer.base.user_code import HELD
+from peer.data.dataset.cells import canonical, first_padded, is_missing, is_numeric, whole
+from peer.data.dataset.classes import (
+    MANY_CLASSES,
+    MAX_CLASSES,
+    ClassPlan,
+    are_too_many,
+    is_sparse,
+    numbered,
+)
+from peer.data.dataset.dataset import Array, Samples
+from peer.data.encoding.summary import category_key
+from peer.data.sources.objects import has_folders, read_object
+from peer.data.sources.registry import reader_of
+from peer.errors import UserError
+from peer.plan import Plan
+from peer.plan.catalog import CUSTOM, HUB
+from peer.plan.tables.data import MAX_NAME, TablePlan, Targets
+from peer.tables.encoding.columns import as_numbers, distinct, is_yes_no, truth_of
+from peer.tables.files.table import Column, Table
+from peer.tables.sources.mending import mending_option
+from peer.tables.sources.tables import column_of, read_tables
+from peer.wording import flag, option
+
+_COMPARISON = re.compile(r"(>=|<=|!=|>|<) *([+-]?(?:[0-9]*+\.)?[0-9]++)")
+_BOUND = re.compile(r"[<>≤≥]=? *([+-]?(?:[0-9]*+\.)?[0-9]++)|([0-9]+) *\+")
+_OPERATORS = {
+    ">": operator.gt, ">=": operator.ge, "<": operator.lt, "<=": operator.le, "!=": operator.ne,
+}  # fmt: skip
+
+
+class RowLabels(NamedTuple):
+    """The labels of a table: `values` are places [m] in `names`, or numbers [m, labels].
+
+    `present` [m] marks the rows that have a label. `strata` [m] are what a split keeps the shares
+    of. `coded`: some names were numbers with a leading zero.
+    """
+
+    values: Array
+    present: Array
+    strata: Array
+    names: tuple[str, ...] = ()
+    coded: bool = False
+
+
+def read_labels(
+    table: Table, roles: TablePlan, targets: Targets, plan: Plan, *, named: bool = False
+) -> RowLabels:
+    """Return the labels of a table, and warn of rows without one. If they are `named` by folders,
+    no word stands for a missing one. Raises UserError."""
+    labels = _classes(table, roles, plan, named) if targets == "classes" else _numbers(table, roles)
+    warn_of_absent(table, ~labels.present)
+    return labels
+
+
+def warn_of_absent(table: Table, is_absent: Array) -> None:
+    """Warn of the rows [m] that have no label."""
+    if len(absent := np.flatnonzero(is_absent)):
+        count = "1 row" if len(absent) == 1 else f"{len(absent):,} rows"
+        warn_once(f"{table.where(absent[0])}: no label; left out {count} without one")
+
+
+def _numbers(table: Table, roles: TablePlan) -> RowLabels:
+    if roles.positive:
+        raise UserError("positive makes two classes, but the task takes numbers", "leave it out")
+    parts = []
+    for column in (column_of(table, name) for name in roles.labels):
+        values, words = as_numbers(column, np.arange(len(table)))
+        if column.kind == "date":
+            raise UserError(f"{table.source}: the label {printable(column.name)!r} holds dates")
+        if len(words):
+            cell = printable(column.levels[column.values[words[0]]])
+            raise UserError(
+                f"{table.where(words[0])}: the label {cell!r} is not a number",
+                bounds_hint(column.name, column.levels)
+                or "correct it; names are labels of the task classification",
+            )
+        parts.append(values)
+    y = np.stack(parts, axis=1)
+    return RowLabels(y, ~np.isnan(y).any(axis=1), np.zeros(len(y), dtype=np.int64))
+
+
+def _classes(table: Table, roles: TablePlan, plan: Plan, named: bool) -> RowLabels:
+    column = column_of(table, roles.labels[0])
+    cells, places = distinct(column, np.arange(len(table)))
+    listed = set(map(canonical, (*(plan.class_names or ()), *roles.positive)))
+    listed |= set(cells if named else ())
+    if not any(map(is_numeric, cells)):
+        # [choice] A frequent "none" among names is a class, as in none, mild, severe.
+        counted = zip(cells, np.bincount(places), strict=True)
+        listed |= {c for c, count in counted if c.lower() == "none" and count >= len(table) / 10}
+    # A file that gives a code the label "None" means a class by it, however rare.
+    coded_cells = table.value_labels.get(column.name, {}).values()
+    listed |= {cell for cell in coded_cells if cell.lower() == "none"}
+    if "+" in cells:
+        listed.add("-")
+    spelled = [None if is_missing(c) and c not in listed else canonical(c) for c in cells]
+    # Numbers alone are places in the plan's list, even if it begins with "yes".
+    if plan.describes_data and not all(map(is_numeric, filter(None, spelled))):
+        frequent = [
+            name for at in np.argsort(-np.bincount(places), kind="stable") if (name := spelled[at])
+        ]
+        alike = one_spelling(frequent, tuple(map(canonical, plan.class_names or ())))
+        spelled = [name and alike[name] for name in spelled]
+    names = tuple(sorted({name for name in spelled if name is not None}))
+    number = {name: place for place, name in enumerate(names)}
+    values = np.array([-1 if name is None else number[name] for name in spelled], int)[places]
+
+    def where(place: int) -> str:
+        return table.where(int(np.argmax(values == place)))
+
+    coded = bool(first_padded(cells))
+    if roles.positive:
+        order = positives(names, roles.positive)
+    else:
+        # A plan with [table] or [task] takes a few numbers of any kind as names of classes.
+        few = plan.describes_data and plan.classes is None
+        few &= coded or len(names) <= MANY_CLASSES
+        own = names if few or any(map(is_missing, names)) else None
+        try:
+            order, _ = numbered(names, where, ClassPlan(plan.classes, plan.class_names or own))
+        except UserError as error:
+            hint = error.hint or respelling_hint(roles.labels[0], names, plan.class_names or ())
+            raise UserError(error.message, hint) from None
+        if plan.class_names is None and plan.classes is None:
+            _check_names(table.source, names)
+    return RowLabels(values, values >= 0, np.append(order, 0)[values], names, coded)
+
+
+def one_spelling(
+    names: Sequence[str], listed: Sequence[str] = (), what: str = "label"
+) -> dict[str, str]:
+    """Return each name in the spelling that is listed, or else that comes first. Spellings differ
+    in letter case; where all labels say yes or no, also as Y, yes, true and 1."""
+    key = truth_of if what == "label" and is_yes_no((*names, *listed)) else category_key
+    first = {key(name): name for name in reversed((*listed, *names))}
+    exact = set(listed)
+    alike = {name: name if name in exact else first[key(name)] for name in names}
+    for name, other in alike.items():
+        if name != other:
+            warn_once(f"the {what} {printable(name)!r} counts as {printable(other)!r}")
+    return alike
+
+
+def near(name: str, others: Collection[str]) -> str | None:
+    """Return the only one of the `others` that a name seems to abbreviate, to spell out or to
+    misspell. [choice] Another first letter or digit makes another word: atypical, type 2."""
+
+    def marks(text: str) -> list[str]:
+        return [name_key(text)[:1], *re.findall(r"\d+", text)]
+
+    key, own = name_key(name), marks(name)
+    keys = {name_key(other): other for other in others if marks(other) == own}
+    found = [other for other in keys if other.startswith(key) or key.startswith(other)]
+    found = found or get_close_matches(key, keys, cutoff=0.8)
+    return keys[found[0]] if len(found) == 1 else None
+
+
+def shift_of(own: Collection[str], absent: Collection[str]) -> int:
+    """Return 1 or -1 if adding it to a site's numbers gives the one `absent` name and all but one
+    of its own, as from 1, 2 to 0, 1; else 0."""
+    numbers = sorted(value for name in own if (value := whole(name)) is not None)
+    if len(numbers) < max(2, len(own)) or len(absent) != 1 or np.ptp(numbers) >= len(numbers):
+        return 0
+    return {str(numbers[0] - 1): -1, str(numbers[-1] + 1): 1}.get(min(absent), 0)
+
+
+def recoding(
+    column: str, odd: Sequence[str], own: Collection[str], listed: Sequence[str], site: str = ""
+) -> str:
+    """Return the option that gives the `odd` ones of a site's `own` names a `listed` spelling. It
+    says NEW where nothing tells which."""
+    absent = [name for name in listed if name not in own]
+    if shift := shift_of(own, absent):
+        pairs = [(name, str(int(name) + shift)) for name in sorted(own, key=natural)]
+    else:
+        only = absent[0] if len(odd) == len(absent) == 1 else "NEW"
+        others = [name for name in listed if name not in odd]
+        pairs = [(name, near(name, others) or only) for name in odd[:6]]
+    return mending_option("recode", *((column, *pair) for pair in pairs), site=site)
+
+
+def respelling_hint(column: str, own: Sequence[str], listed: Sequence[str], site: str = "") -> str:
+    """Return what to do if those of a site's labels that are not `listed` are another spelling."""
+    odd = [name for name in own if name not in listed]
+    return "for another spelling of a class, add " + recoding(column, odd, own, listed, site)
+
+
+def bounds_hint(column: str, cells: Sequence[str]) -> str:
+    """Return what makes numbers of bounds such as <17 or 10+; "" where no cell is one."""
+    rules = [
+        (column, cell, found[1] or found[2]) for cell in cells if (found := _BOUND.fullmatch(cell))
+    ]
+    bounds = shown([rule[1] for rule in rules], 4)
+    return f"make a number of {bounds}: " + mending_option("recode", *rules[:4]) if rules else ""
+
+
+def _check_names(source: str, names: Sequence[str]) -> None:
+    if len(names) > MAX_CLASSES or max(map(len, names), default=0) > MAX_NAME:
+        raise UserError(f"{source}: the labels are free text, not classes", "name another column")
+
+
+def _warn_of_case(names: Sequence[str]) -> None:
+    seen: dict[str, str] = {}
+    for name in names:
+        if len(name) > 1 and (other := seen.setdefault(name.casefold(), name)) != name:
+            warn_once(
+                f"the classes {shown([other, name])} differ only in letter case: spell them alike"
+            )
+
+
+def is_comparison(positive: Sequence[str]) -> bool:
+    """Tell whether `positive` compares numbers, and does not only list labels."""
+    return any(map(_COMPARISON.fullmatch, positive))
+
+
+def positives(names: Sequence[str], positive: Sequence[str]) -> Array:
+    """Return 1 for each positive label, else 0. Yes and no count in any spelling."""
+    if is_yes_no((*names, *positive)):
+        names, positive = list(map(truth_of, names)), list(map(truth_of, positive))
+    return np.array([_is_positive(name, positive) for name in names], dtype=np.int64)
+
+
+def _is_positive(name: str, positive: Sequence[str]) -> bool:
+    """Tell whether a label is one of `positive`, or a number that fulfils a comparison in it."""
+    for rule in positive:
+        if canonical(rule).casefold() == name.casefold():
+            return True
+        found = _COMPARISON.fullmatch(rule)
+        if found and is_numeric(name) and _OPERATORS[found[1]](float(name), float(found[2])):
+            return True
+    return False
+
+
+class Classes(NamedTuple):
+    """The federation's classes: their `size`, and their names unless labels are class numbers."""
+
+    size: int
+    names: tuple[str, ...] | None
+    positive: tuple[str, ...] = ()
+
+    @classmethod
+    def of(cls, labels: Sequence[str], positive: tuple[str, ...], plan: Plan) -> Classes:
+        """Return the classes of the plan, else those of all sites' `labels`. Raises UserError."""
+        if plan.describes_data and plan.class_names is None:
+            labels = list(dict.fromkeys(one_spelling(labels).values()))
+        if positive:
+            return cls(2, _two_names(labels, positive, plan), positive)
+        if plan.class_names is not None:
+            return cls(len(plan.class_names), plan.class_names)
+        _warn_of_case(labels)
+        numbers = {value for name in labels if (value := whole(name)) is not None and value >= 0}
+        if len(numbers) == len(labels):
+            if plan.classes is not None:
+                return cls(plan.classes, None)
+            if not plan.describes_data and not is_sparse(numbers):
+                return cls(max(numbers, default=0) + 1, None)
+            labels = sorted(labels, key=natural)
+        if plan.classes not in (None, len(labels)):
+            raise UserError(
+                f"the data name {len(labels)} classes, but the plan has {plan.classes}",
+                "list all class names in the plan: class_names = [...]",
+            )
+        return cls(len(labels), tuple(labels))
+
+    def numbers(self, labels: Sequence[str]) -> Array:
+        """Return the class number of each label; -1 where it is no class of the federation."""
+        if self.positive:
+            return positives(labels, self.positive)
+        listed = {canonical(name): place for place, name in enumerate(self.names or ())}
+        alike = one_spelling(labels, tuple(listed))
+        return np.array([listed.get(alike[n], -1) if listed else self._place(n) for n in labels])
+
+    def _place(self, label: str) -> int:
+        value = whole(label)
+        return value if value is not None and 0 <= value < self.size else -1
+
+
+def _two_names(labels: Sequence[str], positive: tuple[str, ...], plan: Plan) -> tuple[str, ...]:
+    """Return the names of the negative and the positive class: two labels keep theirs."""
+    hits = list(compress(labels, positives(labels, positive)))
+    if labels and len(hits) in (0, len(labels)):
+        raise UserError(
+            f"{'every' if hits else 'no'} label is positive ({shown(positive)})",
+            f"the labels are {shown(labels)}"
+            + ("" if hits else "; for another spelling, add " + option("recode", "COLUMN:OLD:NEW")),
+        )
+    names = plan.class_names or (labels if len(labels) == 2 else ("0", "1"))
+    if len(names) != 2:
+        raise UserError(f"positive makes two classes, but class_names has {len(names)}")
+    if set(names) == set(labels):
+        return tuple(sorted(names, key=hits.__contains__))
+    return tuple(names)
+
+
+def infer_task(data: Sources | str, roles: TablePlan, device: str = "cpu") -> tuple[str, str]:
+    """Return classification or regression for sources or a spec, and the reason in words.
+
+    Commands without a plan file use it. [choice] Numbers are a quantity if some are fractions, or
+    if there are over `MANY_CLASSES` different ones, or if most occur once. Numbers with
+    leading zeros are codes, if they repeat. Raises UserError.
+    """
+    sources = as_sources(data)
+    spec = sources.texts.data or ""
+    if spec.startswith("images:") or has_folders(sources.data):
+        return "classification", "a folder a class"
+    if roles.positive:
+        return "classification", flag("positive") + " makes two classes"
+    _, request = reader_of(sources)
+    request = replace(request, roles=roles.model_copy(update={"text": ()}), targets="number")
+    read = read_object if spec.startswith(HELD) else read_tables
+    is_own = sources.model is not None and not str(sources.texts.model).startswith(HUB)
+    request = replace(request, model=CUSTOM, as_written=is_own, infers_task=True, device=device)
+    found = read(request, quiet=True)
+    if isinstance(found, Samples):
+        return found.task or _task_of_samples(found.train[1])
+    return task_of_labels([column_of(table, found.roles.labels[0]) for table in found.tables])
+
+
+def _task_of_samples(y: Array) -> tuple[str, str]:
+    """Return what `infer_task` does, of labels [m, ...]. In torch, integers are classes."""
+    if y.dtype.kind != "f" or y.size != len(y):
+        return "classification", "the labels are classes"
+    return task_of_labels([Column("the label", "number", y.ravel().astype(np.float64))])
+
+
+def task_of_labels(columns: Sequence[Column]) -> tuple[str, str]:
+    """Return what `infer_task` does, of the label's column in each table."""
+    name = printable(columns[0].name)
+    values = np.concatenate([as_numbers(c, np.arange(len(c.values)))[0] for c in columns])
+    if 2 * sum(len(c.values) for c in columns if c.kind == "text") > len(values):
+        return "classification", f"{name} holds names"
+    values = values[~np.isnan(values)]
+    different = np.unique(values)
+    if (code := max(c.padded for c in columns)) and 5 * len(different) <= len(values):
+        return "classification", f"{name} holds codes such as {code}"
+    if len(different) > 2 and (different % 1).any():
+        return "regression", f"{name} holds fractions"
+    many = are_too_many(len(different), len(values))
+    kind = "regression" if many else "classification"
+    return kind, f"{name} holds {len(different):,} different numbers"
