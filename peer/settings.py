@@ -2,7 +2,7 @@
 
 Each setting comes from the command line, else the environment (`PANMESH_` and its name in
 capitals), else the file given by `--config`, else its default here. A start also takes the limits
-that its state keeps: see `peer.runtime.limits`.
+that its state keeps: see `peer.runtime.owner.limits`.
 """
 
 from __future__ import annotations

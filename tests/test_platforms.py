@@ -14,7 +14,7 @@ import pytest
 
 from peer.base.memory import free_for_processes
 from peer.errors import UserError
-from peer.runtime.file_limit import allow_open_files
+from peer.runtime.health.file_limit import allow_open_files
 from simulations.engine.children import ROOT
 from simulations.scenarios.real import containers, namespaces
 

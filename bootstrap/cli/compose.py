@@ -27,7 +27,7 @@ from peer.network.wire import messages
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM, HUB, OWN
 from peer.plan.module_settings import ROUNDS
-from peer.runtime.plan_check import check_plan
+from peer.runtime.start.plan_check import check_plan
 from peer.settings import PeerSettings
 from peer.text.terminal import print
 
@@ -100,7 +100,7 @@ def check(settings: PeerSettings) -> None:
         return  # an override file may give them to the peers alone
     from peer.joining.preview import Preview
     from peer.runtime.owner.guard import Guard
-    from peer.runtime.rehearsal import rehearse
+    from peer.runtime.start.rehearsal import rehearse
 
     # A method with a coordinator refuses a peer without a node. A rehearsal does not dial it.
     settings = settings.model_copy(update={"bootstrap": ["bootstrap:7700"]})
@@ -147,7 +147,7 @@ def _check_files(settings: PeerSettings, peers: int) -> None:
     """Raise UserError if a peer lacks its own file, because all others would wait for it."""
     if settings.for_index(0).data == settings.data:
         return
-    from peer.runtime.data_source import DataWatch
+    from peer.runtime.data.data_source import DataWatch
 
     for index in range(peers):
         if (data := settings.for_index(index).data) and DataWatch(data).is_absent:

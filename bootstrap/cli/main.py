@@ -30,7 +30,7 @@ from peer.metrics.formatting import rounds_of
 from peer.network.wire.address import BOOTSTRAP_PORT
 from peer.network.wire.messages import plan_text
 from peer.plan import Plan
-from peer.runtime.plan_check import check_plan, warn_of_choice
+from peer.runtime.start.plan_check import check_plan, warn_of_choice
 from peer.storage.run_directory import INVITATIONS
 from peer.text.terminal import print
 

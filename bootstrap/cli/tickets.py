@@ -20,7 +20,7 @@ from peer.plan.catalog import CUSTOM, FLOWER, HUB, OWN
 from peer.plan.methods import AUTO, traits_of
 from peer.plan.periods import OPEN, seconds_of
 from peer.plan.safety import GROUPS_REVEAL
-from peer.runtime.plan_check import warn_of_choice
+from peer.runtime.start.plan_check import warn_of_choice
 from peer.storage.run_directory import PLAN
 from peer.text.terminal import print
 

@@ -32,7 +32,7 @@ from peer.plan import Plan
 from peer.plan.history import adjusted, obstacles, obstacles_text
 from peer.plan.mistakes import describe
 from peer.plan.omissions import kept_out, let_in
-from peer.runtime.plan_check import check_plan
+from peer.runtime.start.plan_check import check_plan
 from peer.storage.run_directory import EARLIER, INVITATIONS, NODE_KEY, PLAN, START
 
 log = logging.getLogger(__name__)

@@ -25,12 +25,12 @@ from peer.metrics.formatting import human_bytes
 from peer.network.security.identity import KEY_FILE, IdentityKey
 from peer.plan.catalog import FLOWER, OWN
 from peer.plan.tables.common import LEAST_MEMBERS
-from peer.runtime.diagnosis import Finding, Level, check_network, known_plan
-from peer.runtime.floors import Floors
-from peer.runtime.last_data import spare_of, warn_of_lost_omissions, with_last_data
-from peer.runtime.limits import with_kept_limits
-from peer.runtime.omissions import warn_of_columns_let_in
+from peer.runtime.health.diagnosis import Finding, Level, check_network, known_plan
+from peer.runtime.owner.floors import Floors
 from peer.runtime.owner.guard import Guard
+from peer.runtime.owner.last_data import spare_of, warn_of_lost_omissions, with_last_data
+from peer.runtime.owner.limits import with_kept_limits
+from peer.runtime.owner.omissions import warn_of_columns_let_in
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import CHECKPOINTS, newest_checkpoint
 from peer.storage.kept_models import MOST_KEPT, kept_models
@@ -113,7 +113,7 @@ def check_data(
     settings: PeerSettings, preview: Preview, guard: Guard | None = None
 ) -> list[Finding]:
     """Rehearse the peer's start, by what is known of the federation; each note is a warning."""
-    from peer.runtime.rehearsal import rehearse
+    from peer.runtime.start.rehearsal import rehearse
 
     if settings.flower is not None:
         return _check_app(settings, preview)
@@ -134,7 +134,7 @@ def check_data(
 
 
 def _check_app(settings: PeerSettings, preview: Preview) -> list[Finding]:
-    from peer.runtime.flower_start import rehearse_app
+    from peer.runtime.start.flower_start import rehearse_app
 
     with _unprinted_notes() as notes:
         try:

@@ -22,7 +22,7 @@ from peer.base.files.full_disk import says_disk_full
 from peer.base.logs import with_usage
 from peer.cli.entry_points import is_command
 from peer.errors import StateError, UserError
-from peer.runtime.file_limit import allow_open_files
+from peer.runtime.health.file_limit import allow_open_files
 from peer.settings import unread
 from peer.storage.run_directory import panmesh_version
 from peer.text.terminal import print

@@ -14,7 +14,7 @@ from peer.data.sources.spec import encoded
 from peer.network.wire.contents import contents_of
 from peer.plan import Plan
 from peer.plan.safety import GROUPS_REVEAL
-from peer.runtime.floors import Floors
+from peer.runtime.owner.floors import Floors
 from peer.tables.loading.table_data import TableData
 
 _PERSONAL = re.compile(r"name\b|\b(e ?mail|phone|address)\b|^(patient|doctor|nurse|customer)$")

@@ -48,35 +48,35 @@ from peer.plan.history import former_digests
 from peer.rounds.hooks import Hooks
 from peer.rounds.live.context import PeerContext
 from peer.rounds.result import Result
-from peer.runtime.allocator import reuse_memory
 from peer.runtime.assembly import Rounds, rounds_for
-from peer.runtime.changes import (
+from peer.runtime.data.changes import (
     ModelRetired,
     Refusals,
     begin_generation,
     begin_with_the_others,
     tell_of_columns,
 )
-from peer.runtime.daily_bytes import BytesSpent, DailyBytes
-from peer.runtime.data_source import prior_of
-from peer.runtime.health import Health, HealthFile, stored_fit, stored_status
-from peer.runtime.last_data import remember_data
-from peer.runtime.limits import keep_limits
-from peer.runtime.module.initial import InitialWeights
-from peer.runtime.offline import keep_a_model
-from peer.runtime.preparation import LearnerFactory as LearnerFactory  # noqa: PLC0414
-from peer.runtime.preparation import Preparation
-from peer.runtime.recipients import Recipients
-from peer.runtime.reporting import Reporter
-from peer.runtime.slow_start import (
+from peer.runtime.data.data_source import prior_of
+from peer.runtime.health.allocator import reuse_memory
+from peer.runtime.health.reporting import Reporter
+from peer.runtime.health.slow_start import (
     LAST_STEP,
     InWorker,
     LastStepEnded,
     await_last_step,
     watching_start,
 )
-from peer.runtime.start_checks import check_start, in_common, keep_floors
-from peer.runtime.telling import LAST_WORD, Teller, ending_by, tell_of_copy
+from peer.runtime.health.telling import LAST_WORD, Teller, ending_by, tell_of_copy
+from peer.runtime.health.vitals import Health, HealthFile, stored_fit, stored_status
+from peer.runtime.module.initial import InitialWeights
+from peer.runtime.owner.daily_bytes import BytesSpent, DailyBytes
+from peer.runtime.owner.last_data import remember_data
+from peer.runtime.owner.limits import keep_limits
+from peer.runtime.owner.recipients import Recipients
+from peer.runtime.start.offline import keep_a_model
+from peer.runtime.start.preparation import LearnerFactory as LearnerFactory  # noqa: PLC0414
+from peer.runtime.start.preparation import Preparation
+from peer.runtime.start.start_checks import check_start, in_common, keep_floors
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import FROZEN_HINT, Checkpoint, completed
 from peer.storage.generations import earlier_models, finish_retiring, is_behind

@@ -29,7 +29,7 @@ from peer.metrics.rows import MetricRow
 from peer.network.wire.address import is_loopback, parse_address
 from peer.plan import Plan
 from peer.rounds.result import Result
-from peer.runtime.file_limit import allow_open_files, warn_of_few_files
+from peer.runtime.health.file_limit import allow_open_files, warn_of_few_files
 from peer.runtime.node import LearnerFactory, Peer
 from peer.runtime.python.hosted import Hosted, hosted_for
 from peer.runtime.python.news import device_news
@@ -58,7 +58,7 @@ def _metrics(settings: PeerSettings, peers: Sequence[Peer]) -> AbstractAsyncCont
             "give " + flag("metrics", "127.0.0.1:PORT") + ", or say " + flag("insecure", True),
         )
     try:
-        from peer.runtime.prometheus import metrics_served
+        from peer.runtime.health.prometheus import metrics_served
     except ImportError:
         raise UserError(
             flag("metrics") + " needs prometheus_client, which is not installed",

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Unpack
 
 from peer.plan import Plan
-from peer.runtime.plan_check import knows_clusters
+from peer.runtime.start.plan_check import knows_clusters
 from peer.storage.run_directory import SUMMARY, read_json
 from simulations.experiments.grid import combinations, parse_grid
 from simulations.reports.figures.studies import study_figure

@@ -30,7 +30,7 @@ from pathlib import Path
 
 import psutil
 
-from peer.runtime.file_limit import allow_open_files
+from peer.runtime.health.file_limit import allow_open_files
 from simulations.engine import children
 from simulations.engine.machine import name_process, prefer_long_turns
 

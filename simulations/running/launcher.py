@@ -33,8 +33,8 @@ from peer.learning.task_check import check_app_plan
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.plan import Plan
 from peer.plan.catalog import ESTIMATORS, FLOWER, OWN
-from peer.runtime.file_limit import allow_open_files
-from peer.runtime.plan_check import check_plan
+from peer.runtime.health.file_limit import allow_open_files
+from peer.runtime.start.plan_check import check_plan
 from peer.storage.run_directory import (
     METRICS,
     PLAN,

@@ -17,7 +17,7 @@ from peer.learning.training.tasks import task_for
 from peer.plan import CentralPlan, CflPlan, DefencePlan, FinalPlan, MatchingPlan, Plan
 from peer.plan.catalog import OWN
 from peer.plan.tables.protection import UNDEFENDED
-from peer.runtime.plan_check import check_plan, warn_of_choice
+from peer.runtime.start.plan_check import check_plan, warn_of_choice
 from peer.wording import flag
 from simulations.populations.attacks import Threat
 from simulations.populations.central import (

@@ -20,7 +20,7 @@ from peer.metrics.headline import headline_of
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.plan import Plan
 from peer.plan.mistakes import describe, meant_key
-from peer.runtime.plan_check import check_plan
+from peer.runtime.start.plan_check import check_plan
 from peer.storage.run_directory import (
     COMPARISON,
     INTERRUPTED,

@@ -21,7 +21,7 @@ from peer.metrics.rows import MetricRow
 from peer.plan import Plan
 from peer.plan.digests import digest_of
 from peer.plan.methods import METHODS
-from peer.runtime.plan_check import check_plan
+from peer.runtime.start.plan_check import check_plan
 from peer.storage.run_directory import SUMMARY, RunWriter, final_rows, read_metrics, write_json
 from simulations.running.launcher import NO_INPUTS, ProcessInputs
 from simulations.running.maker import ComputeOptions

@@ -17,7 +17,7 @@ from panmesh import PanmeshWarning, UserError
 from peer.base.sources import Sources
 from peer.data.dataset import lazy_rows
 from peer.learning.build import prepare
-from peer.runtime.start_checks import in_common
+from peer.runtime.start.start_checks import in_common
 from tests.own_code.made_up import SITES, Calls, clouds, federated, loaders, network, reported
 
 

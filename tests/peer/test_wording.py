@@ -82,7 +82,7 @@ OUT_OF_REACH = (
     "peer/cli/",
     "peer/observing/",
     "peer/export/json_server.py",
-    "peer/runtime/diagnosis.py",
+    "peer/runtime/health/diagnosis.py",
     "simulations/running/jobs.py",
     "simulations/running/earlier_studies.py",
     "simulations/running/study.py",

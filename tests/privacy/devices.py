@@ -6,9 +6,9 @@ from panmesh import PeerSettings
 from peer.base.sources import as_sources
 from peer.data.dataset.partition import deal
 from peer.data.encoding.summary import merge
-from peer.runtime.data_source import DataSource
-from peer.runtime.floors import Floors
-from peer.runtime.start_checks import check_start
+from peer.runtime.data.data_source import DataSource
+from peer.runtime.owner.floors import Floors
+from peer.runtime.start.start_checks import check_start
 from peer.storage.state import StateDirectory
 from tests.privacy.drawn import patients
 from tests.support.wiretap import WHO

@@ -11,7 +11,7 @@ from pydantic import BaseModel
 
 from panmesh import Plan
 from peer.errors import UserError
-from peer.runtime.plan_check import check_plan
+from peer.runtime.start.plan_check import check_plan
 
 ZIPS = (1357924, 8642097, 5550173)
 CLASSES = ["healthy", "ill", "none"]

@@ -15,7 +15,7 @@ from panmesh import PeerSettings, load_model
 from peer.cli.doctor import doctor
 from peer.errors import UserError
 from peer.joining import leaving
-from peer.runtime.floors import Floors
+from peer.runtime.owner.floors import Floors
 from peer.storage.generations import stored_plan
 from peer.storage.state import StateDirectory
 from tests.privacy.devices import learned, serve_next, start

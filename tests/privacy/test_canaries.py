@@ -9,7 +9,7 @@ import pytest
 
 from panmesh import export_model
 from peer.errors import UserError
-from peer.runtime.changes import Refusals
+from peer.runtime.data.changes import Refusals
 from peer.storage.start import Start
 from peer.storage.state import stored_card
 from tests.privacy.devices import has_learned, learned, sent_by, serve_next, start

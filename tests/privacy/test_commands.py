@@ -16,7 +16,7 @@ from panmesh import PeerSettings, Plan
 from peer.base.logs import collected_warnings
 from peer.cli.main import app as peer_app
 from peer.errors import UserError
-from peer.runtime.last_data import remember_data
+from peer.runtime.owner.last_data import remember_data
 from tests.privacy.devices import learned, read, sent_by
 from tests.privacy.drawn import first_plan, patients, seeds
 from tests.privacy.formats import FORMATS, given_as

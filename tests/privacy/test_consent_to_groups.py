@@ -10,7 +10,7 @@ import pytest
 from panmesh import PeerSettings
 from peer.cli.doctor import doctor
 from peer.errors import ConsentError, UserError
-from peer.runtime.floors import FLOORS, Floors
+from peer.runtime.owner.floors import FLOORS, Floors
 from peer.storage.owner.consent import CONSENT, Consent, Use
 from tests.privacy.devices import learned, read, serve_next, start
 from tests.privacy.drawn import first_plan, patients

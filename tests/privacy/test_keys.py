@@ -7,7 +7,7 @@ from panmesh import Plan
 from peer.errors import UserError
 from peer.plan.safety import EFFECTS
 from peer.plan.tables.data import ColumnEncoding
-from peer.runtime.floors import Floors
+from peer.runtime.owner.floors import Floors
 from tests.privacy.drawn import KEYS, first_plan
 
 

@@ -13,7 +13,7 @@ from peer.errors import UserError
 from peer.learning.training.budget import SharedBudget
 from peer.masking.session import Session
 from peer.network.security.identity import IdentityKey
-from peer.runtime.floors import Floors
+from peer.runtime.owner.floors import Floors
 from peer.tables.common import noise
 from peer.tables.common.noise import NoisySums, colluders, share_of_noise
 from peer.tables.common.rows import Regrouped, Rows, Sum

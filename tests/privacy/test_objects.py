@@ -10,7 +10,7 @@ import pytest
 from bootstrap.tickets.directory import Addresses, FederationDirectory
 from panmesh import PeerSettings
 from peer.learning.training.budget import Spent
-from peer.runtime.floors import Floors
+from peer.runtime.owner.floors import Floors
 from peer.storage.owner.consent import Consent
 from peer.storage.owner.spare import spare_folder
 from peer.storage.state import StateDirectory, stored_spent

@@ -16,7 +16,7 @@ from bootstrap.tickets.directory import FederationDirectory
 from panmesh import Peer, PeerSettings, Plan
 from peer.base.tasks import background
 from peer.errors import UserError
-from peer.runtime.daily_bytes import DAY
+from peer.runtime.owner.daily_bytes import DAY
 from peer.storage.kept_models import MOST_KEPT
 from peer.storage.run_directory import read_metrics
 from tests.releases.archives import files_in, unpack

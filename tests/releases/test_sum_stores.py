@@ -8,7 +8,7 @@ import pytest
 
 from panmesh import Plan, held_out
 from peer.errors import ConsentError
-from peer.runtime.floors import Floors
+from peer.runtime.owner.floors import Floors
 from peer.storage.generations import keep_for_rollback, retire_model, stored_plan
 from peer.storage.kept_models import pin_model
 from peer.storage.state import StateDirectory, stored_sides

@@ -21,7 +21,7 @@ from peer.errors import UserError
 from peer.learning.build import prepare
 from peer.metrics.rows import MetricRow
 from peer.plan.methods import METHODS
-from peer.runtime import plan_check
+from peer.runtime.start import plan_check
 from peer.storage.run_directory import read_metrics
 from simulations.populations.attacks import Threat
 from simulations.running.maker import ComputeOptions, PopulationMaker

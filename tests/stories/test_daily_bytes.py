@@ -11,8 +11,8 @@ from peer.base import traffic
 from peer.errors import UserError
 from peer.network.reach.splice import Splice
 from peer.observing import findings
-from peer.runtime import daily_bytes
-from peer.runtime.daily_bytes import DAY, Day
+from peer.runtime.owner import daily_bytes
+from peer.runtime.owner.daily_bytes import DAY, Day
 from tests.support.simulator.seams import simulated
 from tests.support.simulator.status import peer_status
 from tests.support.simulator.world import World

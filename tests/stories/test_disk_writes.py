@@ -12,7 +12,7 @@ import pytest
 from peer.base.audit import RESERVE, read_audit
 from peer.errors import StateError
 from peer.learning.blend.blend import within
-from peer.runtime.health import HealthFile
+from peer.runtime.health.vitals import HealthFile
 from peer.storage.checkpoint import USABLE, newest_checkpoint, usable_checkpoint
 from peer.storage.sums import HELD
 from tests.support.simulator.seams import simulate, simulated

@@ -57,7 +57,7 @@ def audit(
         print(f"warning: {damaged} damaged lines of {path / FILE} are left out", file=sys.stderr)
     plan = Plan.load(path / PLAN) if (path / PLAN).exists() else None
     if not (as_csv or as_json):
-        from peer.runtime.floors import Floors
+        from peer.runtime.owner.floors import Floors
 
         _print(entries, plan, str(Floors.stored(path)))
         return

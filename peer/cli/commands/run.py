@@ -20,8 +20,8 @@ from peer.metrics.formatting import round_of
 from peer.metrics.headline import score_fields
 from peer.metrics.rows import MetricRow
 from peer.plan import Plan
-from peer.runtime.allocator import return_freed_memory
-from peer.runtime.plan_check import check_plan
+from peer.runtime.health.allocator import return_freed_memory
+from peer.runtime.start.plan_check import check_plan
 from peer.settings import PeerSettings
 from peer.views.terminal import PeerView, RoundLog
 from peer.views.tracking.targets import Target

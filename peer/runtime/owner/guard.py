@@ -12,8 +12,8 @@ from peer.data.loading.local_data import LocalData
 from peer.errors import ConsentError, UserError
 from peer.plan.safety import MOST_TESTED, dependent_draw
 from peer.plan.tables.data import TablePlan
-from peer.runtime.floors import Floors
-from peer.runtime.last_data import has_own_rows, spare_of
+from peer.runtime.owner.floors import Floors
+from peer.runtime.owner.last_data import has_own_rows, spare_of
 from peer.runtime.owner.use import use_by_model, use_of
 from peer.settings import PeerSettings
 from peer.storage.generations import model_directory

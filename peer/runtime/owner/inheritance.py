@@ -16,8 +16,8 @@ from peer.base.logs import warn_once
 from peer.base.names import shown
 from peer.base.user_code import HELD
 from peer.data.dataset.classes import ClassPlan
-from peer.runtime.floors import FLOORS, Floors
-from peer.runtime.last_data import federation_of, spare_of, with_last_data
+from peer.runtime.owner.floors import FLOORS, Floors
+from peer.runtime.owner.last_data import federation_of, spare_of, with_last_data
 from peer.settings import PeerSettings
 from peer.storage.generations import holds_model
 from peer.storage.health_file import is_deserted

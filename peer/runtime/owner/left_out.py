@@ -19,7 +19,7 @@ from peer.data.loading.array_data import ArrayData
 from peer.data.loading.fixed_head import room_in_module
 from peer.data.loading.local_data import LocalData
 from peer.plan.tables.data import Encoding
-from peer.runtime.floors import Floors
+from peer.runtime.owner.floors import Floors
 from peer.runtime.owner.use import use_of
 from peer.storage.owner.consent import Consent, Extent, Use
 from peer.tables.loading.lacking import spare_columns

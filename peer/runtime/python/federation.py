@@ -15,7 +15,7 @@ from peer.errors import UserError
 from peer.plan import Plan
 from peer.plan.catalog import OWN
 from peer.plan.mistakes import describe, meant_key
-from peer.runtime.last_data import has_own_rows
+from peer.runtime.owner.last_data import has_own_rows
 from peer.settings import PeerSettings
 from peer.storage.generations import stored_plan
 from peer.storage.run_directory import replica_states

@@ -12,9 +12,9 @@ from peer.errors import UserError
 from peer.learning.task_check import task_kind
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM, FLOWER, HUB, OWN
-from peer.runtime.plan_check import warn_of_choice
 from peer.runtime.python.calls import python_call
 from peer.runtime.python.federation import plan_of, with_keys, with_site_column, with_sites
+from peer.runtime.start.plan_check import warn_of_choice
 from peer.settings import PeerSettings
 
 _OF_SINGLE_PEERS = {"bootstrap", "index", "peer", "replicas"}

@@ -14,7 +14,7 @@ from peer.metrics.found_groups import FoundGroups
 from peer.network.wire.contents import contents_of
 from peer.observing.federation_log import FederationLog
 from peer.plan import Plan
-from peer.runtime.floors import Floors
+from peer.runtime.owner.floors import Floors
 from peer.storage.admission import Admission
 from peer.views.web import groups, intervals
 

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 
 from peer.base.logs import configure_logging
 from peer.cli.process import end_on_signal, run_command
-from peer.runtime.allocator import return_freed_memory
+from peer.runtime.health.allocator import return_freed_memory
 from peer.runtime.node import Peer
 from peer.settings import PeerSettings
 from peer.storage.run_directory import write_json

@@ -32,9 +32,9 @@ from peer.learning.training.prior import PRIOR
 from peer.learning.training.schedule import samples_per_round
 from peer.plan import Plan
 from peer.rounds.hooks import Hooks
-from peer.runtime.allocator import return_freed_memory
-from peer.runtime.flower_start import app_learner
+from peer.runtime.health.allocator import return_freed_memory
 from peer.runtime.node import Peer
+from peer.runtime.start.flower_start import app_learner
 from peer.settings import PeerSettings
 from peer.storage.run_directory import write_json
 from peer.storage.state import MODEL_CARD

@@ -25,7 +25,7 @@ from peer.learning.training.torch_learner import TorchLearner
 from peer.plan import DefencePlan, Plan
 from peer.rounds.local_work import LocalWork
 from peer.rounds.program import round_of
-from peer.runtime.plan_check import check_plan
+from peer.runtime.start.plan_check import check_plan
 
 
 def vector(*values: float) -> Vector:

@@ -17,7 +17,7 @@ from peer.joining.preview import Preview
 from peer.network.reach import calls
 from peer.network.reach.sealed import ask_sealed
 from peer.network.security.member_list import ticket_key
-from peer.runtime.diagnosis import check_network
+from peer.runtime.health.diagnosis import check_network
 from peer.tables.sources.mending import mending_option
 from tests.support.invited import federation, table_plan, write_site
 from tests.support.mosquitto import PASSWORD, mosquitto, needs_mosquitto

@@ -20,7 +20,7 @@ from peer.cli.main import app
 from peer.cli.parsing import Commands
 from peer.cli.process import READER_GONE, USER_ERROR, run_command
 from peer.errors import UserError
-from peer.runtime.file_limit import allow_open_files, warn_of_few_files
+from peer.runtime.health.file_limit import allow_open_files, warn_of_few_files
 
 
 def ended(command: Callable[[], Any]) -> int:

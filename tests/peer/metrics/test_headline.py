@@ -32,8 +32,8 @@ from peer.network.wire.messages import (
 )
 from peer.observing.federation_log import FederationLog
 from peer.rounds.assignment import ClusterAssignment
-from peer.runtime.health import Health
-from peer.runtime.prometheus import _scores
+from peer.runtime.health.prometheus import _scores
+from peer.runtime.health.vitals import Health
 from peer.storage.recorder import Recorder
 from peer.storage.run_directory import read_metrics
 from peer.views.terminal import FederationView, PeerView, round_line

@@ -12,7 +12,7 @@ from peer.learning.training.tailoring import Sizes, warn_of_idle_adjustments
 from peer.plan import Plan
 from peer.plan.adjusted_text import ADJUSTED, FOUNDED
 from peer.plan.history import adjusted, former_digests, obstacles, resumed, served_text
-from peer.runtime.floors import Floors
+from peer.runtime.owner.floors import Floors
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import CHECKPOINTS
 

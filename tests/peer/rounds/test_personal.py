@@ -18,7 +18,7 @@ from peer.learning.modules.models import build_model
 from peer.learning.training.schedule import batches, epoch_orders
 from peer.learning.training.torch_learner import TorchLearner
 from peer.plan import Plan
-from peer.runtime.plan_check import check_plan
+from peer.runtime.start.plan_check import check_plan
 from simulations.populations.reference import ReferencePopulation
 from simulations.running.run import changed
 from tests.peer.storage.test_crashes import life_until, whole_run

@@ -7,7 +7,7 @@ import pytest
 from panmesh import Peer, PeerSettings, Plan
 from peer.base.tasks import background
 from peer.errors import ConsentError, PlanChanged
-from peer.runtime.changes import ModelRetired
+from peer.runtime.data.changes import ModelRetired
 from tests.support.invited import federation, write_site
 
 pytestmark = pytest.mark.simulated

@@ -490,7 +490,7 @@ class Known:
 async def test_a_clock_set_on_by_decades_shuts_nobody_out(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("peer.runtime.health.HEALTH_INTERVAL", 0.1)
+    monkeypatch.setattr("peer.runtime.health.vitals.HEALTH_INTERVAL", 0.1)
     async with Known(tmp_path) as peers:
         first = await peers.start(0)
         await peers.start(1, peer=[first])

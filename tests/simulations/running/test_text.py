@@ -14,7 +14,7 @@ from peer.errors import UserError
 from peer.export.model import predict_file
 from peer.learning.build import prepare
 from peer.plan import Plan
-from peer.runtime.plan_check import check_plan
+from peer.runtime.start.plan_check import check_plan
 from peer.storage.run_directory import perplexity, read_metrics, read_plan, read_topology
 from simulations.engine.pool import Engine
 from simulations.reports.gallery import pictures_of_run

@@ -33,7 +33,7 @@ async def crowd(folder, size, *, tickets=False, processor=None, **keys):
         world.log = deque()
         # Each health file would count the tasks of all hosts, which takes most of the time.
         uncounted = SimpleNamespace(**vars(asyncio) | {"all_tasks": set})
-        world.patch.setattr("peer.runtime.health.asyncio", uncounted)
+        world.patch.setattr("peer.runtime.health.vitals.asyncio", uncounted)
         world.node.host.processor = processor
         sites = world.join(*(f"s{number}" for number in range(size)), rows=40, processor=processor)
         try:

@@ -16,7 +16,7 @@ from peer.data.pretrained.pooling import poolings
 from peer.errors import UserError
 from peer.learning.build import prepare
 from peer.network.wire.description import describe, open_description
-from peer.runtime.plan_check import check_plan
+from peer.runtime.start.plan_check import check_plan
 from simulations.running.launcher import free_port
 from tests.support.bases import LORA, base_plan, put_into_hub_cache, write_photographs, write_texts
 from tests.support.invited import Terminal

@@ -24,7 +24,7 @@ from peer.learning.training.schedule import batches, epoch_orders, held_out
 from peer.learning.training.tasks import CLASSIFICATION, REGRESSION, Regression, task_for
 from peer.metrics.rows import METRICS
 from peer.plan.tables.data import Encoding, Scale
-from peer.runtime.plan_check import check_plan
+from peer.runtime.start.plan_check import check_plan
 
 MODELS = ["mlp", "sklearn-sgd", "sklearn-mlp"]
 NUMBER = {"kind": "regression"}

@@ -15,7 +15,7 @@ from peer.network.reach.calls import Verb
 from peer.network.reach.proxy import Proxy, is_exempt, proxy_variable
 from peer.network.security.member_list import ticket_key
 from peer.network.wire.address import HostPort, parse_address
-from peer.runtime import diagnosis
+from peer.runtime.health import diagnosis
 from tests.support.invited import federation
 
 NODE = HostPort("node.test", 443)

@@ -22,7 +22,7 @@ from peer.errors import PlanChanged, StateError
 from peer.metrics.formatting import clock_time, human_bytes
 from peer.network.transport.activity import Activity
 from peer.network.wire.counters import Counters
-from peer.runtime.health import Health, HealthFile, stored_fit, stored_status
+from peer.runtime.health.vitals import Health, HealthFile, stored_fit, stored_status
 from peer.storage.state import StateDirectory
 
 log = logging.getLogger(__name__)

@@ -19,7 +19,7 @@ from bootstrap.tickets.directory import check_change
 from panmesh import PeerSettings, load_model
 from peer.cli.main import app as peer_app
 from peer.errors import StateError, UserError
-from peer.runtime.last_data import remember_data
+from peer.runtime.owner.last_data import remember_data
 from peer.storage.generations import finish_retiring, model_directory, retire_model, stored_plan
 from peer.storage.state import StateDirectory
 from simulations.running.launcher import free_port

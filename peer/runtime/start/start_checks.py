@@ -14,11 +14,11 @@ from peer.learning.personal import PartlyPersonal
 from peer.learning.task_check import check_app_plan
 from peer.plan import Plan
 from peer.plan.history import is_digest_of
-from peer.runtime.data_source import AS_BEFORE, check_schema
-from peer.runtime.file_limit import warn_of_few_files
-from peer.runtime.floors import Floors
+from peer.runtime.data.data_source import AS_BEFORE, check_schema
+from peer.runtime.health.file_limit import warn_of_few_files
+from peer.runtime.owner.floors import Floors
 from peer.runtime.owner.inheritance import prepare_spare
-from peer.runtime.plan_check import check_clusters, check_privacy, check_sums
+from peer.runtime.start.plan_check import check_clusters, check_privacy, check_sums
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import Checkpoint
 from peer.storage.state import StateDirectory

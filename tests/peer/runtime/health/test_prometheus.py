@@ -19,7 +19,7 @@ from peer.metrics.rows import MetricRow
 from peer.network.wire.address import HostPort
 from peer.network.wire.messages import Status
 from peer.plan import Plan
-from peer.runtime.health import Health
+from peer.runtime.health.vitals import Health
 from peer.runtime.node import Peer
 from peer.runtime.runner import host
 from peer.settings import PeerSettings
@@ -27,7 +27,7 @@ from simulations.running.launcher import free_port
 from tests.support.softmax_learner import Softmax
 
 prometheus = pytest.importorskip(
-    "peer.runtime.prometheus", reason="prometheus_client is not installed"
+    "peer.runtime.health.prometheus", reason="prometheus_client is not installed"
 )
 
 PLAN = Plan.model_validate(
@@ -116,7 +116,7 @@ async def test_where_metrics_are_not_served(
     async with prometheus.metrics_served(HostPort("127.0.0.1", port), lambda: []):
         with pytest.raises(UserError, match=r"cannot serve metrics at .*: Address already in use"):
             await host(settings(tmp_path, port), plan=PLAN)
-    monkeypatch.setitem(sys.modules, "peer.runtime.prometheus", None)
+    monkeypatch.setitem(sys.modules, "peer.runtime.health.prometheus", None)
     with pytest.raises(UserError, match="prometheus_client, which is not installed") as caught:
         await host(settings(tmp_path, port), plan=PLAN)
     assert caught.value.hint == install("prometheus")

@@ -27,8 +27,8 @@ from peer.learning.training.prior import PRIOR
 from peer.plan import Plan
 from peer.plan.catalog import DATA_SETS
 from peer.plan.tables.data import Encoding
-from peer.runtime.last_data import absolute_spec, has_own_rows
 from peer.runtime.module.new_code import carried_sides
+from peer.runtime.owner.last_data import absolute_spec, has_own_rows
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import Checkpoint
 from peer.storage.generations import holds_model
@@ -122,7 +122,7 @@ class DataSource:
         Raises StateError when the encoding of the checkpoint's model is lost.
         """
         from peer.learning.build import check_sources
-        from peer.runtime.former_classes import within_head
+        from peer.runtime.data.former_classes import within_head
         from peer.tables.loading.mended_sides import mended_sides
 
         plan, settings = self._plan, self._settings

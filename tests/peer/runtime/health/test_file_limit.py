@@ -3,7 +3,7 @@
 import resource
 
 from panmesh import run
-from peer.runtime.file_limit import warn_of_few_files
+from peer.runtime.health.file_limit import warn_of_few_files
 from tests.peer.storage.test_crashes import PLAN, Halfway
 
 

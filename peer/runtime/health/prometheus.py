@@ -21,7 +21,7 @@ from prometheus_client.registry import Collector
 from peer.base.tasks import background
 from peer.errors import UserError
 from peer.network.wire.address import HostPort
-from peer.runtime.health import Health
+from peer.runtime.health.vitals import Health
 
 log = logging.getLogger(__name__)
 

@@ -25,16 +25,16 @@ from peer.learning.learner import Learner, local_state, restore
 from peer.network.transport.router import Router
 from peer.network.wire.messages import Reason, Reply
 from peer.plan import Plan
-from peer.runtime import data_source
-from peer.runtime.data_source import (
+from peer.runtime.data import data_source
+from peer.runtime.data.data_source import (
     DataSource,
     DataWatch,
     OtherInputsError,
     UnusableDataError,
     prior_of,
 )
-from peer.runtime.function_watch import FunctionWatch, can_grow
-from peer.runtime.last_data import absolute_spec
+from peer.runtime.data.function_watch import FunctionWatch, can_grow
+from peer.runtime.owner.last_data import absolute_spec
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import CHECKPOINTS
 from peer.storage.generations import holds_model, model_directory, stored_plan

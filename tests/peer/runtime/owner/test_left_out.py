@@ -13,8 +13,8 @@ from peer.data.loading.loading import read_data
 from peer.errors import UserError
 from peer.learning.build import card_of
 from peer.plan.tables.data import ColumnEncoding
-from peer.runtime.data_source import DataSource
-from peer.runtime.floors import Floors
+from peer.runtime.data.data_source import DataSource
+from peer.runtime.owner.floors import Floors
 from peer.storage.state import StateDirectory
 from peer.tables.checks.units import unit_notes
 from tests.support.invited import table_plan, write_site

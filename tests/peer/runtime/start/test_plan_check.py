@@ -18,8 +18,8 @@ from peer.matching.base import MatcherSettings
 from peer.plan import MatchingPlan, Plan
 from peer.plan.catalog import DATA_SETS, ESTIMATORS, MODELS, DataSet
 from peer.plan.methods import METHODS, central_methods
-from peer.runtime import plan_check as module
-from peer.runtime.plan_check import check_plan
+from peer.runtime.start import plan_check as module
+from peer.runtime.start.plan_check import check_plan
 
 NATURAL = {"kind": "natural", "clusters": 3}
 

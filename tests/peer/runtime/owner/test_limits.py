@@ -14,8 +14,8 @@ from panmesh import PeerSettings
 from peer.errors import StateError
 from peer.joining.by_ticket import listen_address
 from peer.network.wire.address import HostPort
-from peer.runtime.daily_bytes import Day
-from peer.runtime.limits import AT_RESTART, DeviceLimits, keep_limits, with_kept_limits
+from peer.runtime.owner.daily_bytes import Day
+from peer.runtime.owner.limits import AT_RESTART, DeviceLimits, keep_limits, with_kept_limits
 from peer.storage.limits import LIMITS, AtRestart
 
 BROKER = "mqtts://127.0.0.1"

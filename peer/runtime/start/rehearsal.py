@@ -21,12 +21,12 @@ from peer.network.wire.messages import Stage
 from peer.plan import Plan
 from peer.plan.history import continued, resumed
 from peer.plan.tables.data import Encoding
-from peer.runtime.data_source import DataSource
-from peer.runtime.offline import build_learner
+from peer.runtime.data.data_source import DataSource
 from peer.runtime.owner.guard import Guard
-from peer.runtime.plan_check import check_plan
-from peer.runtime.preparation import fit_to_checkpoint
-from peer.runtime.start_checks import check_start, in_common
+from peer.runtime.start.offline import build_learner
+from peer.runtime.start.plan_check import check_plan
+from peer.runtime.start.preparation import fit_to_checkpoint
+from peer.runtime.start.start_checks import check_start, in_common
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import newest_checkpoint
 from peer.storage.generations import is_behind

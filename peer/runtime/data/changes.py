@@ -32,11 +32,11 @@ from peer.plan import Plan
 from peer.plan.adjustment import values_of
 from peer.plan.catalog import CUSTOM
 from peer.plan.safety import GROUPS_REVEAL
-from peer.runtime.data_source import DataWatch
-from peer.runtime.floors import Floors
-from peer.runtime.last_data import absolute_spec
+from peer.runtime.data.data_source import DataWatch
+from peer.runtime.data.table_keeper import RETRY_FUNCTION
 from peer.runtime.module.new_code import carry_over
-from peer.runtime.table_keeper import RETRY_FUNCTION
+from peer.runtime.owner.floors import Floors
+from peer.runtime.owner.last_data import absolute_spec
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import CHECKPOINTS
 from peer.storage.generations import (

@@ -15,10 +15,10 @@ from peer.joining.task_guess import awaits_task
 from peer.learning.learner import Learner, LocalState
 from peer.learning.training.budget import Budget
 from peer.plan import Plan
-from peer.runtime.data_source import DataSource
-from peer.runtime.last_data import remember_data
-from peer.runtime.model_alone import ModelAlone
+from peer.runtime.data.data_source import DataSource
 from peer.runtime.module.keeper import ModuleKeeper
+from peer.runtime.owner.last_data import remember_data
+from peer.runtime.start.model_alone import ModelAlone
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import Checkpoint
 from peer.storage.generations import has_federated_model, stored_plan

@@ -11,7 +11,7 @@ import pytest
 from peer.errors import StateError, UserError
 from peer.learning.training.budget import Budget
 from peer.plan import Plan
-from peer.runtime.plan_check import check_plan
+from peer.runtime.start.plan_check import check_plan
 from peer.storage.run_directory import SUMMARY, read_json, read_metrics
 from peer.storage.state import LEDGER, StateDirectory
 from simulations.populations.reference import ReferencePopulation

@@ -7,7 +7,7 @@ import pytest
 from panmesh import PeerSettings
 from peer.cli.doctor import doctor
 from peer.errors import StateError, UserError
-from peer.runtime.floors import FLOORS, Floors
+from peer.runtime.owner.floors import FLOORS, Floors
 from tests.support.summed import frame, summed_plan
 
 SGD = {"final": {}, "privacy": {"noise": 1, "epsilon": 3}}

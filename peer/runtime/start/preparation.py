@@ -31,16 +31,16 @@ from peer.masking.live.scales import MaskedAgreement
 from peer.network.wire.messages import Guess, PeerRecord, Stage
 from peer.plan import Plan
 from peer.plan.tables.data import Encoding
-from peer.runtime.data_source import DataSource, UnusableDataError, blaming_data
-from peer.runtime.floors import Floors
-from peer.runtime.flower_start import app_learner
-from peer.runtime.former_classes import for_rollout, former_classes
-from peer.runtime.last_data import remember_sources
-from peer.runtime.offline import OfflinePreparation, build_learner
-from peer.runtime.plan_check import check_own_learner
-from peer.runtime.slow_start import watching_start
-from peer.runtime.start_checks import check_learner
-from peer.runtime.table_keeper import TableKeeper
+from peer.runtime.data.data_source import DataSource, UnusableDataError, blaming_data
+from peer.runtime.data.former_classes import for_rollout, former_classes
+from peer.runtime.data.table_keeper import TableKeeper
+from peer.runtime.health.slow_start import watching_start
+from peer.runtime.owner.floors import Floors
+from peer.runtime.owner.last_data import remember_sources
+from peer.runtime.start.flower_start import app_learner
+from peer.runtime.start.offline import OfflinePreparation, build_learner
+from peer.runtime.start.plan_check import check_own_learner
+from peer.runtime.start.start_checks import check_learner
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import Checkpoint, completed, follow_layout
 from peer.storage.state import StateDirectory

@@ -15,7 +15,7 @@ from peer.data.sources.spec import encoded, split_list, split_spec
 from peer.errors import StateError, UserError
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM, DATA_SETS, HUB, OWN, model_of
-from peer.runtime.omissions import warn_of_columns_let_in
+from peer.runtime.owner.omissions import warn_of_columns_let_in
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import CHECKPOINTS
 from peer.storage.generations import holds_model, model_directory, stored_plan

@@ -8,11 +8,11 @@ import sys
 
 import pytest
 
-from peer.runtime.allocator import SMALL
+from peer.runtime.health.allocator import SMALL
 
 PROGRAM = """
 import sys, psutil
-from peer.runtime.allocator import *
+from peer.runtime.health.allocator import *
 return_freed_memory()
 reuse_memory(int(sys.argv[1]))
 process = psutil.Process()

@@ -13,7 +13,7 @@ from peer.learning.training.budget import SharedBudget
 from peer.plan import Plan
 from peer.plan.adjustment import OF_ROWS, values_of
 from peer.plan.safety import check_classified, check_rows
-from peer.runtime.last_data import has_own_rows, spare_of
+from peer.runtime.owner.last_data import has_own_rows, spare_of
 from peer.settings import ANY_MEMBER, PeerSettings
 from peer.storage.checkpoint import CHECKPOINTS
 from peer.storage.generations import stored_plan

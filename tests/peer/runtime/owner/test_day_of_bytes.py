@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from peer.runtime.daily_bytes import DAY, LOOK, Day
+from peer.runtime.owner.daily_bytes import DAY, LOOK, Day
 
 CAP = 200_000
 NOW = 1.9e9
@@ -138,6 +138,6 @@ def test_jumps_back_and_forth_count_no_hour_twice(board, seed):
 
 @pytest.mark.parametrize("unit", ["panmesh-peer.service", "panmesh-bootstrap.service"])
 def test_a_service_starts_after_the_clock_is_set(unit):
-    lines = (Path(__file__).parents[3] / "deploy/systemd" / unit).read_text().splitlines()
+    lines = (Path(__file__).parents[4] / "deploy/systemd" / unit).read_text().splitlines()
     (after,) = (line for line in lines if line.startswith("After="))
     assert "time-sync.target" in after.split()

@@ -8,7 +8,7 @@ from typing import Any, Final
 from peer.base.logs import warn_once
 from peer.errors import StateError
 from peer.network.wire.address import parse_address
-from peer.runtime.daily_bytes import FILE as DAY_FILE
+from peer.runtime.owner.daily_bytes import FILE as DAY_FILE
 from peer.settings import PeerSettings
 from peer.storage.limits import LIFTED, AtRestart, Limits
 from peer.wording import flag

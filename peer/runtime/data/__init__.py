@@ -1,0 +1,1 @@
+"""A running device's data: read at its start, watched, and read again when they change."""

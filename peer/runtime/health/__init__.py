@@ -1,0 +1,5 @@
+"""How a peer's process is doing, the limits of that process, and whom it tells."""
+
+from peer.runtime.health.vitals import Health
+
+__all__ = ["Health"]
