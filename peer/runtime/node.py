@@ -48,7 +48,6 @@ from peer.plan.history import former_digests
 from peer.rounds.hooks import Hooks
 from peer.rounds.live.context import PeerContext
 from peer.rounds.result import Result
-from peer.runtime.assembly import Rounds, rounds_for
 from peer.runtime.data.changes import (
     ModelRetired,
     Refusals,
@@ -73,6 +72,7 @@ from peer.runtime.owner.daily_bytes import BytesSpent, DailyBytes
 from peer.runtime.owner.last_data import remember_data
 from peer.runtime.owner.limits import keep_limits
 from peer.runtime.owner.recipients import Recipients
+from peer.runtime.start.drivers import Rounds, rounds_for
 from peer.runtime.start.offline import keep_a_model
 from peer.runtime.start.preparation import LearnerFactory as LearnerFactory  # noqa: PLC0414
 from peer.runtime.start.preparation import Preparation
