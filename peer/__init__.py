@@ -14,10 +14,12 @@ from typing import TYPE_CHECKING, Any
 
 from peer.base.platforms import refuse_windows
 from peer.compat import serve_former_paths
+from peer.runtime.assembly import offer_parts
 from peer.text.terminal import guard_log_records
 
 refuse_windows()
 serve_former_paths()
+offer_parts()
 guard_log_records()
 
 if TYPE_CHECKING:
