@@ -36,11 +36,11 @@ HEADER: Final = """\
 _TEXT: Final = """\
 {header}
 {name}
-{method}  # how devices choose whom to learn with; auto takes those whose models fit their data
+{method}  # how devices choose whom to learn with; {rule_of_auto}
 {data}  # every device names its own: peer --data FILE
 {model}
 {share}
-adaptive = true  # suit the models to a table's long tails, large offsets and idle columns
+adaptive = true  # {adapting}
 {tailored}{start}
 # Devices join and leave at any time. n = 4 would fix their number, and wait for all four.
 {min_peers}  # learning begins when so many are present
@@ -50,20 +50,16 @@ adaptive = true  # suit the models to a table's long tails, large offsets and id
 # With open rounds, the first {first} have no pauses. A later device catches up by itself.
 # renew = 10  # after those, the model in use and its verdict are replaced every 10 rounds
 
-# The first devices agree on columns and classes. List the classes if those devices may lack some:
+# The first devices agree on {agreed}. List the classes if those devices may lack some:
 # class_names = ["ok", "worn", "broken"]
 
 [task]
 {task}
 
-[table]
-{roles}
-# omit = ["patient_id"]  # columns to ignore
-
-[training]
+{table}[training]
 {training}
 {matching}[final]
-{blend}sums = {sums}  # from three devices on, also fit trees and a linear model from masked sums
+{blend}sums = {sums}  # {summing}
 {groups}
 {base}{network}{encoding}"""
 _APP_TEXT: Final = """\
@@ -85,6 +81,24 @@ _APP_TEXT: Final = """\
 {metric}  # the score to show first: accuracy, loss, or any that the app reports
 
 {matching}{network}"""
+_TABLE: Final = """\
+[table]
+{roles}
+# omit = ["patient_id"]  # columns to ignore
+
+"""
+_COMMENTS_FOR_TABLES: Final = {
+    "rule_of_auto": "auto takes those whose models fit their data",
+    "adapting": "suit the models to a table's long tails, large offsets and idle columns",
+    "agreed": "columns and classes",
+    "summing": "from three devices on, also fit trees and a linear model from masked sums",
+}
+_COMMENTS_FOR_MODULES: Final = {
+    "rule_of_auto": "auto takes all but those whose models do harm",
+    "adapting": "suit the models to small or unusual data",
+    "agreed": "the classes",
+    "summing": "if a sample is one vector, also fit trees and a linear model from masked sums",
+}
 _NETWORK: Final = """\
 [network]
 # Patient enough for relays and mobile links: a silent device counts as dead after about 12 s.
@@ -150,7 +164,7 @@ def plan_text(wishes: Wishes) -> str:
         metric=tomli_w.dumps({"metric": wishes.metric or "accuracy"}).strip(),
         blend="" if has_sums else _BLEND,
         sums=str(has_sums).lower(),
-        **(_module_lines(wishes) if is_module else _table_lines(wishes)),
+        **(_module_lines(wishes, roles) if is_module else _table_lines(wishes, roles)),
         **{key: tomli_w.dumps({key: value}).strip() for key, value in keys.items()},
         start="" if card is None else tomli_w.dumps({"seed": card.seed, "start": digest}),
         share=_share_lines(wishes),
@@ -158,13 +172,15 @@ def plan_text(wishes: Wishes) -> str:
         encoding=_encoding_lines(wishes.example),
         task=_task_lines(wishes, card),
         base=tomli_w.dumps(_tables_of_base(card)),
-        roles=tomli_w.dumps(roles).strip() or '# label = "diagnosis"  # the column to predict',
     )
 
 
-def _table_lines(wishes: Wishes) -> dict[str, object]:
+def _table_lines(wishes: Wishes, roles: dict[str, Any]) -> dict[str, object]:
     rounds = tomli_w.dumps({"rounds": wishes.rounds}).strip()
+    role_lines = tomli_w.dumps(roles).strip() or '# label = "diagnosis"  # the column to predict'
     return {
+        **_COMMENTS_FOR_TABLES,
+        "table": _TABLE.format(roles=role_lines),
         "tailored": "",
         "rounds": f"{rounds}  # a number ends the federation there, and can be raised later",
         "first": Plan.model_fields["rounds"].default,
@@ -184,9 +200,11 @@ def _method_lines(method: str) -> str:
     return ""
 
 
-def _module_lines(wishes: Wishes) -> dict[str, object]:
+def _module_lines(wishes: Wishes, roles: dict[str, Any]) -> dict[str, object]:
     """Return the lines that give a user's module the settings of `simulate_sites`."""
-    lines = _table_lines(wishes)
+    lines = _table_lines(wishes, roles)
+    lines.update(_COMMENTS_FOR_MODULES)
+    lines["table"] = tomli_w.dumps({"table": roles}) + "\n" if roles else ""
     lines["tailored"] = "tailored = true  # the rules for a module of your own\n"
     if traits_of(wishes.method).blend:
         training = module_training({})

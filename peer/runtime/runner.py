@@ -165,7 +165,7 @@ def run(
             if scratch is not None and hosted.settings.is_invited:
                 warn_once(
                     "state is not given, so this device loses its membership and its model when "
-                    "the program ends; a ticket works only once"
+                    "the program ends; each new state takes a use of the ticket"
                 )
             if on_round is None and not (hosted.is_whole or hosted.settings.quiet):
                 on_round = stack.enter_context(device_news())

@@ -45,6 +45,20 @@ def test_the_first_plan_is_open_and_commented():
     assert (finite.last, finite.pace, finite.rolls) == (7, 0, False)
 
 
+def test_only_the_plan_for_a_table_speaks_of_tables():
+    of_module = plan_text(Wishes("pumps", model="custom"))
+    of_table = plan_text(Wishes("clinics", TablePlan(label="diagnosis"), model="custom"))
+    for words in ("table", "column", "diagnosis", "patient", "models fit"):
+        assert words in of_table
+        assert words not in of_module
+    assert Plan.from_toml(of_module).adaptive
+
+
+def test_the_plan_for_a_module_keeps_the_roles_that_it_is_given():
+    roles = TablePlan(omit=("name",), test=0.3)
+    assert Plan.from_toml(plan_text(Wishes("pumps", roles, model="custom"))).table == roles
+
+
 def test_the_directory_holds_one_secret_and_no_ticket(tmp_path):
     directory = found(tmp_path)
     ticket = directory.invite("north", 60)
