@@ -28,7 +28,7 @@ import panmesh
 from panmesh import PeerSettings, Plan
 from peer.base.files.checksummed import _checksum
 from peer.cli.main import app
-from peer.runtime.owner.floors import Floors
+from peer.runtime.floors import Floors
 from simulations.running.launcher import free_port
 from tests.releases.write import pack
 from tests.releases.write_tickets import (
