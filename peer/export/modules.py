@@ -14,6 +14,7 @@ from peer.data.dataset.calling import Calling
 from peer.data.sources.own_module.batches import logits_of, mapped
 from peer.data.sources.own_module.label_unit import scale_of, take_in_scale
 from peer.learning.blend.blend import LEAST_PROBABLE, Blend, encoding_of
+from peer.learning.blend.estimator import Estimator
 from peer.learning.blend.finishing import Finishing
 from peer.learning.blend.networks import Network
 from peer.learning.blend.single import with_prior
@@ -25,7 +26,6 @@ from peer.learning.training.torch_learner import TorchLearner
 from peer.plan.tables.data import Encoding, Scale
 from peer.tables.encoding.inputs import Layout
 from peer.tables.encoding.own import OwnEncoding
-from peer.tables.models.estimators import Estimator
 from peer.tables.models.logarithm import LINK, Exponential
 
 

@@ -21,6 +21,7 @@ from peer.learning.blend.blend import Blend, Inputs, Part, encoding_of, estimato
 from peer.learning.blend.bounds import Bounds, bounds_of
 from peer.learning.blend.candidates import CANDIDATES, MEAN, NETWORK, own_estimators
 from peer.learning.blend.comparison import row_errors
+from peer.learning.blend.estimator import scores_of
 from peer.learning.blend.networks import Network, Networks
 from peer.learning.blend.progress import (
     OWN,
@@ -41,7 +42,7 @@ from peer.learning.training.tallied_tasks import mean_losses
 from peer.plan import Plan
 from peer.plan.tables.data import Scale
 from peer.tables.encoding.own import OwnEncoding
-from peer.tables.models.estimators import MOST_ROWS, fit_linear, scores_of
+from peer.tables.models.estimators import MOST_ROWS, fit_linear
 from peer.tables.models.logarithm import LogLabels
 
 if TYPE_CHECKING:

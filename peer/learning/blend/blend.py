@@ -13,6 +13,7 @@ from pydantic import BaseModel
 from peer.data.dataset.dataset import Array
 from peer.learning.blend.bounds import Bounds
 from peer.learning.blend.candidates import CANDIDATES, NETWORK, NetworkCandidate
+from peer.learning.blend.estimator import Estimator, scores_of
 from peer.learning.blend.margins import Margins
 from peer.learning.blend.network_cost import SingleNetwork
 from peer.learning.blend.networks import Network, Networks
@@ -20,7 +21,7 @@ from peer.learning.learner import FINAL, LocalState
 from peer.learning.training.tasks import CLASSIFICATION
 from peer.metrics.groups import Grouping, Place
 from peer.tables.encoding.own import WIDEST, OwnEncoding
-from peer.tables.models.estimators import Bent, Estimator, Linear, scores_of
+from peer.tables.models.estimators import Bent, Linear
 from peer.tables.models.logarithm import LINK, Exponential
 
 PREFIX = f"{FINAL}blend/"

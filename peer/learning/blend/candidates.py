@@ -11,10 +11,10 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from peer.data.dataset.partition import PeerData
+from peer.learning.blend.estimator import Estimator
 from peer.plan import Plan
 from peer.tables.models.estimators import (
     Boosted,
-    Estimator,
     Forest,
     Linear,
     fit_forest,

@@ -8,13 +8,14 @@ from __future__ import annotations
 import warnings
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple
 
 import numpy as np
 
 from peer.base.rng import Purpose, integer_seed
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.partition import PeerData
+from peer.learning.blend.estimator import Estimator, scores_of
 from peer.learning.training.scoring import class_weights
 from peer.plan import Plan
 from peer.tables.models.extra_trees import grow_trees
@@ -32,24 +33,6 @@ _MOST_BYTES = 6_000_000
 of more rows get leaves of several rows, so many that they stay within the bytes."""
 _ABSENT = -1e4
 """Logit of a class that the site has never seen."""
-
-
-class Estimator(Protocol):
-    """A fitted model of a table: a `NamedTuple` of arrays, each stored under its field's name.
-
-    In an export the arrays are torch tensors, of int64 or float32.
-    """
-
-    def _asdict(self) -> dict[str, Any]: ...
-
-    def scores(self, x: Any, xp: Any) -> Any:
-        """Return probabilities [m, classes], or standardised numbers [m, 1], of inputs [m, inputs].
-        `xp` is numpy or torch: use only what both have, and branch on no value and not on m."""
-        ...
-
-    def check(self, inputs: int, k: int) -> None:
-        """Raise ValueError unless arrays from a file are a model of so many inputs and outputs."""
-        ...
 
 
 class Linear(NamedTuple):
@@ -179,12 +162,6 @@ def _scores(z: Any, xp: Any) -> Any:
         return z
     odds = xp.exp(z - xp.amax(z, 1)[:, None])
     return odds / odds.sum(1)[:, None]
-
-
-def scores_of(estimator: Estimator, x: Array) -> Array:
-    """Return an estimator's scores [m, k] of inputs [m, inputs], in float64."""
-    parts = np.array_split(x, 1 + len(x) // 1000)  # the leaves' values are [m, trees, k]
-    return np.concatenate([estimator.scores(part.astype(np.float64), np) for part in parts])
 
 
 @contextmanager

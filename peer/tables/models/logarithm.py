@@ -29,6 +29,10 @@ class Exponential:
     def _asdict(self) -> dict[str, Any]:
         return {**self.inner._asdict(), LINK: self.link}
 
+    def _replace(self, **arrays: Any) -> Exponential:
+        link = arrays.pop(LINK, self.link)
+        return Exponential(self.inner._replace(**arrays), link)
+
     def scores(self, x: Any, xp: Any) -> Any:
         """Return standardised numbers [m, 1] of inputs [m, inputs]; `xp` is numpy or torch."""
         logarithm = self.link[0] * self.inner.scores(x, xp) + self.link[1]

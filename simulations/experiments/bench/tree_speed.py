@@ -10,10 +10,10 @@ from typing import Any
 import numpy as np
 
 from peer.errors import UserError, pip_install
+from peer.learning.blend.estimator import scores_of
 from peer.tables.common.common import common_models
 from peer.tables.common.rows import FOLDS, Numbers, Site, in_one_place
 from peer.tables.common.site.summed import estimator_of
-from peer.tables.models.estimators import scores_of
 from simulations.experiments.bench.harness import Row, announce, markdown_table
 
 SIZES = (10_000, 100_000, 1_000_000)

@@ -18,9 +18,10 @@ from sklearn.ensemble import HistGradientBoostingClassifier, HistGradientBoostin
 from peer.base.rng import Purpose, generator, integer_seed
 from peer.data.dataset.dataset import Array, Dataset
 from peer.data.dataset.partition import PeerData
+from peer.learning.blend.estimator import scores_of
 from peer.learning.training.tasks import unscaled
 from peer.plan import Plan
-from peer.tables.models.estimators import fit_linear, row_weights, scores_of
+from peer.tables.models.estimators import fit_linear, row_weights
 
 BOOSTING = "pooled-boosting"
 LINEAR = "pooled-linear"

@@ -12,6 +12,7 @@ import numpy as np
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.partition import PeerData, thinned
 from peer.learning.blend.alone import residuals
+from peer.learning.blend.estimator import Estimator, scores_of
 from peer.learning.training.budget import SharedBudget
 from peer.learning.training.folds import fold_of_each
 from peer.learning.training.schedule import Indices
@@ -25,7 +26,7 @@ from peer.tables.common.rows import FOLDS, Meeting, Program, Rows, Site
 from peer.tables.common.site.limits import most_rows
 from peer.tables.common.site.place import place_among
 from peer.tables.common.trees import DEPTH, LEAVES, Trees
-from peer.tables.models.estimators import Boosted, Estimator, Linear, row_weights, scores_of
+from peer.tables.models.estimators import Boosted, Linear, row_weights
 from peer.tables.models.logarithm import Exponential, LogLabels
 
 _HEAVIEST = 100.0

@@ -3,6 +3,7 @@
 import numpy as np
 import pytest
 
+from peer.learning.blend.estimator import scores_of
 from peer.masking.masks import size_of
 from peer.tables.common import trees
 from peer.tables.common.common import Common, common_models
@@ -17,7 +18,6 @@ from peer.tables.common.linear import linear_model
 from peer.tables.common.rows import FOLDS, SITE_ROWS, Meeting, Rows, Site, in_one_place
 from peer.tables.common.site.place import is_like_nobody, place_among
 from peer.tables.common.site.summed import estimator_of
-from peer.tables.models.estimators import scores_of
 from tests.support.summed import Room
 
 SLOPES = np.array([[1, 0], [-1, 0], [0, 1], [0, -1]])

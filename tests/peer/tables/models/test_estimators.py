@@ -11,7 +11,7 @@ from sklearn.linear_model import LogisticRegression, RidgeCV
 from peer import Plan
 from peer.base.rng import Purpose, integer_seed
 from peer.learning.blend.candidates import CANDIDATES, own_estimators
-from peer.tables.models.estimators import scores_of
+from peer.learning.blend.estimator import scores_of
 from tests.peer.learning.blend.made_up import site
 
 PLAN = Plan(n=2)
