@@ -29,21 +29,20 @@ from peer.base.files.formats import STATE
 from peer.base.tasks import background
 from peer.errors import RefusedError
 from peer.joining.preview import Preview, ask_around
+from peer.network.wire.coding import plan_text, shared
 from peer.network.wire.devices import REPORTS, DeviceReport
+from peer.network.wire.fields import Reason
 from peer.network.wire.messages import (
     Enrol,
     Enrolled,
     Fetch,
     Ping,
     Pong,
-    Reason,
     Report,
     Response,
     ShowDevices,
     ShownPlan,
     ShowPlan,
-    plan_text,
-    shared,
 )
 from peer.plan import Plan
 from peer.plan.history import adjusted

@@ -28,7 +28,7 @@ from peer.cli.process import end_on_signal, run_command, state_kept
 from peer.errors import UserError
 from peer.metrics.formatting import rounds_of
 from peer.network.wire.address import BOOTSTRAP_PORT
-from peer.network.wire.messages import plan_text
+from peer.network.wire.coding import plan_text
 from peer.plan import Plan
 from peer.runtime.start.plan_check import check_plan, warn_of_choice
 from peer.storage.run_directory import INVITATIONS

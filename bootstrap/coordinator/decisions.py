@@ -30,7 +30,7 @@ from bootstrap.methods.exchanges import (
     Weights,
 )
 from peer.learning.learner import Vector
-from peer.network.wire.messages import Task, Work
+from peer.network.wire.fields import Task, Work
 from peer.plan import Plan
 from peer.rounds.assignment import ClusterAssignment
 

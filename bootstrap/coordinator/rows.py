@@ -13,7 +13,8 @@ from peer.metrics.rows import MetricRow, TopologyRow, TrueClusters, precision_an
 from peer.network.wire.counters import Counters
 from peer.plan import Plan
 from peer.rounds.assignment import ClusterAssignment
-from peer.storage.run_directory import RunWriter, read_metrics
+from peer.storage.runs.rows import read_metrics
+from peer.storage.runs.writer import RunWriter
 
 
 class RoundRows:

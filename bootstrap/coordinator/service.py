@@ -50,20 +50,10 @@ from peer.network.security.offences import Offence
 from peer.network.swarm.reputation import Reputation
 from peer.network.transport.transport import Transport
 from peer.network.wire.address import deserted
+from peer.network.wire.coding import split
 from peer.network.wire.counters import Fault
-from peer.network.wire.messages import (
-    Assignment,
-    Buffer,
-    Fetch,
-    Parcel,
-    PeerRecord,
-    Reason,
-    Report,
-    Response,
-    Task,
-    Work,
-    split,
-)
+from peer.network.wire.fields import Buffer, PeerRecord, Reason, Task, Work
+from peer.network.wire.messages import Assignment, Fetch, Parcel, Report, Response
 from peer.network.wire.vectors import WIDTH, decode_vector, encode_vector
 from peer.plan import Plan
 from peer.plan.quorum import quorum_of_round

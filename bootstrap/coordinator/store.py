@@ -18,11 +18,11 @@ from bootstrap.methods.tensor_store import TensorDigest, TensorFiles
 from bootstrap.methods.tree_store import TREE, TreeStore
 from peer.base.files.checksummed import Checksummed
 from peer.errors import StateError
-from peer.network.wire.messages import Digest, Index, ModelNumber, PeerId, Round
+from peer.network.wire.fields import Digest, Index, ModelNumber, PeerId, Round
 from peer.plan import Plan
 from peer.plan.history import former_digests
 from peer.rounds.assignment import ClusterAssignment
-from peer.storage.run_directory import holds_rows
+from peer.storage.runs.rows import holds_rows
 
 FILE = "coordinator.json"
 MODELS = "cluster-models"

@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 from bootstrap.coordinator.decisions import Decisions, OpenExchange
 from bootstrap.methods.exchanges import Exchange
-from peer.network.wire.messages import Task, Work
+from peer.network.wire.fields import Task, Work
 from peer.rounds import waiting
 
 FIRST_PATIENCE = 45.0

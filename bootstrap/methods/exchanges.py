@@ -17,7 +17,7 @@ from bootstrap.methods import ifca
 from bootstrap.methods.cfl import Attempt, ClusteredServer
 from bootstrap.methods.tree import ParameterTree
 from peer.learning.learner import Vector
-from peer.network.wire.messages import Task, Work
+from peer.network.wire.fields import Task, Work
 from peer.plan import Plan
 from peer.rounds.coordinated_task import idle
 

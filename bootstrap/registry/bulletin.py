@@ -10,7 +10,8 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import chain, islice, takewhile
 
-from peer.network.wire.messages import Update, fitting
+from peer.network.wire.coding import fitting
+from peer.network.wire.fields import Update
 
 
 @dataclass

@@ -13,15 +13,8 @@ from peer.base.condition import Cause
 from peer.errors import RefusedError
 from peer.network.transport.router import Router, refuse
 from peer.network.wire.conditions import ToldCondition, receipt_for
-from peer.network.wire.messages import (
-    GREETING,
-    Done,
-    PingRequest,
-    Pong,
-    Reason,
-    Reply,
-    TellCondition,
-)
+from peer.network.wire.fields import Reason
+from peer.network.wire.messages import GREETING, Done, PingRequest, Pong, Reply, TellCondition
 
 SAME_CLOCK: Final = 5.0
 """Seconds up to which a device's clock counts as right: its message has taken some time too."""

@@ -14,7 +14,8 @@ from peer.errors import NewerReleaseError, StateError
 from peer.metrics.headline import headline_of
 from peer.network.wire.conditions import RECEIPT_INTERVAL, ToldCondition
 from peer.network.wire.devices import DEVICES, DeviceReport, DeviceState, SavedDevices
-from peer.network.wire.messages import Conclusion, State, Update
+from peer.network.wire.fields import State, Update
+from peer.network.wire.messages import Conclusion
 from peer.plan import Plan
 
 log = logging.getLogger(__name__)

@@ -13,8 +13,10 @@ from peer.base.files.checksummed import Checksummed
 from peer.errors import ProtocolError, RefusedError, UnreachableError
 from peer.joining.agreement.requests import encoding_at
 from peer.network.transport.transport import RENDEZVOUS_TIMEOUT, Transport
+from peer.network.wire.coding import shared
 from peer.network.wire.counters import Fault
-from peer.network.wire.messages import PeerRecord, Reason, Response, Share, Stage, Standing, shared
+from peer.network.wire.fields import PeerRecord, Reason, Stage, Standing
+from peer.network.wire.messages import Response, Share
 
 log = logging.getLogger(__name__)
 

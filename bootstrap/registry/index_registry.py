@@ -13,7 +13,8 @@ from pathlib import Path
 from peer.base.files.checksummed import Checksummed
 from peer.errors import RefusedError, StateError
 from peer.network.wire.devices import DEVICES
-from peer.network.wire.messages import DISPLACED, Digest, Index, PeerId, PeerRecord, Reason
+from peer.network.wire.fields import Digest, Index, PeerId, PeerRecord, Reason
+from peer.network.wire.messages import DISPLACED
 
 FILE = "registry.json"
 _RAISE = (

@@ -22,8 +22,8 @@ from peer.errors import RefusedError, UserError
 from peer.joining.agreement.requests import Roster, introduction
 from peer.network.swarm.rings import FEW
 from peer.network.transport.transport import Transport
+from peer.network.wire.fields import MAX_UPDATES, PeerRecord, Reason, Stage, State, Update
 from peer.network.wire.messages import (
-    MAX_UPDATES,
     Announce,
     Conclusion,
     Done,
@@ -31,13 +31,8 @@ from peer.network.wire.messages import (
     Leave,
     Meet,
     Members,
-    PeerRecord,
-    Reason,
     Reply,
     Share,
-    Stage,
-    State,
-    Update,
 )
 from peer.plan import Plan
 from peer.plan.history import former_digests

@@ -12,7 +12,7 @@ from bootstrap.registry.results import Results
 from peer.errors import RefusedError
 from peer.metrics.formatting import round_of
 from peer.metrics.headline import mean_reported
-from peer.network.wire.messages import Reason
+from peer.network.wire.fields import Reason
 
 log = logging.getLogger(__name__)
 

@@ -15,7 +15,8 @@ from peer.errors import MisdirectedError, ProtocolError, RefusedError, Unreachab
 from peer.network.transport.transport import Transport
 from peer.network.wire.address import Answer, is_key_address, place, remedy_for
 from peer.network.wire.counters import Fault
-from peer.network.wire.messages import PeerRecord, Ping
+from peer.network.wire.fields import PeerRecord
+from peer.network.wire.messages import Ping
 
 TIMEOUT = 2.0
 """Seconds that a peer has to answer."""

@@ -17,7 +17,7 @@ from peer.base.files.checksummed import Checksummed
 from peer.errors import StateError
 from peer.metrics.headline import headline_of
 from peer.metrics.verdict import OMITTED_IF_NONE
-from peer.network.wire.messages import Digest, Index, PeerId, Round, Status
+from peer.network.wire.fields import Digest, Index, PeerId, Round, Status
 from peer.plan import Plan
 from peer.plan.history import continued
 

@@ -10,14 +10,9 @@ from bootstrap.registry.peers import Peers
 from peer.errors import ProtocolError, RefusedError, UnreachableError
 from peer.joining.agreement.requests import digest_of
 from peer.network.transport.transport import Transport
-from peer.network.wire.messages import (
-    MAX_DESCRIPTION,
-    Describe,
-    Description,
-    Reason,
-    Response,
-    split,
-)
+from peer.network.wire.coding import split
+from peer.network.wire.fields import MAX_DESCRIPTION, Reason
+from peer.network.wire.messages import Describe, Description, Response
 
 DESCRIBE_TIMEOUT = 2.0
 """Seconds that a peer has to describe its schema."""

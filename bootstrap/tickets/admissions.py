@@ -38,9 +38,11 @@ from peer.network.security.member_list import MemberList, Statement
 from peer.network.security.membership_file import Card
 from peer.network.transport.transport import Transport
 from peer.network.wire.address import CONTROL, DATA
+from peer.network.wire.coding import shared
 from peer.network.wire.counters import Fault
 from peer.network.wire.devices import DeviceReport
-from peer.network.wire.messages import MAX_SHARED, FetchStart, Guess, Reason, Response, shared
+from peer.network.wire.fields import MAX_SHARED, Reason
+from peer.network.wire.messages import FetchStart, Guess, Response
 from peer.plan import Plan
 from peer.storage.admission import Admission
 from peer.storage.run_directory import PLAN, START, panmesh_version

@@ -27,7 +27,7 @@ from peer.joining.task_guess import awaits_task
 from peer.network.security.identity import IdentityKey
 from peer.network.security.ticket import MAX_ADDRESSES, Ticket
 from peer.network.wire.address import BOOTSTRAP_PORT, WILDCARDS, HostPort, parse_address
-from peer.network.wire.messages import plan_text
+from peer.network.wire.coding import plan_text
 from peer.plan import Plan
 from peer.plan.history import adjusted, obstacles, obstacles_text
 from peer.plan.mistakes import describe

@@ -39,7 +39,7 @@ from peer.network.security.member_list import (
 from peer.network.security.membership_file import Card
 from peer.network.security.ticket import SECRET_BYTES, is_ticket
 from peer.network.wire.devices import DeviceReport, DeviceState
-from peer.network.wire.messages import Index, PeerId
+from peer.network.wire.fields import Index, PeerId
 from peer.plan import Plan
 from peer.storage.run_directory import INVITATIONS
 

@@ -13,7 +13,8 @@ from pathlib import Path
 import matplotlib.pyplot as plt
 import numpy as np
 
-from peer.storage.run_directory import read_plan, read_topology
+from peer.storage.run_directory import read_plan
+from peer.storage.runs.rows import read_topology
 
 ALIKE, UNLIKE = "#2166ac", "#b2182b"
 CENTRES = (-2.1, 2.1)

@@ -17,7 +17,8 @@ from peer.metrics.remedy import remedy_lines
 from peer.metrics.rows import MetricRow
 from peer.metrics.verdict_figures import PeerVerdict, partners_in, verdict_in, with_partners
 from peer.plan import Plan
-from peer.storage.run_directory import final_rows, read_metrics, read_plan, read_topology
+from peer.storage.run_directory import read_plan
+from peer.storage.runs.rows import final_rows, read_metrics, read_topology
 from peer.text.terminal import print
 from peer.views.terminal import Throttle
 

@@ -20,7 +20,8 @@ from peer.learning.training.tasks import output_count, task_of
 from peer.plan import Plan
 from peer.plan.tables.data import LogScale, Scale
 from peer.storage.generations import directory_in_use, earlier_models, stored_plan
-from peer.storage.run_directory import PLAN, read_metrics
+from peer.storage.run_directory import PLAN
+from peer.storage.runs.rows import read_metrics
 from peer.storage.sums import HELD, stored_sums
 from peer.tables.common.common import Common
 from peer.tables.common.site.summed import estimator_of, linear_of

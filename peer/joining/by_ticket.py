@@ -39,7 +39,7 @@ from peer.settings import PeerSettings
 from peer.storage.admission import Admission, key_in
 from peer.storage.checkpoint import Checkpoint
 from peer.storage.generations import end_membership
-from peer.storage.run_directory import holds_rows
+from peer.storage.runs.rows import holds_rows
 from peer.wording import flag
 
 if TYPE_CHECKING:

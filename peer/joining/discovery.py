@@ -37,16 +37,9 @@ from peer.network.mqtt.client import Broker, Login
 from peer.network.mqtt.index_election import SETTLE, Claim, IndexElection, Stamp
 from peer.network.security.identity import IdentityKey, Signed, SignedPurpose
 from peer.network.transport.transport import RENDEZVOUS_TIMEOUT
-from peer.network.wire.messages import (
-    MAX_PLAN,
-    Address,
-    Digest,
-    Index,
-    Members,
-    State,
-    Update,
-    plan_text,
-)
+from peer.network.wire.coding import plan_text
+from peer.network.wire.fields import MAX_PLAN, Address, Digest, Index, State, Update
+from peer.network.wire.messages import Members
 from peer.plan import Plan
 from peer.wording import flag
 

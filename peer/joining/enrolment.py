@@ -25,7 +25,8 @@ from peer.network.wire.address import (
     place,
     what_answers,
 )
-from peer.network.wire.messages import Enrol, Enrolled, Reason
+from peer.network.wire.fields import Reason
+from peer.network.wire.messages import Enrol, Enrolled
 from peer.wording import flag
 
 log = logging.getLogger(__name__)

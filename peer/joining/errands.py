@@ -16,7 +16,8 @@ from peer.errors import ProtocolError, RefusedError, UnreachableError, UserError
 from peer.joining.agreement.requests import TRANSFER_TIMEOUT, knows_agreement
 from peer.network.transport.transport import Transport
 from peer.network.wire.address import dial_address
-from peer.network.wire.messages import MAX_SHARED, Conclusion, Enrol, FetchStart, Reason
+from peer.network.wire.fields import MAX_SHARED, Reason
+from peer.network.wire.messages import Conclusion, Enrol, FetchStart
 from peer.plan import Plan
 from peer.storage.run_directory import MAX_START, START
 

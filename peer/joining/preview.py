@@ -15,7 +15,8 @@ from peer.base.tasks import background
 from peer.errors import ProtocolError, RefusedError, UnreachableError
 from peer.joining.agreement.requests import FEW, encoding_at
 from peer.network.transport.transport import RENDEZVOUS_TIMEOUT, Transport
-from peer.network.wire.messages import MAX_DESCRIPTION, Describe, Index, PeerId, Stage
+from peer.network.wire.fields import MAX_DESCRIPTION, Index, PeerId, Stage
+from peer.network.wire.messages import Describe
 from peer.plan import Plan
 
 if TYPE_CHECKING:

@@ -11,7 +11,7 @@ from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
 from peer.base.quorum import Quorum
 from peer.errors import ProtocolError
-from peer.network.wire.messages import Index, Proof
+from peer.network.wire.fields import Index, Proof
 from peer.plan.tables.common import LEAST_MEMBERS
 from peer.tables.common.common import MOST_MEMBERS
 from peer.tables.common.rows import LARGEST_GROUP

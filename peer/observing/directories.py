@@ -30,10 +30,10 @@ from peer.storage.run_directory import (
     PLAN,
     SUMMARY,
     TOPOLOGY,
-    RowReader,
     read_plan,
     replica_states,
 )
+from peer.storage.runs.rows import RowReader
 
 logger = logging.getLogger(__name__)
 

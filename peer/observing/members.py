@@ -22,15 +22,8 @@ from peer.network.transport.transport import Transport
 from peer.network.wire.address import dial_address, is_key_address, place
 from peer.network.wire.conditions import ToldCondition
 from peer.network.wire.devices import REPORTS, DeviceReport, DeviceState
-from peer.network.wire.messages import (
-    MAX_SHARED,
-    Members,
-    Observe,
-    Reason,
-    ShowDevices,
-    ShowPlan,
-    State,
-)
+from peer.network.wire.fields import MAX_SHARED, Reason, State
+from peer.network.wire.messages import Members, Observe, ShowDevices, ShowPlan
 from peer.observing.federation_log import FederationLog
 from peer.observing.greeting import check_greeting
 from peer.observing.presence import FORMER, GONE, NO_MEMBER, Presence

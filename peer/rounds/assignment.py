@@ -17,7 +17,7 @@ from peer.plan.tables.common import MAX_PEERS
 from peer.rounds.coordinated_task import idle
 
 if TYPE_CHECKING:
-    from peer.network.wire.messages import Buffer
+    from peer.network.wire.fields import Buffer
 
 NOBODY: Final = -1
 

@@ -21,7 +21,7 @@ import numpy as np
 from peer.base.rng import Purpose, generator
 from peer.errors import ProtocolError
 from peer.learning.learner import Manifest, Vector
-from peer.network.wire.messages import Task
+from peer.network.wire.fields import Task
 from peer.network.wire.vectors import decode_vector, encode_vector
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM, FLOWER

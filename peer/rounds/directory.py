@@ -15,7 +15,9 @@ from typing import TYPE_CHECKING, NamedTuple
 import numpy as np
 
 from peer.errors import ForgedError, ProtocolError, RefusedError
-from peer.network.wire.messages import MAX_UPDATES, Entries, Lookup, Reason, split
+from peer.network.wire.coding import split
+from peer.network.wire.fields import MAX_UPDATES, Reason
+from peer.network.wire.messages import Entries, Lookup
 
 if TYPE_CHECKING:
     from peer.network.security.membership_file import Credentials

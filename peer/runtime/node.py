@@ -42,7 +42,8 @@ from peer.network.swarm.swarm import Swarm
 from peer.network.transport.router import refuse, refuse_for_now
 from peer.network.wire.contents import contents_of
 from peer.network.wire.counters import Counters
-from peer.network.wire.messages import Observe, PeerRecord, Status
+from peer.network.wire.fields import PeerRecord, Status
+from peer.network.wire.messages import Observe
 from peer.plan import Plan
 from peer.plan.history import former_digests
 from peer.rounds.hooks import Hooks

@@ -16,7 +16,7 @@ from peer.network.security.member_list import ListedCredentials
 from peer.network.security.membership_file import Card
 from peer.network.transport.endpoint import Shaper
 from peer.network.wire.address import parse_address
-from peer.network.wire.messages import Digest
+from peer.network.wire.fields import Digest
 from peer.storage.run_directory import ADMISSION, NODE_KEY
 
 

@@ -28,7 +28,7 @@ from peer.data.dataset.schema import Schema
 from peer.errors import StateError
 from peer.learning.learner import Learner, LocalState, Manifest, Vector, digest, local_state
 from peer.learning.trial import other_model
-from peer.network.wire.messages import Index, Round
+from peer.network.wire.fields import Index, Round
 from peer.storage.repeated import Slice, slices_of
 from peer.wording import flag
 

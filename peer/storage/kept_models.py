@@ -23,6 +23,7 @@ from peer.storage.checkpoint import USABLE, Header, header_of, usable_checkpoint
 from peer.storage.module_files import Layout
 from peer.storage.originals import copy_whole
 from peer.storage.remembered import REMEMBERED
+from peer.storage.runs.rows import RowReader
 from peer.storage.state import CARD_COPY, MODEL_CARD, NOTES, SIDES
 from peer.storage.sums import HELD
 
@@ -155,8 +156,8 @@ def pin_model(state: Path, number: int) -> None:
             raise absent
         # The logs are links to the device's, and a report must not tell of later rounds.
         for name, rows in (
-            (run.METRICS, run.RowReader(folder / run.METRICS, MetricRow).poll()),
-            (run.TOPOLOGY, run.RowReader(folder / run.TOPOLOGY, TopologyRow).poll()),
+            (run.METRICS, RowReader(folder / run.METRICS, MetricRow).poll()),
+            (run.TOPOLOGY, RowReader(folder / run.TOPOLOGY, TopologyRow).poll()),
         ):
             lines = [f"{row.model_dump_json()}\n" for row in rows if row.t <= checkpoint.t]
             write_atomically(folder / name, "".join(lines))
@@ -180,7 +181,7 @@ def describe_model(folder: Path) -> KeptModel:
     except (UserError, OSError):
         return KeptModel(number)
     headline = headline_of(plan)
-    rows = {row.t: row for row in run.RowReader(folder / run.METRICS, MetricRow).poll()}
+    rows = {row.t: row for row in RowReader(folder / run.METRICS, MetricRow).poll()}
     model = KeptModel(number, plan.generation, header.t, written, headline.name)
     if (row := rows.get(header.t)) is not None:
         model = model._replace(time=row.time or written, score=headline.of(row))

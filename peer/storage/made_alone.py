@@ -14,7 +14,7 @@ from peer.errors import StateError
 from peer.plan import Plan
 from peer.storage.checkpoint import Checkpoint
 from peer.storage.remembered import Remembered
-from peer.storage.run_directory import RunWriter
+from peer.storage.runs.writer import RunWriter
 from peer.storage.state import StateDirectory
 
 ALONE: Final = "alone"

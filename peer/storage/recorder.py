@@ -24,20 +24,15 @@ from peer.metrics.rows import (
     precision_and_recall,
 )
 from peer.network.wire.counters import Counters
-from peer.network.wire.messages import Status
+from peer.network.wire.fields import Status
 from peer.plan import Plan
 from peer.plan.catalog import FLOWER
 from peer.storage.checkpoint import Checkpoint, PeerState
 from peer.storage.generations import keep_for_rollback
 from peer.storage.journal import Journal
-from peer.storage.run_directory import (
-    KEPT_ROUNDS,
-    MODELS,
-    SUMMARY,
-    RunWriter,
-    read_metrics,
-    read_topology,
-)
+from peer.storage.run_directory import MODELS, SUMMARY
+from peer.storage.runs.rows import read_metrics, read_topology
+from peer.storage.runs.writer import KEPT_ROUNDS, RunWriter
 from peer.storage.sparing import Sparing
 from peer.storage.state import MODEL_CARD, StateDirectory
 

@@ -43,7 +43,7 @@ from peer.data.dataset.splits import Sides
 from peer.errors import NewerReleaseError, StateError
 from peer.learning.training.budget import Spent
 from peer.network.swarm.beliefs import STRIDE
-from peer.network.wire.messages import Index, PeerId, PeerRecord
+from peer.network.wire.fields import Index, PeerId, PeerRecord
 from peer.storage.checkpoint import (
     CHECKPOINTS,
     RESTORE_OR_LEAVE,
@@ -54,7 +54,8 @@ from peer.storage.checkpoint import (
 )
 from peer.storage.originals import keep_original
 from peer.storage.owner.spare import read_record, write_record
-from peer.storage.run_directory import EARLIER, MODELS, holds_rows
+from peer.storage.run_directory import EARLIER, MODELS
+from peer.storage.runs.rows import holds_rows
 from peer.storage.sparing import with_all_vectors, with_common_models
 
 if TYPE_CHECKING:

@@ -21,8 +21,8 @@ from peer.learning.training.tasks import task_for
 from peer.learning.training.torch_learner import TorchLearner
 from peer.plan import Plan
 from peer.plan.catalog import model_of
-from simulations.engine.layers import NotStackableError, Stack, compose
 from simulations.engine.objective import TASKS
+from simulations.engine.stack import NotStackableError, Stack, compose
 
 
 class Described(NamedTuple):

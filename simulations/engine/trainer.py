@@ -31,9 +31,10 @@ from peer.learning.training.schedule import batches, epoch_orders, learning_rate
 from peer.learning.training.scoring import Scorer
 from peer.plan import Plan
 from simulations.engine.dual import GRAM_BYTES, DualLinear, is_cheaper
-from simulations.engine.layers import Context, Stack, image_batch
+from simulations.engine.layers import Context, image_batch
 from simulations.engine.objective import Objective, losses
 from simulations.engine.products import linear
+from simulations.engine.stack import Stack
 
 Indices = npt.NDArray[np.int64]
 

@@ -57,9 +57,9 @@ from peer.tables.encoding.own import OwnEncoding
 from simulations.engine import trainer
 from simulations.engine.common_samples import CommonTest
 from simulations.engine.gauges import Gauges
-from simulations.engine.layers import Stack, compose
 from simulations.engine.objective import Objective
 from simulations.engine.shares import Arena, Array, Field, peer_data, rows_of
+from simulations.engine.stack import Stack, compose
 from simulations.engine.trainer import balanced, train_alone
 
 Rows = npt.NDArray[np.int64]

@@ -27,7 +27,7 @@ from peer.learning.learner import (
 )
 from peer.learning.training.budget import spent_by
 from peer.metrics.rows import TrueClusters, precision_and_recall_of_counts
-from peer.network.wire.messages import Task, Work
+from peer.network.wire.fields import Task, Work
 from peer.network.wire.vectors import WIDTH
 from peer.plan import Plan
 from peer.rounds.assignment import ClusterAssignment

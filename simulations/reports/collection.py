@@ -26,7 +26,8 @@ from peer.metrics.rows import MetricRow, TopologyRow
 from peer.plan import Plan
 from peer.plan.history import former_digests
 from peer.plan.methods import ALONE, METHODS, central_methods
-from peer.storage.run_directory import PLAN, SUMMARY, read_json, read_metrics, read_topology
+from peer.storage.run_directory import PLAN, SUMMARY, read_json
+from peer.storage.runs.rows import read_metrics, read_topology
 from simulations.reports.curves import Curve, over_time
 from simulations.running.study import CELLS, Line, line_of
 from simulations.scenarios.spec.churn import Churn

@@ -12,7 +12,8 @@ from safetensors.numpy import load_file
 from peer.metrics.headline import headline_of
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.plan import Plan
-from peer.storage.run_directory import COMPARISON, MODELS, perplexity, read_json
+from peer.storage.run_directory import COMPARISON, MODELS, read_json
+from peer.storage.runs.summary import perplexity
 from peer.text.figures import Figure
 from simulations.reports.collection import Collection
 from simulations.reports.curves import Values

@@ -11,7 +11,8 @@ from peer.metrics.found_groups import FoundGroups
 from peer.metrics.verdict_figures import partners_in
 from peer.observing.run_groups import groups_of_run
 from peer.plan import Plan
-from peer.storage.run_directory import HEALTH, final_rows, read_metrics, read_plan, read_topology
+from peer.storage.run_directory import HEALTH, read_plan
+from peer.storage.runs.rows import final_rows, read_metrics, read_topology
 from peer.views.web import groups
 
 

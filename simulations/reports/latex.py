@@ -23,7 +23,8 @@ from peer.metrics.headline import (
 )
 from peer.metrics.rows import MetricRow
 from peer.plan import Plan
-from peer.storage.run_directory import final_rows, perplexity
+from peer.storage.runs.rows import final_rows
+from peer.storage.runs.summary import perplexity
 from peer.text.characters import harmless
 from simulations.reports.collection import Collection, Group, short_key
 from simulations.reports.tables import optimism_note, variants_note

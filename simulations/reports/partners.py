@@ -12,7 +12,8 @@ from peer.metrics.formatting import site_name
 from peer.metrics.found_groups import FoundGroups, has_planted_groups
 from peer.metrics.headline import headline_of
 from peer.plan import Plan
-from peer.storage.run_directory import read_metrics, read_plan, read_topology
+from peer.storage.run_directory import read_plan
+from peer.storage.runs.rows import read_metrics, read_topology
 from simulations.reports.devices import is_open
 from simulations.running.study import final_scores
 

@@ -12,7 +12,7 @@ from rich.table import Table
 from peer.errors import UserError
 from peer.metrics.formatting import CLUSTER_COLOURS
 from peer.plan import Plan
-from peer.storage.run_directory import read_topology
+from peer.storage.runs.rows import read_topology
 from peer.text.figures import Figure
 from simulations.reports.figures.style import MUTED, figure_title, round_axis, styled_figure
 from simulations.reports.purity_theory import all_true, nsmc, pens, share_pure

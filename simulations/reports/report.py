@@ -30,14 +30,13 @@ from peer.storage.run_directory import (
     PLAN,
     SUMMARY,
     find_runs,
-    merge,
     read_json,
-    read_metrics,
     read_plan,
-    read_topology,
-    summarise,
     write_json,
 )
+from peer.storage.runs.merging import merge
+from peer.storage.runs.rows import read_metrics, read_topology
+from peer.storage.runs.summary import summarise
 from simulations.reports.collection import is_collection, read_collection, setting_name
 from simulations.reports.curves import Measure, over_rounds
 from simulations.reports.devices import as_run, is_open, notes_of

@@ -10,7 +10,7 @@ from peer.metrics.found_groups import partners_may_be_chance
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.metrics.verdict_figures import PeerVerdict, verdict_in
 from peer.plan import Plan
-from peer.storage.run_directory import final_rows
+from peer.storage.runs.rows import final_rows
 from peer.views.web import intervals
 from simulations.reports.devices import as_run
 from simulations.reports.latex import Sheet

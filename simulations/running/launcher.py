@@ -35,16 +35,9 @@ from peer.plan import Plan
 from peer.plan.catalog import ESTIMATORS, FLOWER, OWN
 from peer.runtime.health.file_limit import allow_open_files
 from peer.runtime.start.plan_check import check_plan
-from peer.storage.run_directory import (
-    METRICS,
-    PLAN,
-    SUMMARY,
-    RowReader,
-    find_runs,
-    merge,
-    read_json,
-    read_metrics,
-)
+from peer.storage.run_directory import METRICS, PLAN, SUMMARY, find_runs, read_json
+from peer.storage.runs.merging import merge
+from peer.storage.runs.rows import RowReader, read_metrics
 from simulations.engine import children
 from simulations.engine.machine import cores, give_way, memory_of_process
 from simulations.running.fork_server import Fork, ForkServer

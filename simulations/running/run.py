@@ -27,11 +27,11 @@ from peer.storage.run_directory import (
     METRICS,
     PLAN,
     SUMMARY,
-    RunWriter,
     read_json,
-    summarise,
     write_json,
 )
+from peer.storage.runs.summary import summarise
+from peer.storage.runs.writer import RunWriter
 from peer.storage.state import IDENTITY
 from peer.views.terminal import FederationView
 from peer.wording import flag

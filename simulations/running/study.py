@@ -22,7 +22,8 @@ from peer.plan import CentralPlan, CflPlan, MatchingPlan, Plan
 from peer.plan.history import former_digests
 from peer.plan.methods import ALONE, central_methods
 from peer.plan.tables.protection import UNDEFENDED
-from peer.storage.run_directory import PLAN, SUMMARY, final_rows, read_json, read_metrics
+from peer.storage.run_directory import PLAN, SUMMARY, read_json
+from peer.storage.runs.rows import final_rows, read_metrics
 from peer.text.console import Console
 from simulations.running.earlier_studies import warn_of_former_rules, with_earlier_inputs
 from simulations.running.maker import ComputeOptions

@@ -22,7 +22,9 @@ from peer.plan import Plan
 from peer.plan.digests import digest_of
 from peer.plan.methods import METHODS
 from peer.runtime.start.plan_check import check_plan
-from peer.storage.run_directory import SUMMARY, RunWriter, final_rows, read_metrics, write_json
+from peer.storage.run_directory import SUMMARY, write_json
+from peer.storage.runs.rows import final_rows, read_metrics
+from peer.storage.runs.writer import RunWriter
 from simulations.running.launcher import NO_INPUTS, ProcessInputs
 from simulations.running.maker import ComputeOptions
 from simulations.running.run import PROCESSES, check_out, clear_run, keeping_rounds, wants_models

@@ -22,25 +22,20 @@ from bootstrap.server import BootstrapNode
 from peer.cli.commands.checks import _health
 from peer.errors import RefusedError, StateError, UserError
 from peer.network.transport.transport import Transport
+from peer.network.wire.fields import Buffer, PeerRecord, Reason, State, Status, Update
 from peer.network.wire.messages import (
     Announce,
-    Buffer,
     Done,
     Enrol,
     Enrolled,
     Known,
     Leave,
     Members,
-    PeerRecord,
     Ping,
     Pong,
     Probe,
-    Reason,
     Reply,
     Request,
-    State,
-    Status,
-    Update,
 )
 from peer.plan import NetworkPlan, Plan
 from tests.support.clocks import ManualClock

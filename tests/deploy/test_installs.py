@@ -27,7 +27,7 @@ from packaging.requirements import Requirement
 from packaging.version import Version
 from safetensors.numpy import load_file
 
-from peer.storage.run_directory import read_metrics, read_topology
+from peer.storage.runs.rows import read_metrics, read_topology
 from simulations.running.launcher import free_port
 from simulations.scenarios.real.namespaces import Namespaces
 from tests.flower.apps import APIS, by_flower, write_app

@@ -24,7 +24,7 @@ SERVED = {
     "panmesh_peers_known", "panmesh_peers_left_out", "panmesh_messages_total", "panmesh_score",
     "panmesh_wire_bytes_total", "panmesh_faults_total", "panmesh_loop_lag_seconds_bucket",
 }  # fmt: skip
-"""tests/peer/runtime/health/test_prometheus.py and the real scrape below hold peers to these names."""
+"""test_prometheus.py and the real scrape below hold peers to these names."""
 
 
 @pytest.mark.skipif(PROMTOOL is None, reason="there is no promtool")

@@ -11,7 +11,8 @@ from pathlib import Path
 import pytest
 
 from bootstrap.tickets.directory import Addresses, FederationDirectory
-from peer.storage.run_directory import METRICS, read_metrics
+from peer.storage.run_directory import METRICS
+from peer.storage.runs.rows import read_metrics
 from simulations.scenarios.real.namespaces import Namespaces
 from tests.simulations.scenarios.real.test_namespaces import needs_root
 from tests.support.invited import Terminal, table_plan, write_site

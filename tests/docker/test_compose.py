@@ -13,7 +13,8 @@ import pytest
 import tomli_w
 from safetensors.numpy import load_file
 
-from peer.storage.run_directory import merge, read_metrics
+from peer.storage.runs.merging import merge
+from peer.storage.runs.rows import read_metrics
 from tests.support.compose import (
     BUILD_SECONDS,
     ROOT,

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from peer.storage.run_directory import read_metrics, read_topology
+from peer.storage.runs.rows import read_metrics, read_topology
 from simulations.scenarios.real.containers import OWNER, sweep
 from simulations.scenarios.run_scenario import Isolation, run_real
 from simulations.scenarios.spec.scenario import Scenario, find, load

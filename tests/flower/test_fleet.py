@@ -7,7 +7,7 @@ from bootstrap.cli.status import look_at
 from peer.export.model import export_model
 from peer.observing import overview
 from peer.plan.tables.data import TablePlan
-from peer.storage.run_directory import read_metrics
+from peer.storage.runs.rows import read_metrics
 from tests.flower.apps import calls, write_app
 from tests.support.simulator.seams import simulated
 from tests.support.simulator.world import World

@@ -22,7 +22,7 @@ from peer.cli.main import app as peer_app
 from peer.errors import UserError
 from peer.plan import Plan
 from peer.plan.methods import METHODS
-from peer.storage.run_directory import read_metrics
+from peer.storage.runs.rows import read_metrics
 from simulations.cli.main import app as simulate_app
 from simulations.running.maker import ComputeOptions, PopulationMaker
 from simulations.running.run import run_population

@@ -8,7 +8,7 @@ import pytest
 import torch
 
 from panmesh import Plan
-from peer.storage.run_directory import read_metrics
+from peer.storage.runs.rows import read_metrics
 from tests.releases.archives import assert_same_weights, files_in, unpack
 from tests.releases.write_own_code import (
     CASES,

@@ -21,7 +21,8 @@ from peer.learning.build import prepare
 from peer.plan.history import former_digests
 from peer.runtime.node import Peer
 from peer.storage.originals import ORIGINAL
-from peer.storage.run_directory import read_json, read_metrics
+from peer.storage.run_directory import read_json
+from peer.storage.runs.rows import read_metrics
 from peer.storage.state import CARD_COPY, MODEL_CARD, PEERS, StateDirectory
 from simulations.reports.collection import read_collection
 from tests.releases.archives import (

@@ -18,7 +18,7 @@ from peer.base.tasks import background
 from peer.errors import UserError
 from peer.runtime.owner.daily_bytes import DAY
 from peer.storage.kept_models import MOST_KEPT
-from peer.storage.run_directory import read_metrics
+from peer.storage.runs.rows import read_metrics
 from tests.releases.archives import files_in, unpack
 from tests.releases.write_fleet import (
     CAP,

@@ -22,7 +22,8 @@ from peer.errors import NewerReleaseError
 from peer.network.security.membership_file import MembershipFile, found
 from peer.plan.history import former_digests
 from peer.storage.originals import ORIGINAL
-from peer.storage.run_directory import read_json, read_metrics, read_plan, read_topology
+from peer.storage.run_directory import read_json, read_plan
+from peer.storage.runs.rows import read_metrics, read_topology
 from peer.storage.state import StateDirectory
 from simulations.scenarios.spec.scenario import Scenario
 from tests.releases.archives import files_in

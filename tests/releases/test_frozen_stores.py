@@ -10,7 +10,7 @@ from panmesh import export_model, load_model
 from peer.errors import UserError
 from peer.learning.build import prepare
 from peer.learning.learner import digest
-from peer.storage.run_directory import read_metrics
+from peer.storage.runs.rows import read_metrics
 from tests.releases.archives import assert_same_weights, forget_ports, unpack
 from tests.releases.write_frozen import CASES, INPUTS, MODEL, SETTINGS, plan_of
 from tests.support.bootstrapped import federate

@@ -7,7 +7,7 @@ from contextlib import ExitStack
 import pytest
 
 from peer.network.reach.relay import RESTING_SILENCE
-from peer.storage.run_directory import read_topology
+from peer.storage.runs.rows import read_topology
 from simulations.running.launcher import free_port
 from tests.releases.test_wire import TABLES, code_of, output_of, starter  # noqa: F401
 from tests.releases.write_tickets import write_table

@@ -21,7 +21,8 @@ from peer.data.dataset.card import ModelCard
 from peer.data.dataset.partition import deal
 from peer.export.model import predict_file
 from peer.learning.build import load_data
-from peer.storage.run_directory import read_json, read_metrics
+from peer.storage.run_directory import read_json
+from peer.storage.runs.rows import read_metrics
 from peer.storage.state import PEERS, StateDirectory
 from simulations.running.earlier_studies import warn_of_former_rules, with_earlier_inputs
 from tests.releases.archives import (

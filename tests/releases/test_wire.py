@@ -26,9 +26,9 @@ from panmesh import Peer, PeerSettings, Plan
 from peer.errors import UserError, VersionError
 from peer.network.transport import versions
 from peer.network.transport.versions import PATIENCE, VersionWatch
-from peer.network.wire.messages import PROTOCOL
+from peer.network.wire.fields import PROTOCOL
 from peer.storage.checkpoint import newest_checkpoint
-from peer.storage.run_directory import read_metrics, read_topology
+from peer.storage.runs.rows import read_metrics, read_topology
 from simulations.running.launcher import free_port
 from tests.releases.users_code import write_code, write_samples
 from tests.releases.write_tickets import verdicts_of, write_table

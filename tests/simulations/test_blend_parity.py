@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 
 from peer.plan.methods import METHODS
-from peer.storage.run_directory import read_metrics
+from peer.storage.runs.rows import read_metrics
 from simulations.engine.sharded import ShardedEngine
 from simulations.populations.stacked import StackedPopulation
 from simulations.running.maker import ComputeOptions

@@ -23,7 +23,7 @@ from peer import Plan, Result, run
 from peer.metrics.rows import MetricRow
 from peer.plan import PrivacyPlan
 from peer.rounds import rules
-from peer.storage.run_directory import read_metrics, read_topology
+from peer.storage.runs.rows import read_metrics, read_topology
 from simulations.populations.lockstep import Row
 from simulations.populations.reference import ReferencePopulation, make_learners
 from simulations.populations.stacked import StackedPopulation

@@ -7,7 +7,7 @@ from torch import nn
 
 from peer import Plan, load_model
 from peer.plan.methods import METHODS
-from peer.storage.run_directory import read_metrics
+from peer.storage.runs.rows import read_metrics
 from simulations.engine.sharded import ShardedEngine
 from simulations.populations.stacked import StackedPopulation
 from simulations.running.maker import ComputeOptions, PopulationMaker

@@ -10,7 +10,7 @@ from peer.errors import UserError
 from peer.learning.blend.candidates import FROM_SUMS
 from peer.metrics.verdict_figures import with_partners
 from peer.runtime.start.plan_check import check_plan
-from peer.storage.run_directory import read_metrics
+from peer.storage.runs.rows import read_metrics
 from simulations.experiments.bench.tree_speed import run_trees, trees_table
 from simulations.experiments.sites.planning import with_sums
 from simulations.populations.attacks import Threat

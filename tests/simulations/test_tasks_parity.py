@@ -22,7 +22,7 @@ from peer.learning.build import prepare
 from peer.metrics.rows import MetricRow
 from peer.plan.methods import METHODS
 from peer.runtime.start import plan_check
-from peer.storage.run_directory import read_metrics
+from peer.storage.runs.rows import read_metrics
 from simulations.populations.attacks import Threat
 from simulations.running.maker import ComputeOptions, PopulationMaker
 from simulations.running.run import changed, run_population

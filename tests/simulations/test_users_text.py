@@ -12,7 +12,7 @@ from typer.testing import CliRunner
 
 import panmesh
 from peer.metrics.rows import MetricRow, TopologyRow
-from peer.storage.run_directory import RunWriter
+from peer.storage.runs.writer import RunWriter
 from peer.views.tracking.exports import write_table
 from simulations.cli.main import app
 from simulations.reports.tables import make_console, terminal_table, write_rows

@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 
 from peer import Plan
-from peer.storage.run_directory import read_metrics
+from peer.storage.runs.rows import read_metrics
 from simulations.populations.attacks import Threat
 from simulations.populations.stacked import StackedPopulation
 from simulations.running.launcher import FederationProcesses

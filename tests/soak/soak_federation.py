@@ -21,7 +21,7 @@ from typing import Any, Self
 from peer.errors import UserError
 from peer.metrics.rows import MetricRow
 from peer.plan import Plan
-from peer.storage.run_directory import read_metrics
+from peer.storage.runs.rows import read_metrics
 from simulations.running.launcher import ManagedProcess, free_port
 
 ONE_PEER = Path(__file__).with_name("one_peer.py")

@@ -9,7 +9,8 @@ from bootstrap.tickets.changed_plan import edited
 from peer.learning.training import torch_learner
 from peer.plan import Plan
 from peer.plan.adjustment import values_of
-from peer.storage.run_directory import read_metrics, read_plan
+from peer.storage.run_directory import read_plan
+from peer.storage.runs.rows import read_metrics
 from tests.stories.test_backups import QUICK, restart_from
 from tests.support.simulator.seams import simulated
 from tests.support.simulator.status import said_of

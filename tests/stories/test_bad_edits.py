@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 
 from peer.learning.training import torch_learner
-from peer.storage.run_directory import read_metrics
+from peer.storage.runs.rows import read_metrics
 from tests.stories.test_adjustments import edit, learn_by
 from tests.stories.test_backups import QUICK
 from tests.support.simulator.seams import simulated

@@ -8,7 +8,7 @@ from collections import Counter
 import pytest
 
 from peer.network.swarm.member_log import LINES
-from peer.storage.run_directory import read_metrics, read_topology
+from peer.storage.runs.rows import read_metrics, read_topology
 from tests.stories.test_overload import check_lockstep
 from tests.stories.test_rest import all_count
 from tests.stories.test_slow_devices import named

@@ -2,7 +2,7 @@
 
 import pytest
 
-from peer.storage.run_directory import read_topology
+from peer.storage.runs.rows import read_topology
 from tests.support.simulator.seams import simulated
 from tests.support.simulator.world import World
 

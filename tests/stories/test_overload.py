@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from peer.storage.run_directory import read_metrics
+from peer.storage.runs.rows import read_metrics
 from tests.support.simulator.crowd import alarms, crowd, have_finished
 from tests.support.simulator.processor import Processor
 from tests.support.simulator.seams import simulated

@@ -6,7 +6,7 @@ from panmesh import load_model
 from peer.masking import session
 from peer.network.wire.devices import DeviceState
 from peer.storage.generations import model_directory
-from peer.storage.run_directory import read_metrics
+from peer.storage.runs.rows import read_metrics
 from tests.support.simulator.events import step_in
 from tests.support.simulator.seams import simulated
 from tests.support.simulator.world import World

@@ -8,7 +8,8 @@ import pytest
 
 from peer.rounds.live.gossip import GossipRounds
 from peer.storage.checkpoint import usable_checkpoint
-from peer.storage.run_directory import HEALTH, read_topology
+from peer.storage.run_directory import HEALTH
+from peer.storage.runs.rows import read_topology
 from tests.support.simulator.seams import simulated
 from tests.support.simulator.status import peer_status
 from tests.support.simulator.world import World

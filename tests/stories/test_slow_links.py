@@ -5,7 +5,9 @@ import asyncio
 import pytest
 
 from peer.errors import UnreachableError
-from peer.network.wire.messages import FetchStart, State, shared
+from peer.network.wire.coding import shared
+from peer.network.wire.fields import State
+from peer.network.wire.messages import FetchStart
 from tests.stories.test_rest import all_count, resting
 from tests.support.simulator.seams import simulated
 

@@ -12,7 +12,7 @@ import pytest
 from peer.errors import RefusedError
 from peer.network.transport.link import LONGEST_GRACE
 from peer.network.wire.messages import Await, Members, Model, Pull
-from peer.storage.run_directory import read_metrics
+from peer.storage.runs.rows import read_metrics
 from tests.peer.network.test_hostile import (
     NEVER_DELIVER,
     REQUEST_TIMEOUT,

@@ -33,25 +33,13 @@ from peer.errors import RefusedError
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.network.transport.transport import Transport
 from peer.network.wire.address import parse_address
-from peer.network.wire.messages import (
-    Buffer,
-    Known,
-    Members,
-    Message,
-    PeerRecord,
-    Probe,
-    Pull,
-    Reason,
-    Refused,
-    Reply,
-    Request,
-    decode,
-    encode,
-)
+from peer.network.wire.coding import decode, encode
+from peer.network.wire.fields import Buffer, PeerRecord, Reason
+from peer.network.wire.messages import Known, Members, Message, Probe, Pull, Refused, Reply, Request
 from peer.plan import Plan
 from peer.runtime.node import Peer
 from peer.settings import PeerSettings
-from peer.storage.run_directory import read_metrics, read_topology
+from peer.storage.runs.rows import read_metrics, read_topology
 from simulations.running.launcher import FederationProcesses, ManagedProcess
 
 Messages = Sequence[Sequence[Buffer]]

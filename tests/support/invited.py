@@ -16,7 +16,8 @@ from peer.network.reach.overlay import Listening, address_of
 from peer.network.security.identity import IdentityKey
 from peer.network.security.membership_file import Card
 from peer.network.wire.address import HostPort, parse_address
-from peer.network.wire.messages import Share, shared
+from peer.network.wire.coding import shared
+from peer.network.wire.messages import Share
 from simulations.engine import children
 from simulations.running.launcher import UNSEEN, free_port
 from tests.support.tables import clinic

@@ -16,7 +16,7 @@ from typing import Any
 from peer.errors import UserError
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.plan import Plan
-from peer.storage.run_directory import read_metrics, read_topology
+from peer.storage.runs.rows import read_metrics, read_topology
 from peer.storage.state import IDENTITY, Checkpoint, Identity, newest_checkpoint
 from simulations.running.launcher import FederationProcesses, ManagedProcess
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.plan import Plan
-from peer.storage.run_directory import RunWriter
+from peer.storage.runs.writer import RunWriter
 
 NAMES = ("Old Town", "<b>R&D</b> {a}", "[/red] $x^$", "北京\x1b[2J", "no test rows")
 

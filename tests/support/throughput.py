@@ -24,7 +24,8 @@ from peer.network.security.identity import IdentityKey
 from peer.network.security.limits import Allowance
 from peer.network.security.membership_file import Credentials, found
 from peer.network.transport.transport import Transport
-from peer.network.wire.messages import CHUNK, Buffer, Model, Ping, Pong, Pull, Reply, Request
+from peer.network.wire.fields import CHUNK, Buffer
+from peer.network.wire.messages import Model, Ping, Pong, Pull, Reply, Request
 
 
 def opened(size: int, file: Path | None) -> Transport:

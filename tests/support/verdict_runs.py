@@ -7,7 +7,7 @@ from pathlib import Path
 
 from peer.metrics.verdict import Verdict
 from peer.plan import Plan
-from peer.storage.run_directory import RunWriter
+from peer.storage.runs.writer import RunWriter
 from tests.support.site_runs import site_rows
 
 

@@ -21,7 +21,8 @@ from peer.joining.agreement.contacts import POLL, Contact, Contacts
 from peer.joining.agreement.protocol import PATIENCE, Agreement, Check
 from peer.network.transport.transport import RENDEZVOUS_TIMEOUT
 from peer.network.wire.description import open_description
-from peer.network.wire.messages import MAX_DESCRIPTION, Describe, Reason, Stage
+from peer.network.wire.fields import MAX_DESCRIPTION, Reason, Stage
+from peer.network.wire.messages import Describe
 from peer.plan.tables.data import Encoding
 
 log = logging.getLogger(__name__)

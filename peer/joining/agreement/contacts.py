@@ -26,17 +26,8 @@ from peer.network.swarm.swarm import Swarm
 from peer.network.transport.transport import RENDEZVOUS_TIMEOUT, Transport
 from peer.network.wire.address import Answer, dial_address, place, shown_address
 from peer.network.wire.counters import Fault
-from peer.network.wire.messages import (
-    Meet,
-    Met,
-    PeerRecord,
-    Reason,
-    Stage,
-    Standing,
-    State,
-    Status,
-    Update,
-)
+from peer.network.wire.fields import PeerRecord, Reason, Stage, Standing, State, Status, Update
+from peer.network.wire.messages import Meet, Met
 from peer.plan import Plan
 
 POLL = 1.0

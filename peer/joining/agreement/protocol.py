@@ -32,21 +32,19 @@ from peer.joining.agreement.contacts import Contact, Contacts
 from peer.joining.agreement.requests import digest_of, download
 from peer.network.transport.router import refuse_for_now
 from peer.network.wire.address import is_key_address, place
+from peer.network.wire.coding import shared
 from peer.network.wire.counters import Fault
+from peer.network.wire.fields import MAX_SHARED, Reason, Stage
 from peer.network.wire.messages import (
     GREETING,
-    MAX_SHARED,
     Meet,
     Met,
     Ping,
     PingRequest,
     Pong,
-    Reason,
     Reply,
     Response,
     Share,
-    Stage,
-    shared,
 )
 from peer.plan.tables.data import Encoding
 from peer.wording import option

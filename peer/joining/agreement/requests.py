@@ -8,18 +8,9 @@ from collections.abc import Callable, Sequence
 
 from peer.errors import ProtocolError, RefusedError
 from peer.network.transport.transport import Transport
-from peer.network.wire.messages import (
-    GREETING,
-    MAX_SHARED,
-    Meet,
-    Met,
-    Reason,
-    Share,
-    Stage,
-    Standing,
-    Update,
-    fitting,
-)
+from peer.network.wire.coding import fitting
+from peer.network.wire.fields import MAX_SHARED, Reason, Stage, Standing, Update
+from peer.network.wire.messages import GREETING, Meet, Met, Share
 
 TRANSFER_TIMEOUT = 60.0
 """Seconds for the transfer of a summary or an encoding."""

@@ -13,7 +13,9 @@ from peer.errors import ProtocolError, RefusedError, UnreachableError
 from peer.masking.session import LIST, OFFER, Post, Read
 from peer.network.security.offences import Offence
 from peer.network.swarm.swarm import Swarm
-from peer.network.wire.messages import Collect, Posted, Reason, Response, State, split
+from peer.network.wire.coding import split
+from peer.network.wire.fields import Reason, State
+from peer.network.wire.messages import Collect, Posted, Response
 from peer.plan import Plan
 from peer.rounds.live.snapshots import MAX_WAITERS, PATIENCE
 

@@ -19,7 +19,8 @@ from peer.masking.live.board import Board
 from peer.masking.live.company import LiveCompany, answered, lacks_listed
 from peer.masking.means import mean_of
 from peer.masking.session import LIST, OFFER, Post, Read
-from peer.network.wire.messages import Collect, Reason, Response
+from peer.network.wire.fields import Reason
+from peer.network.wire.messages import Collect, Response
 from peer.network.wire.vectors import is_sound
 from peer.plan.tables.common import LEAST_MEMBERS
 from peer.rounds.addends import Mean, Of, Part

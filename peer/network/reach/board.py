@@ -23,7 +23,8 @@ from peer.network.security.identity import SignedPurpose
 from peer.network.security.member_list import ListedCredentials, Statement
 from peer.network.transport.waiting_room import WaitingRoom
 from peer.network.wire.address import HostPort, parse_address
-from peer.network.wire.messages import HOST_PORT, TAKES_PATCHES, Digest, PeerId, Sync
+from peer.network.wire.fields import HOST_PORT, Digest, PeerId
+from peer.network.wire.messages import TAKES_PATCHES, Sync
 
 RESERVATIONS: Final = 2
 MAX_ROUTES: Final = 4096

@@ -15,7 +15,7 @@ from pydantic import BaseModel, ConfigDict, Field
 from peer.errors import ProtocolError
 from peer.network.security.identity import SignedPurpose
 from peer.network.security.member_list import Statement
-from peer.network.wire.messages import MAX_PLAN, Proof
+from peer.network.wire.fields import MAX_PLAN, Proof
 
 MAX_PATCHES: Final = 256
 """[choice] Changes by which a member may be behind; after more it gets the whole list."""

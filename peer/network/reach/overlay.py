@@ -25,8 +25,10 @@ from peer.network.security.membership_file import Card
 from peer.network.transport.endpoint import Shaper
 from peer.network.transport.transport import Transport
 from peer.network.wire.address import HostPort, key_address
+from peer.network.wire.coding import shared
 from peer.network.wire.counters import Fault
-from peer.network.wire.messages import MAX_SHARED, Reason, Response, Sync, shared
+from peer.network.wire.fields import MAX_SHARED, Reason
+from peer.network.wire.messages import Response, Sync
 
 log = logging.getLogger(__name__)
 

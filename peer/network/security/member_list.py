@@ -18,7 +18,7 @@ from peer.base.condition import Cause
 from peer.errors import ProtocolError, UserError
 from peer.network.security.identity import IdentityKey, Signed, SignedPurpose
 from peer.network.security.membership_file import Card, Credentials, MembershipFile
-from peer.network.wire.messages import MAX_PLAN, Digest, Index, PeerId, PeerRecord, Proof
+from peer.network.wire.fields import MAX_PLAN, Digest, Index, PeerId, PeerRecord, Proof
 from peer.wording import flag
 
 JOIN_AGAIN = (

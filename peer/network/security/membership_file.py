@@ -36,7 +36,7 @@ from peer.base.files.user_files import decode_text, parse_toml
 from peer.errors import ProtocolError, UserError
 from peer.network.security.identity import CurveKeys, IdentityKey, Signed, SignedPurpose, peer_id
 from peer.network.wire.address import dial_address, key_of, with_key
-from peer.network.wire.messages import PeerId, PeerRecord
+from peer.network.wire.fields import PeerId, PeerRecord
 from peer.plan.mistakes import describe
 
 log = logging.getLogger(__name__)

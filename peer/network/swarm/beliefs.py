@@ -31,7 +31,7 @@ from peer.network.swarm.member import (
 )
 from peer.network.swarm.rings import FEW
 from peer.network.swarm.roll import Roll
-from peer.network.wire.messages import PeerRecord, Reason, State, Status, Update
+from peer.network.wire.fields import PeerRecord, Reason, State, Status, Update
 from peer.plan import NetworkPlan
 from peer.plan.plan import OPEN_PLACES
 

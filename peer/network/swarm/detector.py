@@ -18,18 +18,16 @@ from peer.network.security.offences import Offence
 from peer.network.swarm.view import GOSSIP, View
 from peer.network.transport.transport import RENDEZVOUS_TIMEOUT
 from peer.network.wire.address import Answer, deserted, is_key_address
+from peer.network.wire.fields import PeerRecord, Reason, Update
 from peer.network.wire.messages import (
     BARRIER_GREETING,
     GREETING,
     KNOWS_CROWDS,
     Done,
     Leave,
-    PeerRecord,
     Ping,
     PingRequest,
     Pong,
-    Reason,
-    Update,
 )
 
 KNOCK = 30.0

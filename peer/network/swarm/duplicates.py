@@ -12,7 +12,8 @@ from peer.errors import ProtocolError, RefusedError, UnreachableError, UserError
 from peer.network.transport.transport import RENDEZVOUS_TIMEOUT, Transport
 from peer.network.wire.address import deserted, place
 from peer.network.wire.counters import Fault
-from peer.network.wire.messages import PeerRecord, Ping, Pong, Reason, State, Update
+from peer.network.wire.fields import PeerRecord, Reason, State, Update
+from peer.network.wire.messages import Ping, Pong
 from peer.wording import flag
 
 DOUBLE_PATIENCE = 60.0

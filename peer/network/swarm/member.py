@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import TYPE_CHECKING, NamedTuple
 
-from peer.network.wire.messages import PeerRecord, State, Status, Update
+from peer.network.wire.fields import PeerRecord, State, Status, Update
 
 if TYPE_CHECKING:
     pass

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING
 from peer.network.swarm.beliefs import Beliefs, suspicion_seconds
 from peer.network.swarm.member import Member, addresses_of
 from peer.network.swarm.rings import FEW
-from peer.network.wire.messages import PeerRecord, State, Status, Update
+from peer.network.wire.fields import PeerRecord, State, Status, Update
 from peer.plan import NetworkPlan, Plan
 
 if TYPE_CHECKING:

@@ -19,16 +19,11 @@ from peer.errors import (
     UserError,
 )
 from peer.network.transport.transport import RENDEZVOUS_TIMEOUT
+from peer.network.wire.coding import split
 from peer.network.wire.counters import Fault
 from peer.network.wire.description import describe, open_description, parting
-from peer.network.wire.messages import (
-    MAX_DESCRIPTION,
-    Describe,
-    Description,
-    Reason,
-    Response,
-    split,
-)
+from peer.network.wire.fields import MAX_DESCRIPTION, Reason
+from peer.network.wire.messages import Describe, Description, Response
 
 if TYPE_CHECKING:
     from peer.data.dataset.schema import Schema

@@ -19,18 +19,10 @@ from peer.errors import NotAdmittedError, ProtocolError, RefusedError, Unreachab
 from peer.network.security.offences import Offence
 from peer.network.transport.transport import RENDEZVOUS_TIMEOUT
 from peer.network.wire.address import dial_address, node_title
+from peer.network.wire.coding import fitting
 from peer.network.wire.counters import Fault
-from peer.network.wire.messages import (
-    DISPLACED,
-    MAX_UPDATES,
-    Announce,
-    Leave,
-    Members,
-    PeerRecord,
-    Reason,
-    State,
-    fitting,
-)
+from peer.network.wire.fields import MAX_UPDATES, PeerRecord, Reason, State
+from peer.network.wire.messages import DISPLACED, Announce, Leave, Members
 
 if TYPE_CHECKING:
     import numpy as np

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from peer.network.security.offences import Offence, OffenceScores
 from peer.network.transport.transport import Transport
 from peer.network.wire.counters import Fault
-from peer.network.wire.messages import PeerRecord
+from peer.network.wire.fields import PeerRecord
 
 
 class Reputation:

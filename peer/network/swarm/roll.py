@@ -7,7 +7,7 @@ from functools import cached_property
 
 from peer.network.swarm.member import Member
 from peer.network.swarm.rings import beside
-from peer.network.wire.messages import PeerRecord, State
+from peer.network.wire.fields import PeerRecord, State
 
 
 class Roll:

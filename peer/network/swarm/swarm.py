@@ -9,7 +9,9 @@ from peer.base.tasks import background
 from peer.network.swarm.duplicates import Duplicates
 from peer.network.transport.transport import Transport
 from peer.network.wire.address import dial_address, parse_address
-from peer.network.wire.messages import Describe, Known, Members, PeerRecord, Reason, Update, fitting
+from peer.network.wire.coding import fitting
+from peer.network.wire.fields import PeerRecord, Reason, Update
+from peer.network.wire.messages import Describe, Known, Members
 from peer.plan import Plan
 
 if TYPE_CHECKING:

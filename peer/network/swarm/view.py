@@ -19,7 +19,8 @@ from peer.network.swarm.rings import FEW
 from peer.network.transport.transport import Transport
 from peer.network.wire.address import is_key_address, place, remedy_for
 from peer.network.wire.counters import Fault
-from peer.network.wire.messages import PeerRecord, Ping, Pong, Status, Update
+from peer.network.wire.fields import PeerRecord, Status, Update
+from peer.network.wire.messages import Ping, Pong
 from peer.plan import Plan
 
 if TYPE_CHECKING:

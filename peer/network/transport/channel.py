@@ -16,7 +16,7 @@ import zmq
 
 from peer.base import traffic
 from peer.base.tasks import wait_at_most
-from peer.network.wire.messages import Buffer
+from peer.network.wire.fields import Buffer
 
 # As plain numbers: pyzmq's enums compute in Python.
 _EVENTS, _POLLIN, _NOBLOCK = int(zmq.EVENTS), int(zmq.POLLIN), int(zmq.NOBLOCK)

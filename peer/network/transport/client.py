@@ -30,21 +30,19 @@ from peer.network.transport.endpoint import FRAME_MARGIN, HANDSHAKE, Endpoint
 from peer.network.transport.link import Link, Pending, Tunnel, most_chunks
 from peer.network.transport.strain import Strain, time_limit
 from peer.network.wire.address import HostPort, is_key_address, key_of, parse_address, shown_address
+from peer.network.wire.coding import decode, encode
 from peer.network.wire.counters import Fault
+from peer.network.wire.fields import CHUNK, Reason
 from peer.network.wire.messages import (
-    CHUNK,
     KNOWS_CROWDS,
     TAKES_PATCHES,
     Ping,
     PingRequest,
     Pong,
-    Reason,
     Refused,
     Reply,
     Request,
     Sync,
-    decode,
-    encode,
 )
 
 MAX_LINKS = 512

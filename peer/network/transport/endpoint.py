@@ -21,7 +21,8 @@ from peer.network.transport.versions import VersionWatch
 from peer.network.wire.address import is_ip, resolve
 from peer.network.wire.contents import kind_of
 from peer.network.wire.counters import Counters, Fault
-from peer.network.wire.messages import Buffer, Message, Reason, Request
+from peer.network.wire.fields import Buffer, Reason
+from peer.network.wire.messages import Message, Request
 
 if TYPE_CHECKING:
     from peer.network.security.membership_file import Credentials

@@ -13,7 +13,8 @@ import zmq.asyncio
 
 from peer.network.transport.arrivals import LEAST_RATE, STALL, Inflow
 from peer.network.transport.channel import Channel
-from peer.network.wire.messages import CHUNK, Reply
+from peer.network.wire.fields import CHUNK
+from peer.network.wire.messages import Reply
 
 LONGEST_GRACE: Final = 10.0
 GRACE_LASTS: Final = 30.0

@@ -7,7 +7,8 @@ from inspect import isawaitable
 from typing import Any, TypeVar
 
 from peer.errors import RefusedError
-from peer.network.wire.messages import Reason, Reply, Request, Response
+from peer.network.wire.fields import Reason
+from peer.network.wire.messages import Reply, Request, Response
 
 RequestT = TypeVar("RequestT", bound=Request[Any])
 Handler = Callable[[RequestT], Reply | Response | Awaitable[Reply | Response]]

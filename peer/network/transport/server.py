@@ -23,18 +23,10 @@ from peer.network.transport.endpoint import FRAME_MARGIN, Endpoint
 from peer.network.transport.router import Router
 from peer.network.transport.waiting_room import WaitingRoom
 from peer.network.wire.address import HostPort, check_ports, is_loopback
+from peer.network.wire.coding import decode, encode
 from peer.network.wire.counters import Fault
-from peer.network.wire.messages import (
-    MAX_HEADER,
-    PROTOCOL,
-    Buffer,
-    Reason,
-    Refused,
-    Reply,
-    Request,
-    decode,
-    encode,
-)
+from peer.network.wire.fields import MAX_HEADER, PROTOCOL, Buffer, Reason
+from peer.network.wire.messages import Refused, Reply, Request
 from peer.wording import flag
 
 log = logging.getLogger(__name__)

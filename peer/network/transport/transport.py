@@ -2,7 +2,7 @@
 
 Contract. A `Transport` binds one ROUTER for control and one for data, so that a ping never queues
 behind models, and keeps one DEALER per address it has asked something. Every message from outside
-passes `messages.decode`, or is counted and dropped. A bad request is logged once a sender; a bad
+passes `coding.decode`, or is counted and dropped. A bad request is logged once a sender; a bad
 reply raises an error at the caller. A request gets at most one reply; a late reply is dropped.
 
 Known traps, and what is done about them:

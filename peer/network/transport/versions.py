@@ -7,7 +7,7 @@ from collections.abc import Collection
 from typing import NoReturn
 
 from peer.errors import UserError, VersionError
-from peer.network.wire.messages import PROTOCOL
+from peer.network.wire.fields import PROTOCOL
 
 PATIENCE = 3.0
 """Seconds for which a node of this peer's version may still answer."""

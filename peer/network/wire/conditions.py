@@ -17,7 +17,8 @@ from peer.base.condition import Cause, Condition, Ending, HeldFit
 from peer.base.names import printable
 from peer.metrics.groups import MOST_COLUMNS, Grouping, Place
 from peer.metrics.verdict import OMITTED_IF_NONE
-from peer.network.wire.messages import Index, Pong
+from peer.network.wire.fields import Index
+from peer.network.wire.messages import Pong
 from peer.plan import Plan
 from peer.plan.tables.common import MODULE
 

@@ -13,7 +13,7 @@ from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
 from peer.data.dataset.schema import Schema, difference
 from peer.errors import ProtocolError, UserError
-from peer.network.wire.messages import MAX_DESCRIPTION, Buffer
+from peer.network.wire.fields import MAX_DESCRIPTION, Buffer
 
 _MOST_NAMES: Final = 200_000
 

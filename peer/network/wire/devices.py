@@ -11,7 +11,7 @@ from peer.base.files.checksummed import Checksummed
 from peer.metrics.difference import Overall
 from peer.metrics.verdict import OMITTED_IF_NONE, Score, Verdict
 from peer.network.wire.conditions import ToldCondition
-from peer.network.wire.messages import Index, PeerId, Round
+from peer.network.wire.fields import Index, PeerId, Round
 
 DEVICES: Final = "devices.json"
 """The `SavedDevices` in a bootstrap node's state."""

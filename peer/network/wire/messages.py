@@ -1,4 +1,4 @@
-"""The messages of panmesh and the one decoder that every byte from outside passes.
+"""The messages of panmesh. `peer.network.wire.coding` turns them into bytes, and back.
 
 A message on the wire is a multipart ZeroMQ message `[header, chunk, chunk, ...]`. The header is a
 MessagePack map of at most `MAX_HEADER` bytes that is validated into one of the classes below:
@@ -16,40 +16,40 @@ that know it.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from enum import StrEnum
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Final, Generic, Literal, TypeVar
 
-import msgpack
-from pydantic import BaseModel, ConfigDict, Field, ValidationError
+from pydantic import ConfigDict, Field
 
-from peer.errors import ProtocolError, UserError, VersionError
 from peer.metrics.difference import Overall
-from peer.metrics.verdict import OMITTED_IF_NONE, PartName, Score, Verdict
-from peer.plan import Plan
-from peer.plan.history import served_text
+from peer.metrics.verdict import OMITTED_IF_NONE, Verdict
+from peer.network.wire.fields import (
+    CHUNK,
+    MAX_DESCRIPTION,
+    MAX_PLAN,
+    MAX_UPDATES,
+    PROTOCOL,
+    Address,
+    Buffer,
+    Digest,
+    FoldValues,
+    Index,
+    Indices,
+    ModelNumber,
+    NamedProducts,
+    Part,
+    Proof,
+    Reason,
+    Round,
+    Standing,
+    Status,
+    SummaryValues,
+    Task,
+    Unanswered,
+    Update,
+    Updates,
+)
 from peer.plan.tables.common import MAX_PEERS
-
-PROTOCOL: Final = 2
-"""Version of everything on this page; a message of another version is an error."""
-
-MAX_HEADER = 64 * 1024
-"""Bytes of a header, checked before it is decoded (8 MB of empty maps would become 554 MB)."""
-
-MAX_PLAN = 32 * 1024
-"""Bytes of a plan's TOML text at most."""
-
-MAX_UPDATES = 128
-"""Records that one message carries at most; see `fitting`."""
-
-MAX_DESCRIPTION = 8 * 1024 * 1024
-"""Bytes of the description of a schema: a vocabulary may have 100,000 words."""
-
-MAX_SHARED = 16 * 1024 * 1024
-"""Bytes of a table's summary or of an encoding: 20,000 columns take about 2 MB."""
-
-CHUNK = 1024 * 1024
-"""Bytes of a chunk at most, so that no single frame is large."""
 
 KNOWS_CROWDS: Final = 2**31
 """A bit in the `id` of a `Ping`: its sender learns of a departure by gossip. Releases up to 0.5.0
@@ -62,173 +62,8 @@ Releases up to 0.6.0 do not."""
 DISPLACED = "another peer took its place"
 """How a bootstrap node's refusal begins when it has given an absent peer's index away."""
 
-Buffer = bytes | bytearray | memoryview
-PeerId = Annotated[str, Field(pattern=r"^[0-9a-f]{32}$")]
-Digest = Annotated[str, Field(pattern=r"^([0-9a-f]{32})?$")]
-HOST_PORT: Final = r"([A-Za-z0-9._-]{1,253}|\[[0-9a-f:.]{2,45}\]):[0-9]{1,5}"
-Address = Annotated[str, Field(pattern=rf"^tcp://([0-9a-f]{{64}}@)?{HOST_PORT}$")]
-Index = Annotated[int, Field(ge=0, lt=MAX_PEERS)]
-Indices = Annotated[tuple[Index, ...], Field(max_length=MAX_UPDATES, strict=False)]
-Proof = Annotated[str, Field(pattern=r"^([0-9a-f]{192})?$")]
-Round = Annotated[int, Field(ge=0, le=10**9)]
-_Product = Annotated[float, Field(ge=-1e30, le=1e30)]
-SummaryValues = Annotated[tuple[_Product, ...], Field(max_length=37, strict=False)]
-"""The part of a blend's summary that every release reads: that of the first six candidates."""
-FoldValues = Annotated[tuple[_Product, ...], Field(max_length=82, strict=False)]
-"""The summary on the folds. It has more than six candidates only in a plan that finds groups."""
-NamedProducts = Annotated[
-    dict[PartName, Annotated[tuple[_Product, ...], Field(max_length=6 + 32, strict=False)]],
-    Field(max_length=32),
-]
-"""The part of up to 32 further candidates. `peer.rounds.summary_messages` says who gets it."""
 
-
-class Reason(StrEnum):
-    """Why a request was refused."""
-
-    VERSION = "version"
-    NOT_ADMITTED = "not-admitted"
-    PLAN_MISMATCH = "plan-mismatch"
-    MODEL_MISMATCH = "model-mismatch"
-    SCHEMA_MISMATCH = "schema-mismatch"
-    PERMUTATION_MISMATCH = "permutation-mismatch"
-    BEHIND = "behind"
-    INDEX_CLASH = "index-clash"
-    INDEX_HELD = "index-held"
-    FULL = "full"
-    BUSY = "busy"
-    NOT_YET = "not-yet"
-    GONE = "gone"
-    BAD_REQUEST = "bad-request"
-    UNREACHABLE = "unreachable"
-
-
-class _Part(BaseModel):
-    model_config = ConfigDict(extra="forbid", frozen=True, strict=True, protected_namespaces=())
-
-
-class PeerRecord(_Part):
-    """Who a peer is and where it listens; a higher incarnation replaces a lower one.
-
-    `model` is the digest of its model's layout and w_0, `schema_digest` that of what its inputs and
-    classes mean ("" where that is not known); `first_round` the round from which it takes part (1
-    for those present at the start). `proof` is the peer's public key and its signature of
-    all else, in a federation with keys; "" otherwise.
-    """
-
-    peer: PeerId
-    index: Index
-    control: Address
-    data: Address
-    incarnation: Annotated[int, Field(ge=0, lt=2**53)]
-    first_round: Round
-    model: Digest
-    schema_digest: Digest = ""
-    proof: Proof = ""
-
-
-class State(StrEnum):
-    """What membership believes of a peer."""
-
-    ALIVE = "alive"
-    SUSPECT = "suspect"
-    DEAD = "dead"
-    LEFT = "left"
-
-
-class Status(_Part):
-    """How far a peer is: the round of its newest snapshot, its last finished round, and whether it
-    is done. For observers: `accuracy` of its model on its own test set, and `precision` of its bag,
-    where true clusters are known; None if it does not tell. `score` is the plan's headline metric
-    on that test set, unless that metric is accuracy."""
-
-    published: Round = 0
-    finished: Round = 0
-    done: bool = False
-    accuracy: Annotated[float, Field(ge=0, le=1)] | None = None
-    precision: Annotated[float, Field(ge=0, le=1)] | None = None
-    score: Annotated[Score | None, OMITTED_IF_NONE] = None
-
-    @property
-    def reached(self) -> int:
-        """The latest round that is published or finished; 0 before the first."""
-        return max(self.published, self.finished)
-
-
-class Update(_Part):
-    """A piece of gossip: what the sender believes of one peer."""
-
-    record: PeerRecord
-    state: Annotated[State, Field(strict=False)]
-    status: Status
-
-
-Updates = Annotated[tuple[Update, ...], Field(max_length=MAX_UPDATES, strict=False)]
-Unanswered = Annotated[tuple[Address, ...], Field(max_length=2, strict=False)]
-
-
-class Work(StrEnum):
-    """What a central coordinator can ask of a peer.
-
-    draw: say which initial model of a draw is the best on your data. choose: the same for the
-    models of a version. train: train one of them, and keep the result until it is fetched. close:
-    the round is over, take over your model.
-    """
-
-    DRAW = "draw"
-    CHOOSE = "choose"
-    TRAIN = "train"
-    CLOSE = "close"
-
-
-ModelNumber = Annotated[int, Field(ge=0, lt=2 * MAX_PEERS)]
-"""Number of a coordinator's model: of a node of the tree (cfl), of one of c models (ifca), or 0."""
-
-
-class Task(_Part):
-    """What a peer must do in `round`, with the models of the coordinator after round `version`:
-    with number `model`, or with all of them if it is None.
-
-    Untrained models are not sent: all peers can compute the initial models of the `draw`.
-    """
-
-    work: Annotated[Work, Field(strict=False)]
-    round: Round
-    version: Round
-    model: ModelNumber | None = None
-    draw: Annotated[int, Field(ge=0, le=10_000)] = 0
-
-
-class Stage(StrEnum):
-    """Where a node is in the agreement on the encoding.
-
-    no-table: it has nothing to agree on. waiting: it has a summary. fixed: it has the encoding.
-    as-before: it reads tables without a shared encoding, as earlier releases do.
-    """
-
-    NO_TABLE = "no-table"
-    WAITING = "waiting"
-    FIXED = "fixed"
-    AS_BEFORE = "as-before"
-
-
-class Standing(_Part):
-    """A node's part in the agreement on the encoding.
-
-    `summary`: digest of its summary. `leader`: id of the peer that it follows. `encoding`: digest
-    of the encoding that it proposes, accepts or has fixed. `joined`: whether it has its model and
-    is in the swarm. `binding`: whether it is there with a schema, or has trained.
-    """
-
-    stage: Annotated[Stage, Field(strict=False)] = Stage.NO_TABLE
-    summary: Digest = ""
-    leader: Digest = ""
-    encoding: Digest = ""
-    joined: bool = False
-    binding: bool = False
-
-
-class Message(_Part):
+class Message(Part):
     """What all messages have. A subclass with a `kind` is known to `decode` from then on."""
 
     v: Literal[2] = PROTOCOL
@@ -719,97 +554,3 @@ GREETING: Final = PingRequest(target="tcp://agreement.invalid:0")
 earlier release counts an unknown kind of message as an offence, but only refuses this one."""
 BARRIER_GREETING: Final = PingRequest(target="tcp://barrier.invalid:0")
 """Asks in the same way whether a peer knows `AwaitAll`."""
-
-
-def plan_text(plan: Plan) -> str:
-    """Return a plan as messages carry it. Raises UserError for one that is too long for them."""
-    toml = served_text(plan)
-    if (size := len(toml.encode())) > MAX_PLAN:
-        raise UserError(
-            f"the plan has {size} bytes, and can be sent with {MAX_PLAN} at most",
-            "shorten class_names, or give their number alone: classes = N",
-        )
-    return toml
-
-
-def fitting(updates: Iterable[Update]) -> tuple[Update, ...]:
-    """Return the first of `updates`, as many as one header surely holds."""
-    chosen: list[Update] = []
-    # Beside the updates: ids, plan, and the receiver's two addresses of at most 330 bytes each.
-    room = MAX_HEADER - 1536
-    for update in updates:
-        # All else is at most 410 bytes long, and a score adds 15.
-        record = update.record
-        room -= 410 + len(record.control) + len(record.data) + len(record.proof)
-        room -= 0 if update.status.score is None else 15
-        if room < 0 or len(chosen) == MAX_UPDATES:
-            break
-        chosen.append(update)
-    return tuple(chosen)
-
-
-def encode(message: Message, **stamp: int | str) -> bytes:
-    """Return the header of `message`, with the fields of `stamp` in place of its own.
-
-    Raises ValueError when it is longer than `MAX_HEADER`.
-    """
-    header: bytes = msgpack.packb(message.model_dump(mode="json") | stamp)
-    if len(header) > MAX_HEADER:
-        raise ValueError(f"a {message.kind} header of {len(header)} bytes is too long to send")
-    return header
-
-
-def decode(header: bytes | memoryview) -> Message:
-    """Return the message that a header holds.
-
-    Raises ProtocolError, and nothing else, for any bytes that are not exactly one valid message.
-    """
-    if len(header) > MAX_HEADER:
-        raise ProtocolError(f"header of {len(header)} bytes")
-    try:
-        fields: Any = msgpack.unpackb(
-            header,
-            raw=False,
-            max_str_len=MAX_HEADER,
-            max_bin_len=0,
-            max_array_len=MAX_UPDATES,
-            max_map_len=32,
-            max_ext_len=0,
-        )
-    except (ValueError, TypeError, RecursionError, msgpack.UnpackException) as error:
-        raise ProtocolError(f"not MessagePack: {type(error).__name__}") from None
-    if not isinstance(fields, dict):
-        raise ProtocolError("the header is not a map")
-    if (version := fields.get("v")) != PROTOCOL:
-        found = f"protocol version {version!r:.20}, not {PROTOCOL}"
-        if type(version) is not int or version < 1:
-            raise VersionError(found)
-        where = "there" if version < PROTOCOL else "on this machine"
-        raise VersionError(f"{found}: upgrade panmesh {where}", version, fields.get("plan"))
-    if not isinstance(kind := fields.get("kind"), str) or kind not in KINDS:
-        raise ProtocolError("an unknown kind of message")
-    try:
-        return KINDS[kind].model_validate(fields)
-    except (ValidationError, RecursionError) as error:
-        raise ProtocolError(f"{kind}: {_summary(error)}") from None
-
-
-def _summary(error: ValidationError | RecursionError) -> str:
-    """Return one short line: what a hostile message contains does not belong into a log."""
-    if isinstance(error, RecursionError):
-        return "nested too deeply"
-    first = error.errors(include_url=False, include_input=False, include_context=False)[0]
-    # A place may be a key that the sender made up.
-    place = ".".join(ascii(part)[:20] for part in first["loc"][:3])
-    return f"{place}: {first['type']}"[:120]
-
-
-def split(content: Buffer) -> list[memoryview]:
-    """Return views of at most `CHUNK` bytes that make up the content, without copying."""
-    view = memoryview(content).cast("B")
-    return [view[at : at + CHUNK] for at in range(0, len(view), CHUNK)]
-
-
-def shared(content: bytes) -> Response:
-    """Return a `Shared` with its content."""
-    return Shared(), split(content)

@@ -26,7 +26,7 @@ from peer.errors import ProtocolError
 from peer.network.wire.vectors import BLOCK, Vector, check_values, decode_vector, encode_vector
 
 if TYPE_CHECKING:
-    from peer.network.wire.messages import Buffer
+    from peer.network.wire.fields import Buffer
 
 COARSEST = 0.25
 """[choice] delta is at most this share of the root mean square of h. In the first rounds the update

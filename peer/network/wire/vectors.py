@@ -17,7 +17,7 @@ from peer.base.norms import model_norm
 from peer.errors import ProtocolError
 
 if TYPE_CHECKING:
-    from peer.network.wire.messages import Buffer
+    from peer.network.wire.fields import Buffer
 
 Precision = Literal["float32", "float16", "bfloat16"]
 Vector = npt.NDArray[np.float32]

@@ -22,18 +22,15 @@ from peer.network.security.offences import Offence
 from peer.network.swarm.swarm import Swarm
 from peer.network.transport.router import Router
 from peer.network.transport.strain import time_limit
+from peer.network.wire.fields import MAX_UPDATES, PeerRecord, Reason, Status
 from peer.network.wire.messages import (
     BARRIER_GREETING,
-    MAX_UPDATES,
     AllReached,
     Await,
     AwaitAll,
-    PeerRecord,
     Reached,
-    Reason,
     ReplyT,
     Request,
-    Status,
 )
 from peer.plan import Plan
 from peer.rounds.live.snapshots import PATIENCE, SnapshotStore

@@ -26,19 +26,10 @@ from peer.errors import (
 from peer.learning.learner import Scores, Vector, enter_round, local_state, restore
 from peer.network.security.limits import Allowance
 from peer.network.wire.address import HostPort, key_of, parse_address, shown_address, with_key
+from peer.network.wire.coding import split
 from peer.network.wire.counters import Fault
-from peer.network.wire.messages import (
-    Assignment,
-    Fetch,
-    Parcel,
-    Reason,
-    Report,
-    Response,
-    Status,
-    Task,
-    Work,
-    split,
-)
+from peer.network.wire.fields import Reason, Status, Task, Work
+from peer.network.wire.messages import Assignment, Fetch, Parcel, Report, Response
 from peer.network.wire.vectors import WIDTH, encode_vector, receive_vector
 from peer.plan.tables.common import MAX_PEERS
 from peer.rounds.assignment import ClusterAssignment

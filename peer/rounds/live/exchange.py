@@ -30,22 +30,19 @@ from peer.network.security.limits import Allowance
 from peer.network.security.offences import Offence
 from peer.network.swarm.swarm import Swarm
 from peer.network.transport.transport import Transport
+from peer.network.wire.coding import split
+from peer.network.wire.fields import CHUNK, MAX_UPDATES, Reason, State
 from peer.network.wire.messages import (
-    CHUNK,
-    MAX_UPDATES,
     Consult,
     Lookup,
     Model,
     Probe,
     Pull,
-    Reason,
     ReplyT,
     Request,
     Response,
     Sketches,
-    State,
     Summary,
-    split,
 )
 from peer.network.wire.quantisation import dequantise
 from peer.network.wire.vectors import INLINE, WIDTH, encode_vector, receive_vector

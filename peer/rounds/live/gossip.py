@@ -28,7 +28,7 @@ from peer.matching.by_gain import ByGain
 from peer.matching.registry import create_matcher
 from peer.matching.similarity import GradientEvidence
 from peer.network.swarm.rings import FEW
-from peer.network.wire.messages import Status
+from peer.network.wire.fields import Status
 from peer.rounds import program, rules
 from peer.rounds.addends import Mean
 from peer.rounds.finisher import Finisher

@@ -18,7 +18,7 @@ from enum import Enum, auto
 from peer.base.condition import Cause, Condition
 from peer.base.tasks import wait_at_most
 from peer.network.swarm.swarm import Swarm
-from peer.network.wire.messages import Status
+from peer.network.wire.fields import Status
 from peer.plan import Plan
 from peer.rounds import rules, waiting
 

@@ -27,7 +27,8 @@ from peer.errors import (
 )
 from peer.network.transport.router import Router, refuse_for_now
 from peer.network.wire.devices import AWAITS_CONSENT
-from peer.network.wire.messages import Reason, Reply
+from peer.network.wire.fields import Reason
+from peer.network.wire.messages import Reply
 from peer.plan import Plan
 from peer.plan.adjustment import values_of
 from peer.plan.catalog import CUSTOM

@@ -23,7 +23,8 @@ from peer.data.loading.local_data import takes_changes
 from peer.errors import ConsentError, RefusedError, StateError, UserError
 from peer.learning.learner import Learner, local_state, restore
 from peer.network.transport.router import Router
-from peer.network.wire.messages import Reason, Reply
+from peer.network.wire.fields import Reason
+from peer.network.wire.messages import Reply
 from peer.plan import Plan
 from peer.runtime.data import data_source
 from peer.runtime.data.data_source import (

@@ -36,7 +36,8 @@ from peer.network.security.member_list import ListedCredentials, ticket_key
 from peer.network.security.membership_file import Card, Credentials
 from peer.network.transport.transport import RENDEZVOUS_TIMEOUT, Transport
 from peer.network.wire.address import HostPort, dial_address, is_loopback, parse_address, place
-from peer.network.wire.messages import PROTOCOL, ShowPlan
+from peer.network.wire.fields import PROTOCOL
+from peer.network.wire.messages import ShowPlan
 from peer.plan import Plan
 from peer.settings import PeerSettings
 from peer.storage.admission import Admission, key_in

@@ -10,7 +10,9 @@ from peer.joining.errands import Conclusions
 from peer.joining.joining import Joining
 from peer.metrics.rows import MetricRow
 from peer.metrics.verdict_figures import verdict_in
-from peer.network.wire.messages import MAX_UPDATES, Conclusion, Observe, Observed, Response, split
+from peer.network.wire.coding import split
+from peer.network.wire.fields import MAX_UPDATES
+from peer.network.wire.messages import Conclusion, Observe, Observed, Response
 from peer.plan import Plan
 from peer.rounds.live.context import PeerContext
 from peer.rounds.result import Result

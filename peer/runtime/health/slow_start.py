@@ -10,7 +10,8 @@ from typing import Any, NoReturn
 from peer.base.condition import Cause, Condition
 from peer.errors import PlanChanged, RefusedError
 from peer.network.transport.router import Router
-from peer.network.wire.messages import Reason, Reply
+from peer.network.wire.fields import Reason
+from peer.network.wire.messages import Reply
 from peer.rounds.live.lateness import LONG_WAIT
 
 log = logging.getLogger(__name__)

@@ -16,7 +16,8 @@ from peer.errors import PanmeshError, ProtocolError, RefusedError, UnreachableEr
 from peer.network.transport.transport import Transport
 from peer.network.wire.address import dial_address
 from peer.network.wire.conditions import RECEIPT_INTERVAL, ToldCondition, receipt_for, receipt_in
-from peer.network.wire.messages import GREETING, Reason, TellCondition
+from peer.network.wire.fields import Reason
+from peer.network.wire.messages import GREETING, TellCondition
 from peer.plan import Plan
 
 LOOK: Final = 2.0

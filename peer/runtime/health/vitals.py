@@ -21,7 +21,7 @@ from peer.errors import StateError, UserError, first_failure
 from peer.metrics.rows import MetricRow
 from peer.network.transport.activity import Activity
 from peer.network.wire.conditions import ToldCondition, ToldFit
-from peer.network.wire.messages import Status
+from peer.network.wire.fields import Status
 from peer.network.wire.stuck import stuck_causes
 from peer.plan import Plan
 from peer.storage.checkpoint import Checkpoint

@@ -18,16 +18,9 @@ from peer.learning.learner import Learner
 from peer.learning.trial import other_model
 from peer.network.transport.transport import RENDEZVOUS_TIMEOUT, Transport
 from peer.network.wire.address import dial_address
-from peer.network.wire.messages import (
-    MAX_SHARED,
-    FetchStart,
-    Members,
-    PeerRecord,
-    Reason,
-    Response,
-    State,
-    shared,
-)
+from peer.network.wire.coding import shared
+from peer.network.wire.fields import MAX_SHARED, PeerRecord, Reason, State
+from peer.network.wire.messages import FetchStart, Members, Response
 from peer.plan import Plan
 from peer.storage.module_files import INITIAL, keep_tensors, stored_tensors
 

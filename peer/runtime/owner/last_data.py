@@ -22,7 +22,7 @@ from peer.storage.generations import holds_model, model_directory, stored_plan
 from peer.storage.owner.known_table import KnownTable, Size
 from peer.storage.owner.spare import spare_folder
 from peer.storage.remembered import REMEMBERED, Remembered
-from peer.storage.run_directory import read_metrics
+from peer.storage.runs.rows import read_metrics
 from peer.storage.state import stored_sides
 from peer.wording import flag, option
 

@@ -28,7 +28,8 @@ from peer.learning.personal import PartlyPersonal, with_personal
 from peer.learning.training.budget import Budget, SharedBudget
 from peer.learning.trial import try_learner
 from peer.masking.live.scales import MaskedAgreement
-from peer.network.wire.messages import Guess, PeerRecord, Stage
+from peer.network.wire.fields import PeerRecord, Stage
+from peer.network.wire.messages import Guess
 from peer.plan import Plan
 from peer.plan.tables.data import Encoding
 from peer.runtime.data.data_source import DataSource, UnusableDataError, blaming_data

@@ -17,7 +17,7 @@ from peer.joining.preview import Preview
 from peer.joining.task_guess import awaits_task, decided_task, guess_task, with_task
 from peer.learning.training.budget import Budget, SharedBudget
 from peer.network.wire.description import open_description
-from peer.network.wire.messages import Stage
+from peer.network.wire.fields import Stage
 from peer.plan import Plan
 from peer.plan.history import continued, resumed
 from peer.plan.tables.data import Encoding

@@ -9,7 +9,8 @@ from peer.base.files.spreadsheet import csv_text
 from peer.base.files.user_files import write_output
 from peer.errors import UserError, install
 from peer.metrics.rows import MetricRow
-from peer.storage.run_directory import read_metrics, read_plan
+from peer.storage.run_directory import read_plan
+from peer.storage.runs.rows import read_metrics
 from peer.views.tracking.targets import Target
 from peer.views.tracking.tracker import FederationTrackers, figures_of
 

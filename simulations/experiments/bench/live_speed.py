@@ -8,7 +8,8 @@ import time
 from pathlib import Path
 
 from peer.errors import FederationError
-from peer.storage.run_directory import SUMMARY, read_json, read_metrics
+from peer.storage.run_directory import SUMMARY, read_json
+from peer.storage.runs.rows import read_metrics
 from simulations.engine import children
 from simulations.experiments.bench.harness import Row, announce, markdown_table
 

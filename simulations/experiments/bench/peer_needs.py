@@ -17,7 +17,7 @@ from PIL import Image
 from peer.base.rng import Purpose, generator
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM, OWN
-from peer.storage.run_directory import read_metrics
+from peer.storage.runs.rows import read_metrics
 from simulations.experiments.bench.harness import Row, announce, markdown_table
 from simulations.experiments.bench.measured_peer import MEASURED
 from simulations.running.launcher import FederationProcesses, ManagedProcess

@@ -25,7 +25,8 @@ from peer.network.reach.relay import RelayLimits
 from peer.network.security.identity import IdentityKey
 from peer.network.security.limits import Allowance
 from peer.network.wire.address import HostPort, with_key
-from peer.network.wire.messages import Share, shared
+from peer.network.wire.coding import shared
+from peer.network.wire.messages import Share
 from peer.plan import Plan
 from peer.storage.admission import Admission, key_in
 from simulations.experiments.bench.harness import Row, markdown_table

@@ -10,7 +10,8 @@ from rich.table import Table
 from sklearn.metrics import adjusted_rand_score
 
 from peer.plan import Plan
-from peer.storage.run_directory import final_rows, read_metrics, read_plan
+from peer.storage.run_directory import read_plan
+from peer.storage.runs.rows import final_rows, read_metrics
 from simulations.reports.figures.cfl_splits import attempts_of, splits_of
 from simulations.reports.tables import empty_table
 

@@ -13,7 +13,7 @@ from peer.plan import Plan
 from peer.rounds.blending import BLENDING
 from peer.rounds.local_work import LocalWork
 from peer.rounds.program import Compare, Program, Pull, Train
-from peer.storage.run_directory import RunWriter
+from peer.storage.runs.writer import RunWriter
 from simulations.populations.lockstep import Lockstep, Row
 from simulations.running.run import clear_run, metric_rows, traffic
 

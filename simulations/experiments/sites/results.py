@@ -21,7 +21,7 @@ from peer.metrics.rows import MetricRow
 from peer.metrics.verdict_text import ONE_CLASS_MARK
 from peer.observing.overview import METHODS, OTHER_METHOD, SUMMED
 from peer.plan.methods import ALONE, AUTO
-from peer.storage.run_directory import read_topology
+from peer.storage.runs.rows import read_topology
 from peer.tables.loading.table_data import TableData
 from peer.views.web.intervals import PooledModel
 from simulations.experiments.sites.baselines import OWN_ESTIMATORS

@@ -32,7 +32,7 @@ from peer.plan.catalog import CUSTOM, FLOWER, MODELS, OWN
 from peer.runtime.python.calls import python_call
 from peer.runtime.python.objects import DATA_OPTIONS, by_site, checked_device, sources_of
 from peer.runtime.python.progress import call_progress
-from peer.storage.run_directory import read_metrics, read_topology
+from peer.storage.runs.rows import read_metrics, read_topology
 from simulations.experiments.topology import arguments
 from simulations.experiments.topology.graphs import Topology, named_graphs
 from simulations.experiments.topology.result import TopologyResult

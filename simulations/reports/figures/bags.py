@@ -22,7 +22,7 @@ from PIL import Image
 
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.plan import Plan
-from peer.storage.run_directory import final_rows
+from peer.storage.runs.rows import final_rows
 from peer.text.figures import Figure
 from simulations.reports.curves import Measure, over_rounds, over_rounds_by_cluster
 from simulations.reports.figures.single_run import by_cluster, peer_order

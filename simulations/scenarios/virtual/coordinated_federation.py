@@ -37,7 +37,7 @@ from peer.learning.blend.access import summary_of
 from peer.learning.learner import Vector, local_state
 from peer.learning.training.budget import spent_by
 from peer.matching.base import Evidence
-from peer.network.wire.messages import Task, Work
+from peer.network.wire.fields import Task, Work
 from peer.network.wire.vectors import WIDTH
 from peer.rounds.blending import BLENDING
 from peer.rounds.coordinated_task import TaskResult, Translation, best_model, models_of

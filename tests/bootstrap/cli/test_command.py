@@ -17,7 +17,8 @@ import pytest
 
 from bootstrap.cli.main import main
 from peer.network.transport.transport import Transport
-from peer.network.wire.messages import Buffer, Enrol, Enrolled
+from peer.network.wire.fields import Buffer
+from peer.network.wire.messages import Enrol, Enrolled
 
 
 @contextmanager

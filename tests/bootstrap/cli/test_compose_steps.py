@@ -15,7 +15,7 @@ from bootstrap.registry.last_start import LastStart
 from peer.errors import UserError
 from peer.plan import Plan
 from peer.settings import PeerSettings
-from peer.storage.run_directory import read_metrics
+from peer.storage.runs.rows import read_metrics
 from tests.support.bootstrapped import federate
 from tests.support.compose import ROOT
 from tests.support.own_folder import write_folder

@@ -13,7 +13,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from bootstrap.coordinator.decisions import Client, Decisions, OpenExchange
 from bootstrap.methods.exchanges import Answers, Exchange, Exchanges, Round, advance, new_method
-from peer.network.wire.messages import Task, Work
+from peer.network.wire.fields import Task, Work
 from peer.plan import Plan
 
 TIMEOUT = 60.0

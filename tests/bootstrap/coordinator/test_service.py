@@ -21,30 +21,23 @@ from bootstrap.server import BootstrapNode
 from peer.errors import RefusedError, StateError, UserError
 from peer.learning.learner import Vector
 from peer.network.transport.transport import Transport
+from peer.network.wire.fields import Buffer, PeerRecord, Reason, State, Status, Task, Update, Work
 from peer.network.wire.messages import (
     Announce,
     Assignment,
-    Buffer,
     Enrol,
     Enrolled,
     Fetch,
     Leave,
     Parcel,
-    PeerRecord,
-    Reason,
     Reply,
     Report,
     Request,
-    State,
-    Status,
-    Task,
-    Update,
-    Work,
 )
 from peer.network.wire.vectors import decode_vector, encode_vector
 from peer.plan import Plan
 from peer.rounds.assignment import ClusterAssignment
-from peer.storage.run_directory import read_metrics
+from peer.storage.runs.rows import read_metrics
 from tests.support.clocks import ManualClock
 from tests.support.waiting import until
 

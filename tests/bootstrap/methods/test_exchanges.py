@@ -20,7 +20,7 @@ from bootstrap.methods.exchanges import (
 )
 from bootstrap.methods.tree import ParameterTree
 from peer.learning.learner import Vector
-from peer.network.wire.messages import Work
+from peer.network.wire.fields import Work
 from peer.plan import Plan
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from bootstrap.registry.index_registry import Registry
 from peer.errors import RefusedError, StateError
-from peer.network.wire.messages import PeerRecord, Reason
+from peer.network.wire.fields import PeerRecord, Reason
 
 A, B, C, D = ("a" * 32, "b" * 32, "c" * 32, "d" * 32)
 PLAN = "1" * 32

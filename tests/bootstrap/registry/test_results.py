@@ -10,7 +10,7 @@ import pytest
 from bootstrap.cli.view import print_results, result_lines
 from bootstrap.registry.results import RESULTS, Results
 from peer.errors import StateError
-from peer.network.wire.messages import Status
+from peer.network.wire.fields import Status
 from peer.plan import Plan
 
 PLAN = Plan(n=3, rounds=16, name="demo")

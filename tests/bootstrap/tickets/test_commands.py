@@ -12,7 +12,7 @@ from bootstrap.tickets.directory import Addresses, FederationDirectory
 from panmesh import load_model
 from peer.network.security.ticket import Ticket
 from peer.plan import Plan
-from peer.storage.run_directory import read_metrics
+from peer.storage.runs.rows import read_metrics
 from simulations.running.launcher import UNSEEN, free_port
 from tests.support.invited import Terminal, table_plan, write_site
 

@@ -20,7 +20,7 @@ from peer.learning.learner import Scores
 from peer.observing.federation_log import FederationLog
 from peer.rounds.result import Result
 from peer.storage.journal import Journal, read_lines
-from peer.storage.run_directory import read_metrics, read_topology
+from peer.storage.runs.rows import read_metrics, read_topology
 from tests.support.site_runs import site_plan, site_run
 from tests.support.verdict_runs import VERDICTS, verdict_run
 

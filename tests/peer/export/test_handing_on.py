@@ -10,7 +10,7 @@ from panmesh import load_model
 from peer.base.files.atomic import make_private
 from peer.cli.main import app
 from peer.errors import UserError
-from peer.storage.run_directory import read_metrics
+from peer.storage.runs.rows import read_metrics
 from tests.peer.masking.live.test_share_sums import private_plan, write
 from tests.support.bootstrapped import federate
 from tests.support.summed import frame, rule, summed_plan

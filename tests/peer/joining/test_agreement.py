@@ -20,7 +20,8 @@ from peer.network.swarm import mismatches
 from peer.network.transport.router import Router
 from peer.network.transport.transport import Transport
 from peer.network.wire.counters import Fault
-from peer.network.wire.messages import PeerRecord, Reason, Reply, Request, Response, Stage
+from peer.network.wire.fields import PeerRecord, Reason, Stage
+from peer.network.wire.messages import Reply, Request, Response
 from peer.plan import Plan
 from peer.plan.tables.data import Encoding
 

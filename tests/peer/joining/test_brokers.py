@@ -27,7 +27,7 @@ from peer.network.mqtt import index_election
 from peer.network.mqtt.client import Login
 from peer.network.security.identity import IdentityKey, SignedPurpose
 from peer.network.transport import versions
-from peer.network.wire.messages import PROTOCOL
+from peer.network.wire.fields import PROTOCOL
 from tests.peer.joining.test_mqtt_federation import PLAN, MqttFederation, mqtt_federation
 from tests.peer.network.mqtt.test_client import Client, client
 from tests.support.mosquitto import Mosquitto, mosquitto, needs_mosquitto

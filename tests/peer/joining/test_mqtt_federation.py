@@ -43,13 +43,14 @@ from peer.metrics.rows import MetricRow
 from peer.network.mqtt.client import MAX_PACKET, Broker
 from peer.network.security.identity import IdentityKey, SignedPurpose
 from peer.network.security.membership_file import found
-from peer.network.wire.messages import PeerRecord, State, Status, Update
+from peer.network.wire.fields import PeerRecord, State, Status, Update
 from peer.observing.broker import BrokerObserver
 from peer.plan import Plan
 from peer.rounds.live.gossip import Result
 from peer.runtime.node import LearnerFactory, Peer
 from peer.settings import PeerSettings
-from peer.storage.run_directory import read_json, read_metrics
+from peer.storage.run_directory import read_json
+from peer.storage.runs.rows import read_metrics
 from simulations.running.launcher import ManagedProcess
 from tests.support.mosquitto import PASSWORD, Mosquitto, mosquitto, needs_mosquitto
 from tests.support.softmax_learner import Softmax

@@ -13,7 +13,7 @@ import pytest
 from peer.joining.discovery import TTL, Discovery, Presence, seal
 from peer.network.mqtt.client import Login
 from peer.network.security.identity import IdentityKey, SignedPurpose
-from peer.network.wire.messages import PeerRecord, State, Status, Update
+from peer.network.wire.fields import PeerRecord, State, Status, Update
 
 
 @pytest.mark.parametrize(("port", "heard"), [(7801, 0), (7811, 1)])

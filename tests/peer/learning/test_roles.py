@@ -14,7 +14,7 @@ from peer.errors import StateError, UserError
 from peer.learning.build import make_learner, prepare
 from peer.learning.learner import digest, frozen_tensors, local_state, restore, tensors_of
 from peer.rounds import rules
-from peer.storage.run_directory import read_metrics
+from peer.storage.runs.rows import read_metrics
 from simulations.reports.gallery import model_cosines
 from simulations.running.run import changed
 from tests.support.bootstrapped import federate

@@ -16,7 +16,8 @@ from peer.metrics.rows import MetricRow, TopologyRow
 from peer.metrics.verdict import Verdict
 from peer.metrics.verdict_figures import PeerVerdict, count_verdicts, federation_verdict
 from peer.metrics.verdict_text import lines
-from peer.storage.run_directory import SUMMARY, RunWriter, read_json
+from peer.storage.run_directory import SUMMARY, read_json
+from peer.storage.runs.writer import RunWriter
 from peer.views import terminal
 from simulations.experiments.sites.findings import recommended
 from tests.support.site_runs import site_plan

@@ -17,25 +17,16 @@ from peer.errors import ProtocolError
 from peer.learning.learner import UNTESTED, Scores
 from peer.metrics.headline import headline_of, mean_reported, score_fields
 from peer.metrics.rows import MetricRow
+from peer.network.wire.coding import decode, encode, fitting
 from peer.network.wire.counters import Counters
-from peer.network.wire.messages import (
-    MAX_HEADER,
-    PeerRecord,
-    Pong,
-    Reached,
-    State,
-    Status,
-    Update,
-    decode,
-    encode,
-    fitting,
-)
+from peer.network.wire.fields import MAX_HEADER, PeerRecord, State, Status, Update
+from peer.network.wire.messages import Pong, Reached
 from peer.observing.federation_log import FederationLog
 from peer.rounds.assignment import ClusterAssignment
 from peer.runtime.health.prometheus import _scores
 from peer.runtime.health.vitals import Health
 from peer.storage.recorder import Recorder
-from peer.storage.run_directory import read_metrics
+from peer.storage.runs.rows import read_metrics
 from peer.views.terminal import FederationView, PeerView, round_line
 from peer.views.tracking.tracker import figures_of_round
 from peer.views.web import charts

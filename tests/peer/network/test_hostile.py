@@ -27,6 +27,8 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from peer.network.wire.coding import encode
+from peer.network.wire.fields import PeerRecord, Reason, State, Status, Update
 from peer.network.wire.messages import (
     Announce,
     Await,
@@ -36,24 +38,18 @@ from peer.network.wire.messages import (
     Members,
     Message,
     Model,
-    PeerRecord,
     Ping,
     PingRequest,
     Pong,
     Probe,
     Pull,
     Reached,
-    Reason,
     Refused,
     Reply,
     Request,
     Sketches,
-    State,
-    Status,
-    Update,
-    encode,
 )
-from peer.storage.run_directory import holds_rows, read_metrics, read_topology
+from peer.storage.runs.rows import holds_rows, read_metrics, read_topology
 from simulations.engine import children
 from tests.support.adversary import (
     GREETING,

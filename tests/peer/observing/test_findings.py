@@ -10,9 +10,10 @@ from peer.base.condition import Cause, Condition, HeldFit
 from peer.errors import RefusedError
 from peer.metrics.rows import MetricRow
 from peer.network.transport.router import Router
+from peer.network.wire.coding import decode, encode
 from peer.network.wire.conditions import ToldCondition, ToldFit, ToldNotice
 from peer.network.wire.devices import DeviceReport
-from peer.network.wire.messages import TellCondition, decode, encode
+from peer.network.wire.messages import TellCondition
 from peer.network.wire.stuck import stuck_causes
 from peer.observing.findings import WORDS
 from peer.observing.presence import Presence

@@ -13,20 +13,16 @@ import pytest
 from peer.errors import UserError
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.network.transport.transport import Transport
+from peer.network.wire.fields import Buffer, PeerRecord, State, Status, Update
 from peer.network.wire.messages import (
-    Buffer,
     Known,
     Members,
     Observe,
     Observed,
-    PeerRecord,
     Reply,
     Request,
     ShownPlan,
     ShowPlan,
-    State,
-    Status,
-    Update,
 )
 from peer.observing import federation_log
 from peer.observing.directories import Directories
@@ -34,7 +30,7 @@ from peer.observing.federation_log import FederationLog
 from peer.observing.members import FederationObserver
 from peer.observing.presence import Presence
 from peer.storage.journal import LONGEST, PART, Journal, read_lines
-from peer.storage.run_directory import RunWriter
+from peer.storage.runs.writer import RunWriter
 from peer.views.web import charts
 from tests.support.live_federation import small
 

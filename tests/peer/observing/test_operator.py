@@ -34,7 +34,7 @@ from peer.observing.members import FederationObserver
 from peer.observing.presence import Presence
 from peer.observing.stored import log_of
 from peer.plan import Plan
-from peer.storage.run_directory import RunWriter
+from peer.storage.runs.writer import RunWriter
 from peer.views.status_text import print_status
 from peer.views.terminal import round_line
 from peer.views.web import charts

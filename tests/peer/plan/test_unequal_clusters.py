@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from peer.errors import UserError
 from peer.plan import Plan
-from peer.storage.run_directory import read_metrics, read_topology
+from peer.storage.runs.rows import read_metrics, read_topology
 from simulations.reports.purity_theory import stage_one
 from simulations.running.maker import ComputeOptions, PopulationMaker
 from simulations.running.run import run_population

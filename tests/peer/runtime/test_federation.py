@@ -18,7 +18,7 @@ import psutil
 import pytest
 
 from peer.metrics.rows import MetricRow
-from peer.storage.run_directory import read_metrics
+from peer.storage.runs.rows import read_metrics
 from simulations.running.launcher import ManagedProcess, free_port
 from tests.support.live_federation import (
     NETWORK,

@@ -17,7 +17,7 @@ from peer.errors import StateError, UserError
 from peer.learning.build import prepare
 from peer.learning.learner import Learner, Vector
 from peer.metrics.rows import MetricRow
-from peer.storage.run_directory import read_metrics, read_topology
+from peer.storage.runs.rows import read_metrics, read_topology
 from simulations.populations.reference import ReferencePopulation
 from tests.support.hosted import run
 

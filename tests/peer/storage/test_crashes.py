@@ -37,14 +37,16 @@ from peer.base.files.formats import STATE
 from peer.errors import StateError, UserError
 from peer.learning.learner import Vector
 from peer.metrics.rows import MetricRow, TopologyRow
-from peer.network.wire.messages import PeerRecord
+from peer.network.wire.fields import PeerRecord
 from peer.plan import Plan
 from peer.rounds.assignment import ClusterAssignment
 from peer.rounds.live.gossip import Result
 from peer.runtime.node import Peer
 from peer.runtime.runner import run
 from peer.settings import PeerSettings
-from peer.storage.run_directory import RunWriter, read_json, read_metrics
+from peer.storage.run_directory import read_json
+from peer.storage.runs.rows import read_metrics
+from peer.storage.runs.writer import RunWriter
 from peer.storage.state import Checkpoint, Identity, StateDirectory, newest_checkpoint
 from tests.support.coordinated_federation import Target
 from tests.support.faults import copied, damage, damages, killed

@@ -11,19 +11,11 @@ import pytest
 from peer.errors import StateError, UserError
 from peer.metrics.rows import MetricRow, Seconds, TopologyRow
 from peer.plan import Plan
-from peer.storage.run_directory import (
-    METRICS,
-    RowReader,
-    RunWriter,
-    find_runs,
-    merge,
-    read_json,
-    read_metrics,
-    read_plan,
-    read_topology,
-    summarise,
-    write_summary,
-)
+from peer.storage.run_directory import METRICS, find_runs, read_json, read_plan
+from peer.storage.runs.merging import merge
+from peer.storage.runs.rows import RowReader, read_metrics, read_topology
+from peer.storage.runs.summary import summarise, write_summary
+from peer.storage.runs.writer import RunWriter
 
 PLAN = Plan.model_validate(
     {"n": 4, "rounds": 2, "seed": 7, "partition": {"kind": "rotation", "clusters": 2}}

@@ -14,7 +14,7 @@ import pytest
 from peer.base.files.atomic import write_atomically
 from peer.errors import StateError
 from peer.network.swarm.beliefs import LEAP, STRIDE
-from peer.network.wire.messages import PeerRecord
+from peer.network.wire.fields import PeerRecord
 from peer.storage.state import Checkpoint, StateDirectory, newest_checkpoint
 
 

@@ -19,8 +19,9 @@ from peer.metrics.groups import (
 )
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.metrics.verdict import Verdict
+from peer.network.wire.coding import decode, encode
 from peer.network.wire.conditions import ToldCondition, ToldFit
-from peer.network.wire.messages import TellCondition, decode, encode
+from peer.network.wire.messages import TellCondition
 from peer.observing.federation_log import FederationLog
 from peer.observing.presence import Presence
 from peer.views.web import charts, groups

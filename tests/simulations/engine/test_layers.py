@@ -15,8 +15,9 @@ from torch.utils._python_dispatch import TorchDispatchMode
 from peer.compute.architectures import cnn, lenet
 from peer.learning.learner import Entry, Manifest
 from simulations.engine import layers
-from simulations.engine.layers import Context, NotStackableError, Stack, compose, image_batch
+from simulations.engine.layers import Context, image_batch
 from simulations.engine.objective import Objective, losses
+from simulations.engine.stack import NotStackableError, Stack, compose
 
 C, B, CLASSES = 3, 4, 5
 IMAGE, VECTOR = (2, 8, 8), (7,)

@@ -9,7 +9,7 @@ import pytest
 
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.plan import Plan
-from peer.storage.run_directory import RunWriter
+from peer.storage.runs.writer import RunWriter
 from simulations.experiments.paper.separation import separation, separation_rows
 
 

@@ -19,7 +19,7 @@ from peer.errors import UserError
 from peer.matching.similarity import GradientEvidence
 from peer.plan import Plan
 from peer.rounds.program import Publish, Train
-from peer.storage.run_directory import final_rows, read_metrics
+from peer.storage.runs.rows import final_rows, read_metrics
 from simulations.engine.pool import Engine
 from simulations.populations.attacks import (
     Backdoor,

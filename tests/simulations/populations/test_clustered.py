@@ -14,7 +14,7 @@ from bootstrap.methods.exchanges import drive
 from bootstrap.methods.tree_store import TREE, TreeStore
 from peer.learning.learner import Entry, Manifest, Scores, Vector
 from peer.plan import Plan
-from peer.storage.run_directory import read_metrics
+from peer.storage.runs.rows import read_metrics
 from simulations.engine.pool import Engine
 from simulations.populations.attacks import Models
 from simulations.populations.central import CentralPopulation, EngineClients, LearnerClients

@@ -17,7 +17,7 @@ from peer.learning.training.sklearn_learner import EstimatorLearner
 from peer.metrics.rows import WENT_BACK, MetricRow, is_untrained
 from peer.plan import Plan, TrainingPlan
 from peer.rounds.rules import has_diverged, train
-from peer.storage.run_directory import read_metrics, read_topology
+from peer.storage.runs.rows import read_metrics, read_topology
 from peer.storage.state import Checkpoint, StateDirectory, newest_checkpoint
 from simulations.populations.central import CentralPopulation, LearnerClients
 from simulations.populations.lockstep import Row

@@ -14,7 +14,7 @@ from typer.testing import CliRunner
 from panmesh import load_model, run, simulate_sites, simulate_topology
 from peer.cli.main import app
 from peer.learning.training.torch_learner import TorchLearner
-from peer.storage.run_directory import read_metrics
+from peer.storage.runs.rows import read_metrics
 from simulations.engine.children import environment
 from simulations.experiments.sites import jobs
 from simulations.experiments.sites.python import call

@@ -13,7 +13,7 @@ from peer.errors import UserError
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.plan import Plan
 from peer.plan.methods import METHODS
-from peer.storage.run_directory import RunWriter
+from peer.storage.runs.writer import RunWriter
 from simulations.reports.collection import ANY, read_collection, setting_name, short_key
 from simulations.reports.curves import Curve, band, over_rounds, over_time
 from simulations.reports.latex import Column, Sheet, Value, escape, latex

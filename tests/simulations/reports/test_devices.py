@@ -8,7 +8,9 @@ import pytest
 
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.plan import Plan
-from peer.storage.run_directory import RunWriter, read_metrics, read_plan, read_topology
+from peer.storage.run_directory import read_plan
+from peer.storage.runs.rows import read_metrics, read_topology
+from peer.storage.runs.writer import RunWriter
 from simulations.reports import report
 from simulations.reports.devices import as_run
 from simulations.reports.figures.single_run import accuracy_figure, cost_figure

@@ -19,7 +19,10 @@ from peer.errors import UserError
 from peer.metrics.formatting import CLUSTER_COLOURS
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.plan import Plan
-from peer.storage.run_directory import RunWriter, read_metrics, read_plan, read_topology, summarise
+from peer.storage.run_directory import read_plan
+from peer.storage.runs.rows import read_metrics, read_topology
+from peer.storage.runs.summary import summarise
+from peer.storage.runs.writer import RunWriter
 from simulations.reports.figures.bags import topology_figure
 from simulations.reports.figures.single_run import (
     accuracy_figure,

@@ -13,7 +13,8 @@ from peer.metrics.group_text import MAY_BE_CHANCE
 from peer.metrics.headline import headline_of
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.plan.methods import METHODS
-from peer.storage.run_directory import SUMMARY, RunWriter, write_json
+from peer.storage.run_directory import SUMMARY, write_json
+from peer.storage.runs.writer import RunWriter
 from simulations.experiments.attack_matrix import misses
 from simulations.reports.collection import read_collection
 from simulations.reports.figures.style import method_colour

@@ -7,7 +7,8 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from peer.storage.run_directory import SUMMARY, read_json, read_metrics, read_topology
+from peer.storage.run_directory import SUMMARY, read_json
+from peer.storage.runs.rows import read_metrics, read_topology
 from peer.views.web.intervals import LISTED
 from simulations.cli import runs
 from simulations.cli.main import app

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 from peer.plan import Plan
-from peer.storage.run_directory import summarise
+from peer.storage.runs.summary import summarise
 from simulations.running.earlier_studies import with_earlier_inputs
 
 

@@ -11,7 +11,7 @@ from typer.testing import CliRunner
 from peer import run
 from peer.errors import FederationError, UserError
 from peer.plan import Plan
-from peer.storage.run_directory import read_metrics, read_topology
+from peer.storage.runs.rows import read_metrics, read_topology
 from simulations.cli.main import app
 from simulations.experiments.compare import usual_methods
 from simulations.reports.report import write_report

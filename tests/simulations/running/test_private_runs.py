@@ -11,7 +11,8 @@ from torch import nn
 
 from peer import run
 from peer.plan import Plan
-from peer.storage.run_directory import SUMMARY, read_json, read_metrics
+from peer.storage.run_directory import SUMMARY, read_json
+from peer.storage.runs.rows import read_metrics
 from simulations.engine.pool import Engine
 from simulations.populations.reference import ReferencePopulation
 from simulations.populations.stacked import StackedPopulation

@@ -12,7 +12,8 @@ from rich.console import Console
 from typer.testing import CliRunner
 
 from peer.base import progress
-from peer.storage.run_directory import RunWriter, read_metrics
+from peer.storage.runs.rows import read_metrics
+from peer.storage.runs.writer import RunWriter
 from simulations.cli.main import app
 from simulations.running import jobs
 from simulations.running.jobs import on_ctrl_c

@@ -19,7 +19,8 @@ import tomli_w
 from bootstrap.methods.tree_store import INDEX, TREE, read_index
 from peer.errors import UserError
 from peer.plan import Plan
-from peer.storage.run_directory import read_metrics, read_plan, read_topology
+from peer.storage.run_directory import read_plan
+from peer.storage.runs.rows import read_metrics, read_topology
 from simulations.experiments.demo import demo_plan
 from simulations.reports.figures.cfl_splits import attempts_of
 from simulations.reports.report import write_report

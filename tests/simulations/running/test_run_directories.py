@@ -14,14 +14,9 @@ from typer.testing import CliRunner
 from peer import run
 from peer.errors import UserError
 from peer.plan import Plan
-from peer.storage.run_directory import (
-    MODELS,
-    SUMMARY,
-    RunWriter,
-    read_metrics,
-    read_plan,
-    read_topology,
-)
+from peer.storage.run_directory import MODELS, SUMMARY, read_plan
+from peer.storage.runs.rows import read_metrics, read_topology
+from peer.storage.runs.writer import RunWriter
 from simulations.cli.main import app
 from simulations.experiments import demo
 from simulations.experiments.attack_matrix import Matrix, run_matrix

@@ -17,7 +17,8 @@ from rich.console import Console
 
 from peer.errors import UserError
 from peer.plan import Plan
-from peer.storage.run_directory import SUMMARY, final_rows, read_json, read_metrics
+from peer.storage.run_directory import SUMMARY, read_json
+from peer.storage.runs.rows import final_rows, read_metrics
 from simulations.experiments.compare import compare
 from simulations.experiments.grid import combinations, parse_grid, parse_seeds, parse_single
 from simulations.reports.figures.studies import study_figure

@@ -15,7 +15,9 @@ from peer.export.model import predict_file
 from peer.learning.build import prepare
 from peer.plan import Plan
 from peer.runtime.start.plan_check import check_plan
-from peer.storage.run_directory import perplexity, read_metrics, read_plan, read_topology
+from peer.storage.run_directory import read_plan
+from peer.storage.runs.rows import read_metrics, read_topology
+from peer.storage.runs.summary import perplexity
 from simulations.engine.pool import Engine
 from simulations.reports.gallery import pictures_of_run
 from simulations.reports.tables import study_table

@@ -11,7 +11,7 @@ import pytest
 from typer.testing import CliRunner
 
 from peer.errors import UserError
-from peer.storage.run_directory import read_metrics, read_topology
+from peer.storage.runs.rows import read_metrics, read_topology
 from simulations.cli.main import app
 from simulations.engine.pool import Engine
 from simulations.experiments.grid import parse_grid

@@ -1,1 +1,1 @@
-"""The parts of `peer.tables.common.live.service`: holding, spreading and fitting the common models."""
+"""How a live peer holds, spreads and fits the common models."""

@@ -28,7 +28,8 @@ from peer.masking.live.means import LiveMeans
 from peer.masking.session import LIST, OFFER, Post
 from peer.metrics.formatting import peer_names
 from peer.network.security.limits import TokenBucket
-from peer.network.wire.messages import Collect, Reason, Response
+from peer.network.wire.fields import Reason
+from peer.network.wire.messages import Collect, Response
 from peer.plan.tables.common import LEAST_MEMBERS
 from peer.rounds.addends import Mean, Part
 from peer.rounds.live.context import LOOK, PeerContext

@@ -19,7 +19,8 @@ from safetensors import SafetensorError
 from peer.base.files.tensor_file import tensor_file
 from peer.errors import ProtocolError, RefusedError, UnreachableError
 from peer.network.security.offences import Offence
-from peer.network.wire.messages import Collect, PeerRecord, Reason
+from peer.network.wire.fields import PeerRecord, Reason
+from peer.network.wire.messages import Collect
 from peer.rounds.live.context import PeerContext
 from peer.tables.common.common import LARGEST, Common
 from peer.tables.common.editions import Edition

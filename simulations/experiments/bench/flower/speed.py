@@ -15,7 +15,8 @@ from safetensors.numpy import load_file
 from peer.errors import FederationError, UserError, install
 from peer.learning.flower.running import import_flower
 from peer.learning.learner import LocalState
-from peer.storage.run_directory import MODELS, read_metrics
+from peer.storage.run_directory import MODELS
+from peer.storage.runs.rows import read_metrics
 from simulations.engine import children
 from simulations.experiments.bench.harness import Row, announce, markdown_table
 

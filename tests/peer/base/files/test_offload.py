@@ -11,7 +11,7 @@ import pytest
 
 from peer.base.files import offload as module
 from peer.base.files.offload import Offloaded, offload
-from peer.network.wire.messages import CHUNK
+from peer.network.wire.fields import CHUNK
 
 VALUES = np.arange(2 * CHUNK // 4 + 3, dtype=np.float32)
 

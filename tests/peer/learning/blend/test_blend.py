@@ -20,7 +20,7 @@ from peer.learning.build import make_learner, rebuild
 from peer.learning.learner import local_state
 from peer.learning.training.schedule import epoch_orders, validation
 from peer.runtime.start.plan_check import check_own_learner, check_plan
-from peer.storage.run_directory import read_metrics
+from peer.storage.runs.rows import read_metrics
 from simulations.running.run import changed
 from tests.peer.learning.blend.made_up import rows
 from tests.support.bootstrapped import federate

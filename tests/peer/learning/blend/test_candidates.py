@@ -16,9 +16,10 @@ from peer.learning.blend.summary import UNNAMED, pool, summarise
 from peer.metrics.verdict import Verdict
 from peer.metrics.verdict_figures import PeerVerdict
 from peer.metrics.verdict_text import details
-from peer.network.wire.messages import Assignment, Consult, Summary, decode, encode
+from peer.network.wire.coding import decode, encode
+from peer.network.wire.messages import Assignment, Consult, Summary
 from peer.rounds.summary_messages import from_wire, marked_wait, to_wire
-from peer.storage.run_directory import read_metrics
+from peer.storage.runs.rows import read_metrics
 from tests.peer.learning.blend.seventh import SQUARES
 from tests.support.bootstrapped import federate, power_cut
 

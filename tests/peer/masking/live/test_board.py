@@ -7,7 +7,7 @@ import pytest
 
 from peer.masking.live.board import Board
 from peer.masking.session import Post, Read
-from peer.network.wire.messages import State
+from peer.network.wire.fields import State
 from peer.plan import Plan
 from tests.support.simulator.seams import simulated
 

@@ -17,7 +17,7 @@ from peer.learning.training.budget import SharedBudget
 from peer.masking.live.board import Board
 from peer.masking.masks import Masks
 from peer.metrics.verdict_figures import federation_verdict
-from peer.storage.run_directory import read_metrics
+from peer.storage.runs.rows import read_metrics
 from peer.storage.state import LEDGER, StateDirectory
 from simulations.running.maker import ComputeOptions, PopulationMaker
 from simulations.running.run import changed, run_population

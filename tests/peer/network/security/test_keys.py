@@ -18,7 +18,8 @@ from peer.plan import Plan
 from peer.runtime.node import Peer
 from peer.runtime.runner import host
 from peer.settings import PeerSettings
-from peer.storage.run_directory import read_metrics, replica_states
+from peer.storage.run_directory import replica_states
+from peer.storage.runs.rows import read_metrics
 from peer.storage.state import newest_checkpoint
 from simulations.running.launcher import ManagedProcess
 from tests.support.live_federation import Start, command, finished, log, small, wait_for

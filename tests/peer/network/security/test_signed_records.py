@@ -11,16 +11,9 @@ from peer.network.security.identity import IdentityKey
 from peer.network.security.membership_file import Card, Credentials, MembershipFile, found, rewrite
 from peer.network.swarm.member import Change
 from peer.network.swarm.membership import Membership
-from peer.network.wire.messages import (
-    PeerRecord,
-    Ping,
-    State,
-    Status,
-    Update,
-    decode,
-    encode,
-    fitting,
-)
+from peer.network.wire.coding import decode, encode, fitting
+from peer.network.wire.fields import PeerRecord, State, Status, Update
+from peer.network.wire.messages import Ping
 from peer.plan import NetworkPlan
 
 

@@ -22,20 +22,10 @@ from peer.network.swarm.reputation import Reputation
 from peer.network.transport import server as module
 from peer.network.transport.transport import Transport
 from peer.network.wire.address import dial_address, key_of
+from peer.network.wire.coding import encode
 from peer.network.wire.counters import Counters, Fault
-from peer.network.wire.messages import (
-    CHUNK,
-    Buffer,
-    Model,
-    PeerRecord,
-    Ping,
-    Pong,
-    Pull,
-    Reason,
-    Reply,
-    Request,
-    encode,
-)
+from peer.network.wire.fields import CHUNK, Buffer, PeerRecord, Reason
+from peer.network.wire.messages import Model, Ping, Pong, Pull, Reply, Request
 
 PATIENCE = 20.0
 SHORT = 1.0

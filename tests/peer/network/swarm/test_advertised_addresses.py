@@ -14,7 +14,7 @@ from bootstrap.server import BootstrapNode
 from peer.plan import Plan
 from peer.runtime.node import Peer
 from peer.settings import PeerSettings
-from peer.storage.run_directory import read_metrics, read_topology
+from peer.storage.runs.rows import read_metrics, read_topology
 from simulations.running.launcher import free_port
 
 pytestmark = pytest.mark.simulated

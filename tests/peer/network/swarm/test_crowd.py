@@ -11,7 +11,7 @@ from peer.network.swarm.member import Change
 from peer.network.swarm.member_log import LINES, PERIOD, MemberLog
 from peer.network.swarm.membership import STARVATION
 from peer.network.swarm.rings import FEW, RINGS, beside
-from peer.network.wire.messages import State
+from peer.network.wire.fields import State
 from tests.peer.network.swarm.test_membership import TICK, membership, record, ticks, told, update
 
 

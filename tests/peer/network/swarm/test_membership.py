@@ -15,7 +15,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 from peer.network.swarm.beliefs import FORGET_AFTER, LEAP, MAX_INCARNATION, RETRANSMISSIONS
 from peer.network.swarm.member import Change
 from peer.network.swarm.membership import Membership
-from peer.network.wire.messages import PeerRecord, Reason, State, Status, Update
+from peer.network.wire.fields import PeerRecord, Reason, State, Status, Update
 from peer.plan import NetworkPlan
 
 NETWORK = NetworkPlan(probe_interval=1.0, probe_timeout=0.5, suspicion=4.0)

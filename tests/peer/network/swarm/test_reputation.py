@@ -10,7 +10,7 @@ from peer.network.security.offences import HALF_LIFE, Offence
 from peer.network.swarm.reputation import Reputation
 from peer.network.transport.transport import Transport
 from peer.network.wire.counters import Fault
-from peer.network.wire.messages import PeerRecord
+from peer.network.wire.fields import PeerRecord
 
 LIMIT = 100.0
 PEER = PeerRecord(

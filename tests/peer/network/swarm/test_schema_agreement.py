@@ -18,7 +18,7 @@ from peer.network.swarm import mismatches
 from peer.plan import Plan
 from peer.runtime.node import Peer
 from peer.settings import PeerSettings
-from peer.storage.run_directory import read_metrics
+from peer.storage.runs.rows import read_metrics
 from simulations.running.launcher import free_port
 from tests.support.mosquitto import PASSWORD, mosquitto, needs_mosquitto
 

@@ -23,22 +23,17 @@ from peer.network.swarm.detector import _Contact
 from peer.network.swarm.swarm import Swarm
 from peer.network.transport.transport import Transport
 from peer.network.wire.address import Answer, place
+from peer.network.wire.fields import Buffer, PeerRecord, Reason, State, Status, Update
 from peer.network.wire.messages import (
     Await,
-    Buffer,
     Known,
     Leave,
     Members,
-    PeerRecord,
     Ping,
     PingRequest,
     Pong,
-    Reason,
     Reply,
     Request,
-    State,
-    Status,
-    Update,
 )
 from peer.plan import NetworkPlan, Plan
 from simulations.running.launcher import free_port

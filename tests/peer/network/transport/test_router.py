@@ -8,13 +8,13 @@ from peer.errors import RefusedError
 from peer.network.transport.router import Router, refuse_for_now
 from peer.network.transport.transport import Transport
 from peer.network.wire import messages
+from peer.network.wire.fields import Reason
 from peer.network.wire.messages import (
     KINDS,
     Done,
     Enrol,
     Known,
     Members,
-    Reason,
     Reply,
     Request,
     ShownPlan,

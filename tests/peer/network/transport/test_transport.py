@@ -29,22 +29,18 @@ from peer.network.transport import server as answering_side
 from peer.network.transport.channel import Channel
 from peer.network.transport.router import Handler
 from peer.network.transport.transport import Transport
+from peer.network.wire.coding import encode, split
+from peer.network.wire.fields import CHUNK, Buffer, Reason, Status
 from peer.network.wire.messages import (
-    CHUNK,
     Await,
-    Buffer,
     Members,
     Model,
     Ping,
     Pong,
     Pull,
     Reached,
-    Reason,
     Reply,
     Request,
-    Status,
-    encode,
-    split,
 )
 from peer.network.wire.vectors import decode_vector, encode_vector
 from simulations.running.launcher import free_port

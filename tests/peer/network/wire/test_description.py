@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from peer.data.dataset.schema import Schema
 from peer.errors import ProtocolError
 from peer.network.wire.description import describe, open_description, parting
-from peer.network.wire.messages import MAX_DESCRIPTION
+from peer.network.wire.fields import MAX_DESCRIPTION
 
 TABLE = Schema(shape=(2,), classes=2, class_names=("one", "two"), features=("a", "é"))
 VOCABULARY = Schema(

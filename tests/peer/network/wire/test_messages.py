@@ -10,10 +10,20 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from peer.errors import ProtocolError
-from peer.network.wire.messages import (
+from peer.network.wire.coding import decode, encode, fitting
+from peer.network.wire.fields import (
     MAX_DESCRIPTION,
     MAX_HEADER,
     MAX_UPDATES,
+    PeerRecord,
+    Reason,
+    State,
+    Status,
+    Task,
+    Update,
+    Work,
+)
+from peer.network.wire.messages import (
     Assignment,
     Await,
     Describe,
@@ -25,21 +35,11 @@ from peer.network.wire.messages import (
     Message,
     Model,
     Parcel,
-    PeerRecord,
     Ping,
     Pong,
     Pull,
-    Reason,
     Refused,
     Report,
-    State,
-    Status,
-    Task,
-    Update,
-    Work,
-    decode,
-    encode,
-    fitting,
 )
 
 RECORD = PeerRecord(

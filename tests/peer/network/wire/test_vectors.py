@@ -10,7 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from peer.errors import ProtocolError
-from peer.network.wire.messages import CHUNK, split
+from peer.network.wire.coding import split
+from peer.network.wire.fields import CHUNK
 from peer.network.wire.vectors import (
     BLOCK,
     INLINE,

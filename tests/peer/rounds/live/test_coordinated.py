@@ -22,11 +22,12 @@ from peer.errors import RefusedError, StateError, UserError
 from peer.learning.learner import Vector
 from peer.network.security.limits import Allowance
 from peer.network.transport.transport import Transport
-from peer.network.wire.messages import Buffer, Fetch, Reply, Request
+from peer.network.wire.fields import Buffer
+from peer.network.wire.messages import Fetch, Reply, Request
 from peer.plan import Plan
 from peer.rounds.live.gossip import Result
 from peer.rounds.permutation import Permutation
-from peer.storage.run_directory import read_metrics, read_topology
+from peer.storage.runs.rows import read_metrics, read_topology
 from peer.storage.state import Checkpoint, StateDirectory
 from simulations.populations.central import CentralPopulation
 from tests.support.coordinated_federation import (

@@ -17,7 +17,7 @@ from peer.metrics.rows import MetricRow, TopologyRow
 from peer.plan import Plan
 from peer.plan.tables.protection import UNDEFENDED
 from peer.runtime.node import LearnerFactory
-from peer.storage.run_directory import read_metrics, read_topology
+from peer.storage.runs.rows import read_metrics, read_topology
 from simulations.populations.central import CentralPopulation
 from simulations.reports.report import write_report
 from simulations.scenarios.spec.scenario import Scenario

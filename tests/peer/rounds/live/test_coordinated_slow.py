@@ -12,7 +12,8 @@ from sklearn.metrics import adjusted_rand_score
 
 from bootstrap.methods.tree_store import INDEX, TREE, TreeRecord, read_index
 from peer.plan import Plan
-from peer.storage.run_directory import find_runs, read_metrics, replica_states
+from peer.storage.run_directory import find_runs, replica_states
+from peer.storage.runs.rows import read_metrics
 from peer.storage.state import newest_checkpoint
 from simulations.populations.central import CentralPopulation, LearnerClients
 from simulations.populations.reference import make_learners

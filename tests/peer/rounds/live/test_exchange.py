@@ -17,19 +17,8 @@ from peer.network.security.limits import Allowance
 from peer.network.security.offences import Offence
 from peer.network.swarm.swarm import Swarm
 from peer.network.transport.transport import Transport
-from peer.network.wire.messages import (
-    Entries,
-    Lookup,
-    Model,
-    PeerRecord,
-    Reached,
-    Reason,
-    Reply,
-    Sketches,
-    State,
-    Status,
-    Update,
-)
+from peer.network.wire.fields import PeerRecord, Reason, State, Status, Update
+from peer.network.wire.messages import Entries, Lookup, Model, Reached, Reply, Sketches
 from peer.network.wire.vectors import encode_vector
 from peer.plan import Plan
 from peer.rounds.directory import Entry

@@ -17,7 +17,7 @@ import pytest
 from peer.errors import UserError, install
 from peer.metrics.rows import MetricRow
 from peer.network.wire.address import HostPort
-from peer.network.wire.messages import Status
+from peer.network.wire.fields import Status
 from peer.plan import Plan
 from peer.runtime.health.vitals import Health
 from peer.runtime.node import Peer

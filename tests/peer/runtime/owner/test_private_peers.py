@@ -12,7 +12,8 @@ from peer.errors import StateError, UserError
 from peer.learning.training.budget import Budget
 from peer.plan import Plan
 from peer.runtime.start.plan_check import check_plan
-from peer.storage.run_directory import SUMMARY, read_json, read_metrics
+from peer.storage.run_directory import SUMMARY, read_json
+from peer.storage.runs.rows import read_metrics
 from peer.storage.state import LEDGER, StateDirectory
 from simulations.populations.reference import ReferencePopulation
 from tests.support.coordinated_federation import Target

@@ -18,9 +18,11 @@ from peer.metrics.rows import MetricRow
 from peer.network.swarm import rendezvous
 from peer.network.transport.transport import Transport
 from peer.network.wire.messages import Announce, Leave
-from peer.storage import recorder, run_directory
+from peer.storage import recorder
 from peer.storage.checkpoint import newest_checkpoint
-from peer.storage.run_directory import RowReader, read_metrics, read_plan, read_topology
+from peer.storage.run_directory import read_plan
+from peer.storage.runs import merging, writer
+from peer.storage.runs.rows import RowReader, read_metrics, read_topology
 from peer.storage.start import Start
 from peer.storage.state import StateDirectory
 from simulations.running.launcher import free_port
@@ -88,7 +90,7 @@ def test_rolling_rounds_give_the_same_bits_after_a_power_cut(tmp_path, sites, t)
 
 @pytest.mark.system
 def test_the_rows_of_a_long_run_stay_few(tmp_path, sites, monkeypatch):
-    monkeypatch.setattr(run_directory, "KEPT_ROUNDS", 10)
+    monkeypatch.setattr(writer, "KEPT_ROUNDS", 10)
     monkeypatch.setattr(recorder, "KEPT_ROUNDS", 10)
     state, followed, counts = tmp_path / "s" / "replica-0", set(), []
     reader = RowReader(state / "metrics.jsonl", MetricRow)
@@ -103,7 +105,7 @@ def test_the_rows_of_a_long_run_stay_few(tmp_path, sites, monkeypatch):
     assert (followed, reader.damaged) == (set(range(1, 61)), 0)
     assert max(counts) <= 2 * 10 + 2
     assert read_metrics(state)[0].t == 4  # the verdict before the last cut
-    merged = run_directory.merge([state], tmp_path / "merged")
+    merged = merging.merge([state], tmp_path / "merged")
     assert (len(read_metrics(tmp_path / "merged")), merged["peers"]) == (
         len(read_metrics(state)),
         1,

@@ -18,7 +18,7 @@ import pytest
 
 from peer.errors import UserError, install
 from peer.metrics.rows import MetricRow, Seconds, TopologyRow
-from peer.storage.run_directory import RunWriter
+from peer.storage.runs.writer import RunWriter
 from peer.views.tracking import tracker as tracker_module
 from peer.views.tracking.exports import track_run, write_table
 from peer.views.tracking.targets import Target

@@ -21,7 +21,7 @@ import pytest
 
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.plan import Plan
-from peer.storage.run_directory import RunWriter
+from peer.storage.runs.writer import RunWriter
 from simulations.running.launcher import free_port
 from tests.support.live_federation import Start, finished, identity, small, wait_for
 from tests.support.site_runs import NAMES, site_plan

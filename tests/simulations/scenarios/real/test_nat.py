@@ -14,7 +14,7 @@ from panmesh import run
 from peer.errors import UserError
 from peer.network.reach.board import Routes
 from peer.storage.admission import Admission
-from peer.storage.run_directory import read_metrics, read_topology
+from peer.storage.runs.rows import read_metrics, read_topology
 from simulations.scenarios.real.namespaces import Namespaces
 from simulations.scenarios.run_scenario import Isolation, run_real, run_scenario
 from simulations.scenarios.spec.scenario import Scenario

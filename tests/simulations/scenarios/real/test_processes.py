@@ -13,7 +13,7 @@ from typer.testing import CliRunner
 
 from peer.errors import UserError
 from peer.metrics.rows import MetricRow, TopologyRow
-from peer.storage.run_directory import read_metrics, read_topology
+from peer.storage.runs.rows import read_metrics, read_topology
 from simulations.cli.main import app
 from simulations.running.launcher import ProcessInputs
 from simulations.running.maker import ComputeOptions

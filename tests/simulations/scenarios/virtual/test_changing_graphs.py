@@ -11,7 +11,7 @@ import pytest
 from peer.errors import UserError
 from peer.metrics.headline import ACCURACY
 from peer.network.swarm.membership import detection_seconds
-from peer.storage.run_directory import summarise
+from peer.storage.runs.summary import summarise
 from simulations.reports.curves import over_rounds, stretches
 from simulations.reports.figures.single_run import accuracy_figure
 from simulations.scenarios.real.processes import check_real

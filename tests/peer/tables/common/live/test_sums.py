@@ -10,7 +10,7 @@ from safetensors.numpy import load_file
 
 from peer import load_model
 from peer.learning.blend.candidates import FROM_SUMS
-from peer.storage.run_directory import read_metrics
+from peer.storage.runs.rows import read_metrics
 from simulations.running.maker import ComputeOptions, PopulationMaker
 from simulations.running.run import run_population
 from tests.support.bootstrapped import federate, power_cut
