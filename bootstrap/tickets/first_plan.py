@@ -245,9 +245,9 @@ def example_of(
     rows and categories count, because they are no secret. Without `has_columns`, as for a
     pretrained model, it has only the classes or the label's range. Raises UserError."""
     from peer.cli.table_options import table_spec
+    from peer.data.dataset.dialect import Dialect
     from peer.data.encoding.summary import merge
     from peer.data.loading.loading import read_data
-    from peer.tables.files.table import Dialect
     from peer.tables.loading.table_data import TableData
     from peer.tables.sources.labels import infer_task
 
@@ -285,7 +285,7 @@ def _task_lines(wishes: Wishes, card: ModelCard | None) -> str:
 
 def check_labels(roles: TablePlan, card: ModelCard) -> None:
     """Raise UserError for a label, or positive classes, that the model to start from has not."""
-    from peer.tables.sources.labels import positives
+    from peer.data.dataset.labels import positives
 
     wanted, learned = ({*map(name_key, own.labels)} for own in (roles, card))
     if wanted and learned and wanted != learned:

@@ -11,6 +11,7 @@ import tomli_w
 
 from peer.base.names import printable, shown
 from peer.data.dataset.dataset import Array
+from peer.data.encoding.layout import UNSEEN, width_of
 from peer.data.encoding.summary import CLIP, LEAST_ROWS, ColumnSummary, Moments, merge
 from peer.data.encoding.votes import Logs
 from peer.data.loading.advice import why_left_out
@@ -23,7 +24,7 @@ from peer.plan.catalog import OWN
 from peer.plan.tables.data import ColumnEncoding, Encoding, Scale, TablePlan
 from peer.storage.generations import directory_in_use
 from peer.storage.state import stored_card
-from peer.tables.encoding.inputs import UNSEEN, cells_of, width_of
+from peer.tables.encoding.inputs import cells_of
 from peer.tables.loading.table_data import TableData
 from peer.tables.sources.labels import infer_task
 from peer.tables.sources.tables import column_of

@@ -25,7 +25,7 @@ from peer.text.terminal import print
 from peer.wording import Option, for_command
 
 if TYPE_CHECKING:
-    from peer.tables.files.table import Dialect
+    from peer.data.dataset.dialect import Dialect
 
 _FILE = "How the file is written; detected if not given"
 _COMMA = re.compile(r"(?<!\\),")
@@ -147,9 +147,9 @@ def table_spec(
 ) -> str:
     """Return the spec of some files. Columns that `roles` list must then be there."""
     from peer.base.names import name_key
-    from peer.data.sources.spec import encoded
-    from peer.tables.files.rules import FORMS, rules_of, with_rules
-    from peer.tables.sources.roles import SPLITTING, named_by
+    from peer.data.dataset.dialect import FORMS
+    from peer.data.sources.spec import SPLITTING, encoded, named_by
+    from peer.tables.files.rules import rules_of, with_rules
 
     written = vars(with_rules(dialect, rules_of(dialect))).items()
     options = {key: own if key in FORMS else encoded(own) for key, own in written if own}
@@ -174,7 +174,8 @@ def images_spec(folders: Sequence[Path]) -> str:
 
 def _as_flag(named: Option) -> str:
     """Return an option of a spec as a flag, and its rules as flags that a shell takes."""
-    from peer.tables.files.rules import FORMS, NONE_STORED, parsed
+    from peer.data.dataset.dialect import FORMS
+    from peer.tables.files.rules import NONE_STORED, parsed
 
     if named.value is None or named.command.startswith("--"):
         return named.command

@@ -16,7 +16,10 @@ from peer.base.logs import warn_once
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.classes import ClassPlan
 from peer.data.dataset.dataset import Array, Dataset
+from peer.data.dataset.dialect import DIALECT, FORMS
+from peer.data.dataset.labels import Classes
 from peer.data.dataset.splits import hashes, keep_sides
+from peer.data.encoding.column import Column
 from peer.data.loading.loading import read_data
 from peer.data.sources.registry import parse_spec
 from peer.errors import UserError
@@ -29,12 +32,11 @@ from peer.storage.run_directory import read_plan
 from peer.storage.state import SIDES, stored_sides
 from peer.tables.export.columns import site_columns, table_columns
 from peer.tables.export.estimator import class_labels
-from peer.tables.files.rules import FORMS, rules_of
-from peer.tables.files.table import Column, Table
+from peer.tables.files.rules import rules_of
+from peer.tables.files.table import Table
 from peer.tables.loading.table_data import TableData
-from peer.tables.sources.labels import Classes
 from peer.tables.sources.sites import Site
-from peer.tables.sources.tables import DIALECT, Tables, categorical, joined, read_tables
+from peer.tables.sources.tables import Tables, categorical, joined, read_tables
 from peer.wording import flag
 
 

@@ -28,6 +28,7 @@ from peer.base.sources import is_object
 from peer.base.user_code import BARE, HELD, check_importable, user_code_errors
 from peer.compute.surroundings import plain_torch
 from peer.data.dataset.card import ModelCard, card_text, read_card
+from peer.data.dataset.dialect import FORMS, Dialect
 from peer.data.dataset.lazy_rows import makes_batches
 from peer.data.pretrained.base import Base, predicted_tokens
 from peer.errors import PanmeshWarning, UserError
@@ -73,8 +74,6 @@ from peer.storage.made_alone import MARK
 from peer.storage.run_directory import replica_states
 from peer.storage.state import MODEL_CARD
 from peer.tables.export.columns import cell_columns, named_rows, warn_of_order
-from peer.tables.files.rules import FORMS
-from peer.tables.files.table import Dialect
 from peer.wording import either, flag
 
 if TYPE_CHECKING:

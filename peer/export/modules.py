@@ -11,6 +11,8 @@ import torch
 from torch import Tensor, nn
 
 from peer.data.dataset.calling import Calling
+from peer.data.encoding.layout import Layout
+from peer.data.encoding.own import OwnEncoding
 from peer.data.sources.own_module.batches import logits_of, mapped
 from peer.data.sources.own_module.label_unit import scale_of, take_in_scale
 from peer.learning.blend.blend import LEAST_PROBABLE, Blend, encoding_of
@@ -24,8 +26,6 @@ from peer.learning.modules.untouched import copied
 from peer.learning.training.prior import PRIOR
 from peer.learning.training.torch_learner import TorchLearner
 from peer.plan.tables.data import Encoding, Scale
-from peer.tables.encoding.inputs import Layout
-from peer.tables.encoding.own import OwnEncoding
 from peer.tables.models.logarithm import LINK, Exponential
 
 

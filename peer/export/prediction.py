@@ -17,11 +17,13 @@ from peer.base.files.user_files import user_path
 from peer.base.logs import warn_once
 from peer.base.names import name_key, natural, printable, shown
 from peer.data.dataset.card import ModelCard
-from peer.data.dataset.cells import clean
 from peer.data.dataset.dataset import Array
+from peer.data.dataset.dialect import Dialect
 from peer.data.dataset.fields import packed_batch
 from peer.data.dataset.partition import to_inputs
 from peer.data.dataset.schema import Schema
+from peer.data.encoding.cells import clean
+from peer.data.encoding.layout import Matrix, cell_type
 from peer.data.pretrained.base import Base
 from peer.data.pretrained.items import ArrayImages, Items
 from peer.data.sources import version_1
@@ -31,20 +33,13 @@ from peer.errors import UserError
 from peer.plan.catalog import LANGUAGE_MODEL
 from peer.plan.tables.data import Encoding
 from peer.tables.checks.check import check_cells, check_names
-from peer.tables.encoding.inputs import (
-    Matrix,
-    as_they_are,
-    cell_type,
-    cells_of,
-    check_complete,
-    inputs_of,
-)
+from peer.tables.encoding.inputs import as_they_are, cells_of, check_complete, inputs_of
 from peer.tables.export.columns import table_columns
 from peer.tables.export.rows import check_answers, columns_of_rows, decoded, warn_of_empty_rows
 from peer.tables.export.stored_rules import notes_on
 from peer.tables.files.reading import from_frame, is_frame, is_table, read_prose, read_table
 from peer.tables.files.rules import rules_of, with_rules
-from peer.tables.files.table import Dialect, Table
+from peer.tables.files.table import Table
 from peer.tables.loading.item_data import texts_of
 from peer.tables.sources.mending import check_sites
 from peer.tables.sources.tables import categorical, quantities, yes_or_no

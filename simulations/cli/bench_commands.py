@@ -300,7 +300,7 @@ def _bench_sites(
 ) -> None:
     """Print the speed of the training of a table's sites."""
     from peer.cli import table_options
-    from peer.tables.files.table import Dialect
+    from peer.data.dataset.dialect import Dialect
     from simulations.experiments.bench.site_speed import run_sites, sites_line
 
     if file is None or label is None or site is None:

@@ -89,8 +89,8 @@ def sites(
     import_methods(modules)
     # The workers come first, so that they load their libraries while this process loads its own.
     with Workers(modules or ()) as workers:
+        from peer.data.dataset.dialect import Dialect
         from peer.runtime.python.objects import sources_of
-        from peer.tables.files.table import Dialect
         from simulations.experiments.grid import parse_seeds, parse_single
         from simulations.experiments.sites import planning
         from simulations.running.jobs import on_ctrl_c

@@ -22,6 +22,7 @@ from peer.compute.device import find_device
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import is_text
 from peer.data.dataset.partition import PeerData, Ties, blank_inputs, to_inputs
+from peer.data.encoding.own import OwnEncoding
 from peer.errors import UserError
 from peer.learning.blend.blend import encoding_of
 from peer.learning.blend.candidates import NETWORK
@@ -53,7 +54,6 @@ from peer.plan.catalog import model_of
 from peer.plan.tables.data import Scale
 from peer.rounds import rules
 from peer.rounds.final_step import Step
-from peer.tables.encoding.own import OwnEncoding
 from simulations.engine import trainer
 from simulations.engine.common_samples import CommonTest
 from simulations.engine.gauges import Gauges

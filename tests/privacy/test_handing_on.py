@@ -14,9 +14,9 @@ from typer.testing import CliRunner
 from bootstrap.cli.main import app as bootstrap_app
 from panmesh import load_model
 from peer.data.dataset.card import BaseCard, ModelCard, SiteTable, card_text
+from peer.data.dataset.dialect import Dialect
 from peer.data.dataset.schema import Schema
 from peer.storage.start import Start
-from peer.tables.files.table import Dialect
 from tests.privacy.devices import learned
 from tests.privacy.drawn import first_plan, patients
 from tests.privacy.formats import FILES

@@ -113,7 +113,7 @@ def inspect(
     Without FILE, show the columns, scales and classes that this device's federation has agreed on.
     """
     from peer.cli import inspection
-    from peer.tables.files.table import Dialect
+    from peer.data.dataset.dialect import Dialect
 
     if file is None:
         given = [label, task, positive, *columns.values(), *split.values(), *dialect.values()]

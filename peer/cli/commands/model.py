@@ -147,9 +147,9 @@ def predict(
     With several files, or a folder, each line begins with its file.
     """
     from peer.cli.predictions import predictions
+    from peer.data.dataset.dialect import Dialect
     from peer.export.model import read_model
     from peer.export.prediction import Given
-    from peer.tables.files.table import Dialect
 
     paths = [*map(user_path, file or ())]
     if not (paths or text):

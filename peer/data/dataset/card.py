@@ -16,13 +16,13 @@ from pydantic import SerializerFunctionWrapHandler, TypeAdapter, model_serialize
 from peer.base.files.formats import CARD
 from peer.base.sources import Sources
 from peer.data.dataset.calling import Calling
+from peer.data.dataset.dialect import Dialect
 from peer.data.dataset.fields import Field
 from peer.data.dataset.schema import COLOURS, Schema, Statistics
+from peer.data.encoding.layout import with_optional
+from peer.data.encoding.own import OwnEncoding
 from peer.plan.tables.data import Encoding, Scale
 from peer.plan.tables.pretrained import LoraPlan, PretrainedPlan
-from peer.tables.encoding.inputs import with_optional
-from peer.tables.encoding.own import OwnEncoding
-from peer.tables.files.table import Dialect
 
 Reads = Literal["text", "images"]
 _NOT_STORED = pydantic.Field(exclude=True)

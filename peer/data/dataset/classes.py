@@ -12,9 +12,9 @@ from dataclasses import dataclass
 import numpy as np
 
 from peer.base.names import printable, shown
-from peer.data.dataset.cells import canonical, is_missing, is_numeric, whole
 from peer.data.dataset.dataset import Array, Labels
 from peer.data.dataset.schema import plan_line
+from peer.data.encoding.cells import canonical, is_missing, is_numeric, whole
 from peer.errors import UserError
 
 MAX_CLASSES = 100_000

@@ -14,7 +14,7 @@ from peer.data.dataset.card import BaseCard, Preprocessing, SiteTable
 from peer.data.dataset.fields import Field
 from peer.data.dataset.lazy_rows import makes_batches
 from peer.data.dataset.schema import Schema
-from peer.tables.encoding.own import OwnEncoding
+from peer.data.encoding.own import OwnEncoding
 
 Array = npt.NDArray[Any]
 Labels = npt.NDArray[np.int64]

@@ -20,11 +20,11 @@ from peer.data.dataset.dataset import Array, Dataset, Labels, is_text
 from peer.data.dataset.fields import Field
 from peer.data.dataset.lazy_rows import Indices, as_rows, unread
 from peer.data.dataset.splits import stratified
+from peer.data.encoding.own import OwnEncoding
 from peer.errors import UserError
 from peer.plan import Plan
 from peer.plan.catalog import OWN
 from peer.plan.tables.data import Encoding, Scale
-from peer.tables.encoding.own import OwnEncoding
 from peer.wording import option
 
 

@@ -9,7 +9,7 @@ from typing import Final
 
 from peer.base.user_code import BARE, HELD
 from peer.data.dataset.card import BaseCard, ModelCard
-from peer.tables.files.table import Dialect
+from peer.data.dataset.dialect import Dialect
 
 SHARED: Final = (
     "model", "seed", "task", "schema", "encoding", "statistics", "fields", "labels", "data_version",

@@ -15,11 +15,10 @@ import numpy as np
 
 from peer.base.names import name_key
 from peer.base.rng import Purpose, generator
-from peer.data.dataset.cells import MISSING, is_numeric
 from peer.data.dataset.dataset import Array, Labels
 from peer.data.dataset.splits import Keys, mixed
-from peer.tables.encoding.columns import MANY, distinct, holds_numbers
-from peer.tables.files.table import Column
+from peer.data.encoding.cells import MISSING, is_numeric
+from peer.data.encoding.column import MANY, Column, distinct, holds_numbers
 
 _ID = "(id|uuid|guid|no|nr|num|number|key|ref|code|name|hash)"
 _WHO = (

@@ -19,13 +19,13 @@ import numpy.typing as npt
 
 from peer.base.names import name_key
 from peer.data.encoding import summed_tails
+from peer.data.encoding.column import is_yes_no, truth_of
 from peer.data.encoding.distance import distance_from_centre
 from peer.data.encoding.summary import ColumnSummary, Moments, Summary, category_key, merge
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM
 from peer.plan.tables.common import LEAST_MEMBERS
 from peer.plan.tables.data import Encoding, Scale
-from peer.tables.encoding.columns import is_yes_no, truth_of
 
 Whole = npt.NDArray[np.int64]
 Numbers = npt.NDArray[Any]

@@ -10,17 +10,18 @@ import numpy as np
 
 from peer.base.logs import warn_once
 from peer.base.names import printable, shown
-from peer.data.dataset.cells import is_missing
 from peer.data.dataset.dataset import Dataset, is_text
 from peer.data.dataset.lazy_rows import makes_batches, unread
+from peer.data.encoding.cells import is_missing
+from peer.data.encoding.column import MANY, Column
+from peer.data.encoding.moments import LARGE, SMALL
 from peer.data.encoding.summary import LEAST_ROWS
 from peer.data.sources.spec import shown_spec
 from peer.plan import Plan
 from peer.plan.catalog import DATA_SETS
-from peer.tables.encoding.columns import MANY
-from peer.tables.encoding.summarising import LARGE, SMALL, summarise
+from peer.tables.encoding.summarising import summarise
 from peer.tables.files.spellings import is_value
-from peer.tables.files.table import Column, Table
+from peer.tables.files.table import Table
 from peer.tables.sources.mending import mending_option
 from peer.tables.sources.sites import Site
 from peer.wording import either, flag, option

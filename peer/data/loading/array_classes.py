@@ -16,15 +16,15 @@ import numpy as np
 
 from peer.base.logs import warn_once
 from peer.base.names import shown
-from peer.data.dataset.cells import canonical
 from peer.data.dataset.classes import class_numbers, one_class, with_spare_outputs, without_spares
 from peer.data.dataset.dataset import Array, Dataset, Samples
+from peer.data.dataset.labels import Classes
+from peer.data.encoding.cells import canonical
 from peer.data.encoding.summary import Summary, merged_classes
 from peer.data.loading.fixed_head import room_in_module
 from peer.data.loading.local_data import Reading
 from peer.errors import UserError
 from peer.plan.tables.data import MAX_NAME, Encoding
-from peer.tables.sources.labels import Classes
 
 
 class ArrayClasses:

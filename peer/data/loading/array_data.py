@@ -15,6 +15,8 @@ from peer.data.dataset.lazy_rows import as_rows, unread
 from peer.data.dataset.schema import Schema, Statistics
 from peer.data.dataset.splits import DEFAULT_TEST, hashes, mixed, shard_indices, split_items, take
 from peer.data.dataset.units import Content, Evidence, by_keys, content_of, count_of
+from peer.data.encoding.column import Column
+from peer.data.encoding.moments import moments_of
 from peer.data.encoding.summary import ColumnSummary, Summary
 from peer.data.loading.array_classes import ArrayClasses
 from peer.data.loading.by_row.classes import check_classes
@@ -34,8 +36,6 @@ from peer.metrics.formatting import human_bytes
 from peer.plan import Plan
 from peer.plan.catalog import DATA_SETS
 from peer.plan.tables.data import MAX_COLUMNS, Encoding, Targets
-from peer.tables.encoding.summarising import moments_of
-from peer.tables.files.table import Column
 from peer.wording import option
 
 _NARROW = 63

@@ -8,7 +8,6 @@ from collections.abc import Callable, Sequence
 import numpy as np
 
 from peer.base.names import name_key, printable
-from peer.data.dataset.cells import is_missing
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.splits import (
     DEFAULT_TEST,
@@ -32,15 +31,16 @@ from peer.data.dataset.units import (
     tied,
     words_of,
 )
+from peer.data.encoding.cells import is_missing
+from peer.data.encoding.column import Column, Rows, distinct
 from peer.data.loading.by_row.split import held_by_row, held_from, units_by_row
 from peer.data.loading.local_data import Reading
 from peer.data.sources.spec import shard
 from peer.errors import UserError
 from peer.plan.tables.data import TablePlan
-from peer.tables.encoding.columns import Rows, distinct
 from peer.tables.files.rules import Rule, factor_and_offset, rules_of
 from peer.tables.files.spellings import month_number
-from peer.tables.files.table import Column, Table
+from peer.tables.files.table import Table
 from peer.tables.sources.sites import Site
 from peer.tables.sources.tables import JoinedTable, column_of
 

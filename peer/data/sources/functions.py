@@ -11,13 +11,13 @@ import numpy as np
 from peer.base.user_code import import_data_function, user_code_errors
 from peer.data.dataset.classes import renumbered
 from peer.data.dataset.dataset import Array, Dataset, Samples, is_text
+from peer.data.dataset.dialect import DIALECT
 from peer.data.sources.arrays import as_array, from_arrays, from_one_hot
 from peer.data.sources.growth import note_glance
-from peer.data.sources.spec import Request
+from peer.data.sources.spec import ROLES, Request
 from peer.errors import UserError
 from peer.tables.files.reading import is_frame
-from peer.tables.sources.roles import ROLES
-from peer.tables.sources.tables import DIALECT, Tables, read_frames
+from peer.tables.sources.tables import Tables, read_frames
 
 
 def read_import(request: Request) -> Samples | Tables:

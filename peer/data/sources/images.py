@@ -23,14 +23,15 @@ from PIL import Image, ImageOps, UnidentifiedImageError
 from peer.base.logs import warn_once
 from peer.base.names import printable, shown
 from peer.base.progress import counted, mapped
-from peer.data.dataset.cells import canonical
 from peer.data.dataset.classes import numbered
 from peer.data.dataset.dataset import Samples, SampleSites
 from peer.data.dataset.lazy_rows import Array, Indices, RowSource, lazy, turned
 from peer.data.dataset.schema import Schema
+from peer.data.encoding.cells import canonical
+from peer.data.encoding.column import Column
 from peer.data.sources.spec import Request
 from peer.errors import UserError
-from peer.tables.files.table import Column, Table
+from peer.tables.files.table import Table
 from peer.tables.sources.tables import Tables, own_roles
 from peer.wording import option
 

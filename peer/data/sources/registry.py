@@ -12,9 +12,11 @@ from peer.base.sources import Sources
 from peer.base.user_code import HELD
 from peer.data.dataset.classes import ClassPlan
 from peer.data.dataset.dataset import Samples
+from peer.data.dataset.dialect import DIALECT, FORMS
 from peer.data.sources import arrays, functions, objects, texts
 from peer.data.sources.spec import (
     COMMON_OPTIONS,
+    ROLES,
     Request,
     decoded,
     shown_spec,
@@ -23,9 +25,7 @@ from peer.data.sources.spec import (
 )
 from peer.errors import UserError
 from peer.plan.catalog import DATA_SETS, DataSet
-from peer.tables.files.rules import FORMS
 from peer.tables.sources import tables
-from peer.tables.sources.roles import ROLES
 
 Reader = Callable[[Request], Samples | tables.Tables]
 
@@ -38,7 +38,7 @@ class Source:
     options: tuple[str, ...] = ()
 
 
-_TABLE = Source(tables.read_tables, (*ROLES, *tables.DIALECT, "standardise"))
+_TABLE = Source(tables.read_tables, (*ROLES, *DIALECT, "standardise"))
 
 
 def _read_images(request: Request) -> Samples | tables.Tables:

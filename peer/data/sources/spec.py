@@ -15,11 +15,11 @@ from peer.base.sources import Sources
 from peer.base.user_code import HELD
 from peer.data.dataset.calling import Calling
 from peer.data.dataset.classes import ClassPlan
+from peer.data.dataset.dialect import FORMS, Dialect
 from peer.data.dataset.schema import Schema
+from peer.data.encoding.cells import clean
 from peer.errors import UserError
 from peer.plan.tables.data import Encoding, TablePlan, Targets
-from peer.tables.files.rules import FORMS
-from peer.tables.files.table import Dialect
 
 _CODES = {"%23": "#", "%25": "%", "%26": "&", "%7C": "|"}
 _CODE = re.compile("|".join(_CODES), re.IGNORECASE)
@@ -157,3 +157,20 @@ def flag(options: Mapping[str, str], key: str) -> bool:
     if value not in ("yes", "no", "true", "false", "1", "0"):
         raise UserError(f"{key}={options[key]} is neither yes nor no")
     return value in ("yes", "true", "1")
+
+
+ROLES = tuple(key for key in TablePlan.model_fields if key != "test")
+SPLITTING = ("group", "subject", "split_column", "split_by_time")
+"""The roles that only sort rows on the device. No cell of such a column enters a model."""
+
+
+def named_by(roles: TablePlan, *keys: str) -> tuple[str, ...]:
+    """Return the columns that have one of some roles."""
+    values = (getattr(roles, key) or () for key in keys)
+    return tuple(name for own in values for name in ((own,) if isinstance(own, str) else own))
+
+
+def omitted_by_owner(request: Request) -> tuple[str, ...]:
+    """Return the columns of the option `omit`."""
+    given = request.options.get("omit")
+    return tuple(map(clean, split_list(given))) if given else ()

@@ -16,6 +16,7 @@ import numpy as np
 
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.partition import PeerData, blank_inputs
+from peer.data.encoding.own import OwnEncoding
 from peer.learning.blend import early_stopping, weights
 from peer.learning.blend.blend import Blend, Inputs, Part, encoding_of, estimator_in
 from peer.learning.blend.bounds import Bounds, bounds_of
@@ -41,7 +42,6 @@ from peer.learning.training.scoring import Scorer, class_weights
 from peer.learning.training.tallied_tasks import mean_losses
 from peer.plan import Plan
 from peer.plan.tables.data import Scale
-from peer.tables.encoding.own import OwnEncoding
 from peer.tables.models.estimators import MOST_ROWS, fit_linear
 from peer.tables.models.logarithm import LogLabels
 

@@ -11,6 +11,7 @@ import numpy as np
 from pydantic import BaseModel
 
 from peer.data.dataset.dataset import Array
+from peer.data.encoding.own import WIDEST, OwnEncoding
 from peer.learning.blend.bounds import Bounds
 from peer.learning.blend.candidates import CANDIDATES, NETWORK, NetworkCandidate
 from peer.learning.blend.estimator import Estimator, scores_of
@@ -20,7 +21,6 @@ from peer.learning.blend.networks import Network, Networks
 from peer.learning.learner import FINAL, LocalState
 from peer.learning.training.tasks import CLASSIFICATION
 from peer.metrics.groups import Grouping, Place
-from peer.tables.encoding.own import WIDEST, OwnEncoding
 from peer.tables.models.estimators import Bent, Linear
 from peer.tables.models.logarithm import LINK, Exponential
 

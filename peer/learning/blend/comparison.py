@@ -15,6 +15,7 @@ from peer.base.rng import Purpose, generator
 from peer.base.user_code import user_code_errors
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.partition import PeerData
+from peer.data.encoding.moments import moments_of
 from peer.errors import UserError
 from peer.learning.blend.blend import LEAST_PROBABLE
 from peer.learning.blend.candidates import CANDIDATES
@@ -35,7 +36,6 @@ from peer.metrics.rows import MetricRow
 from peer.metrics.verdict import MAX_SCORE, ONE_CLASS, Verdict
 from peer.plan import Plan
 from peer.plan.catalog import OWN
-from peer.tables.encoding.summarising import moments_of
 
 LEAST_POSITIVE = 5
 """[choice] Test rows of the second most frequent class from which on there is an interval of the

@@ -22,6 +22,7 @@ from peer.base.rng import Purpose, generator
 from peer.data.dataset.dataset import Array, is_text
 from peer.data.dataset.lazy_rows import unread
 from peer.data.dataset.partition import PeerData
+from peer.data.encoding.own import WIDEST
 from peer.errors import UserError
 from peer.learning.blend import comparison, margins, weights
 from peer.learning.blend.alone import MakeLearner, OwnModels
@@ -57,7 +58,6 @@ from peer.tables.common.common import Common, can_fit
 from peer.tables.common.rows import Site
 from peer.tables.common.site.place import is_like_nobody
 from peer.tables.common.site.summed import SummedModels, linear_of, private_site_of, site_of
-from peer.tables.encoding.own import WIDEST
 
 if TYPE_CHECKING:
     from peer.learning.training.sklearn_learner import EstimatorLearner

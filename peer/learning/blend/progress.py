@@ -8,6 +8,7 @@ from typing import NamedTuple
 import numpy as np
 
 from peer.data.dataset.dataset import Array
+from peer.data.encoding.own import OwnEncoding
 from peer.learning.blend.blend import Blend, NetworksOf, as_tensor, under, within
 from peer.learning.blend.networks import Network
 from peer.learning.blend.summary import ErrorSummary
@@ -17,7 +18,6 @@ from peer.metrics.verdict import Verdict
 from peer.plan import FinalPlan, Plan, PrivacyPlan
 from peer.plan.methods import ALONE
 from peer.tables.common.common import Common
-from peer.tables.encoding.own import OwnEncoding
 
 OWN = "own"
 TRIAL = "trial"

@@ -38,10 +38,10 @@ from peer.storage.state import CARD_COPY, MODEL_CARD, StateDirectory
 from peer.wording import flag
 
 if TYPE_CHECKING:
+    from peer.data.dataset.labels import Classes
     from peer.data.loading.array_classes import ArrayClasses
     from peer.data.loading.local_data import LocalData
     from peer.runtime.owner.guard import Guard
-    from peer.tables.sources.labels import Classes
 
 log = logging.getLogger(__name__)
 
@@ -194,7 +194,7 @@ class DataSource:
 
     def follow(self, theirs: Schema) -> None:
         """Bring the data to the schema of a federation that is under way, as far as they allow."""
-        from peer.tables.sources.labels import Classes
+        from peer.data.dataset.labels import Classes
 
         is_complete = theirs.class_names is None or len(theirs.class_names) == theirs.classes
         is_of_samples = not (theirs.text or theirs.features)

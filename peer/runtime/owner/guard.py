@@ -9,6 +9,7 @@ from peer.data.dataset.dataset import Dataset
 from peer.data.loading.array_data import ArrayData
 from peer.data.loading.by_row.classes import no_classes
 from peer.data.loading.local_data import LocalData
+from peer.data.sources.spec import omitted_by_owner
 from peer.errors import ConsentError, UserError
 from peer.plan.safety import MOST_TESTED, dependent_draw
 from peer.plan.tables.data import TablePlan
@@ -19,7 +20,6 @@ from peer.settings import PeerSettings
 from peer.storage.generations import model_directory
 from peer.storage.owner.consent import Consent, Use
 from peer.tables.loading.table_data import TableData
-from peer.tables.sources.roles import omitted_by_owner
 from peer.wording import option
 
 log = logging.getLogger(__name__)

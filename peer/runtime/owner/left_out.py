@@ -14,6 +14,7 @@ from peer.base.condition import Cause, Condition
 from peer.base.names import shown
 from peer.data.dataset.classes import class_numbers, without_spares
 from peer.data.dataset.dataset import Dataset
+from peer.data.dataset.labels import Classes
 from peer.data.encoding.summary import ColumnSummary
 from peer.data.loading.array_data import ArrayData
 from peer.data.loading.fixed_head import room_in_module
@@ -24,7 +25,6 @@ from peer.runtime.owner.use import use_of
 from peer.storage.owner.consent import Consent, Extent, Use
 from peer.tables.loading.lacking import spare_columns
 from peer.tables.loading.table_data import TableData
-from peer.tables.sources.labels import Classes
 
 _TEXTS = {
     Cause.COLUMNS_LEFT_OUT: "the federation's models do not read this table's column {}",

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from peer.base.names import name_key
 from peer.data.dataset.dataset import Dataset
-from peer.data.sources.spec import Request
+from peer.data.sources.spec import Request, named_by
 from peer.errors import UserError
 from peer.plan.tables.data import Encoding
 from peer.storage.generations import stored_plan
@@ -17,7 +17,7 @@ from peer.storage.owner.consent import Extent, Use
 from peer.storage.state import stored_card
 from peer.tables.loading.item_data import ItemData
 from peer.tables.loading.table_data import TableData
-from peer.tables.sources.roles import named_by, roles_in
+from peer.tables.sources.roles import roles_in
 
 _OF_SPLIT = ("group", "split_column", "split_by_time")
 _BY_KIND = {"identifier": Extent.HEADING, "category": Extent.CATEGORIES}

@@ -9,11 +9,11 @@ from typing import Any
 from peer.base.files.user_files import parquet_parts, user_path
 from peer.base.sources import Sources, is_object
 from peer.base.user_code import takes, user_code_errors
+from peer.data.dataset.dialect import FORMS
 from peer.data.sources.objects import IMAGE_OPTIONS
 from peer.data.sources.registry import OBJECT_OPTIONS
 from peer.data.sources.spec import encoded
 from peer.errors import UserError
-from peer.tables.files.rules import FORMS
 
 DATA_OPTIONS = (*OBJECT_OPTIONS, *IMAGE_OPTIONS, "test", "version")
 """The options of a spec that a call takes as arguments."""

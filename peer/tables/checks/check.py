@@ -12,6 +12,9 @@ from peer.base.logs import warn_once
 from peer.base.names import name_key, shown
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Array
+from peer.data.dataset.dialect import Dialect
+from peer.data.dataset.labels import Classes, is_comparison, positives
+from peer.data.encoding.column import Column, Rows, is_yes_no
 from peer.data.encoding.summary import LEAST_ROWS
 from peer.data.loading.advice import UNSHARED, why_left_out
 from peer.errors import UserError
@@ -23,10 +26,10 @@ from peer.tables.checks.remedies import adding
 from peer.tables.checks.sides import check_no_side_lacks, side_notes
 from peer.tables.checks.units import has_no_scale, scaleless_notes, unit_notes
 from peer.tables.checks.zeros import zero_notes
-from peer.tables.encoding.columns import Rows, as_numbers, is_yes_no
+from peer.tables.encoding.columns import as_numbers
 from peer.tables.files.rules import rules_of
-from peer.tables.files.table import Column, Dialect, Table
-from peer.tables.sources.labels import Classes, is_comparison, positives, recoding, respelling_hint
+from peer.tables.files.table import Table
+from peer.tables.sources.labels import recoding, respelling_hint
 from peer.tables.sources.mending import mending_option
 from peer.tables.sources.sites import Site
 from peer.tables.sources.tables import column_of

@@ -9,16 +9,16 @@ import numpy as np
 
 from peer.base.logs import warn_once
 from peer.base.names import name_key, printable, shown
-from peer.data.dataset.cells import is_numeric
 from peer.data.dataset.classes import MANY_CLASSES
 from peer.data.dataset.dataset import Array
+from peer.data.dataset.labels import Classes
 from peer.data.dataset.splits import mixed
 from peer.data.dataset.units import CATEGORY, count_of, words_of
+from peer.data.encoding.cells import is_numeric
+from peer.data.encoding.column import MANY, Column, Rows
 from peer.tables.checks.notes import MOST_COLUMNS, SAMPLE, Note, quoted, sampled
 from peer.tables.checks.numbers import code_notes, is_dated
-from peer.tables.encoding.columns import MANY, Rows
-from peer.tables.files.table import Column
-from peer.tables.sources.labels import Classes, RowLabels, bounds_hint
+from peer.tables.sources.labels import RowLabels, bounds_hint
 from peer.tables.sources.mending import mending_option
 from peer.tables.sources.sites import Site
 from peer.wording import Phrase, flag, option

@@ -10,21 +10,15 @@ import numpy as np
 
 from peer.base.logs import warn_once
 from peer.base.names import natural, shown
+from peer.data.encoding.column import Column, Rows, category_name, distinct, is_yes_no
+from peer.data.encoding.layout import UNSEEN, category_places
 from peer.data.encoding.summary import LEAST_ROWS, MOST_CATEGORIES, category_key
 from peer.errors import UserError
 from peer.plan.tables.data import ColumnEncoding, Encoding
 from peer.tables.checks.notes import Note, Wording, quoted, sampled
 from peer.tables.checks.remedies import adding
-from peer.tables.encoding.columns import (
-    Rows,
-    as_numbers,
-    category_name,
-    distinct,
-    is_named_as_identifier,
-    is_yes_no,
-)
-from peer.tables.encoding.inputs import UNSEEN, category_places
-from peer.tables.files.table import Column, Table
+from peer.tables.encoding.columns import as_numbers, is_named_as_identifier
+from peer.tables.files.table import Table
 from peer.tables.sources.labels import near, recoding, shift_of
 from peer.tables.sources.mending import mending_option
 from peer.wording import Phrase, either

@@ -11,7 +11,7 @@ import numpy as np
 
 from peer.base.logs import warn_once
 from peer.base.names import printable, shown
-from peer.tables.encoding.columns import Rows
+from peer.data.encoding.column import Rows
 from peer.wording import Phrase
 
 SAMPLE = 4000

@@ -10,11 +10,11 @@ import numpy as np
 
 from peer.base.names import printable, shown
 from peer.data.dataset.dataset import Array
+from peer.data.encoding.column import Column
 from peer.data.encoding.summary import LEAST_ROWS
 from peer.tables.checks.notes import SKEWED, Note, quoted, sampled
 from peer.tables.checks.remedies import adding
 from peer.tables.encoding.columns import dates_of
-from peer.tables.files.table import Column
 from peer.tables.sources.mending import mending_option
 from peer.wording import Phrase, option
 

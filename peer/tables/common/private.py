@@ -17,6 +17,7 @@ from typing import NamedTuple
 
 import numpy as np
 
+from peer.data.encoding.layout import Layout
 from peer.learning.training.budget import SharedBudget
 from peer.plan import Plan
 from peer.plan.tables.data import Encoding
@@ -35,7 +36,6 @@ from peer.tables.common.rows import (
     in_one_place,
 )
 from peer.tables.common.trees import DEPTH, LEAVES, NEVER, TREES, Trees
-from peer.tables.encoding.inputs import Layout
 
 STEPS, ROUNDS, CUTS = 20, 20, 4
 """[choice] Steps of the linear model, rounds of `TREES` trees, and the cuts of a tree."""

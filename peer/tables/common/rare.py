@@ -15,10 +15,11 @@ from typing import NamedTuple
 
 import numpy as np
 
+from peer.data.encoding.layout import Layout, width_of
 from peer.plan.tables.common import LEAST_MEMBERS
 from peer.plan.tables.data import Encoding
 from peer.tables.common.rows import Numbers, Program, Regrouped, Site, Sum
-from peer.tables.encoding.inputs import Layout, as_they_are, width_of
+from peer.tables.encoding.inputs import as_they_are
 
 LEAST_ROWS = 10
 """[choice] Training rows of all members that an input must set apart, at `LEAST_MEMBERS` sites."""

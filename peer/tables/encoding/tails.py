@@ -14,12 +14,13 @@ from typing import NamedTuple
 import numpy as np
 import numpy.typing as npt
 
+from peer.data.encoding.layout import Layout
+from peer.data.encoding.moments import moments_of
 from peer.data.encoding.summary import CLIP
 from peer.data.encoding.votes import WIDE_CLIP, Logs, Tail
 from peer.plan.tables.data import ColumnEncoding, Encoding
-from peer.tables.encoding.inputs import Layout, inputs_of
+from peer.tables.encoding.inputs import inputs_of
 from peer.tables.encoding.ridge import ridge
-from peer.tables.encoding.summarising import moments_of
 
 Numbers = npt.NDArray[np.float64]
 

@@ -11,13 +11,14 @@ import numpy as np
 from peer.base.logs import warn_once
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Array
+from peer.data.encoding.layout import PERIODS, Layout
 from peer.errors import UserError, pip_install
 from peer.learning.blend.blend import common_linear_in, groups_in, within
 from peer.learning.learner import MAKING, LocalState
 from peer.plan.tables.data import ColumnEncoding, Encoding, Scale
 from peer.tables.common.common import Common
 from peer.tables.common.site.summed import linear_of
-from peer.tables.encoding.inputs import PERIODS, Layout, inputs_of
+from peer.tables.encoding.inputs import inputs_of
 from peer.tables.export.estimator import class_labels
 from peer.tables.export.stored_rules import conversions
 from peer.tables.files.rules import options_text

@@ -11,8 +11,8 @@ from sklearn.frozen import FrozenEstimator
 
 from peer.base.names import shown
 from peer.data.dataset.card import ModelCard
-from peer.data.dataset.cells import whole
 from peer.data.dataset.dataset import Array
+from peer.data.encoding.cells import whole
 from peer.errors import UserError
 from peer.tables.export.columns import named_rows, table_columns, warn_of_order
 

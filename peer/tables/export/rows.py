@@ -14,11 +14,12 @@ import numpy as np
 from peer.base.logs import warn_once
 from peer.base.names import name_key, printable, shown
 from peer.data.dataset.card import ModelCard, SiteTable
-from peer.data.dataset.cells import is_numeric
 from peer.data.dataset.dataset import Array
+from peer.data.encoding.cells import is_numeric
+from peer.data.encoding.column import Column, category_name, distinct, is_yes_no, truth_of
 from peer.errors import UserError
-from peer.tables.encoding.columns import as_numbers, category_name, distinct, is_yes_no, truth_of
-from peer.tables.files.table import Column, Table
+from peer.tables.encoding.columns import as_numbers
+from peer.tables.files.table import Table
 from peer.tables.sources.mending import mending_option
 from peer.wording import either
 

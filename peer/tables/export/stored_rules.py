@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from peer.base.names import name_key
 from peer.data.dataset.card import ModelCard
+from peer.data.dataset.dialect import Dialect
 from peer.tables.files.rules import Rule, options_text, rules_of
-from peer.tables.files.table import Dialect, Table
+from peer.tables.files.table import Table
 
 _MENDED = "mended as the model has stored it"
 """How `peer.tables.files.rules.fitted` begins its note on stored rules, after the table's name."""

@@ -13,13 +13,14 @@ import numpy as np
 import numpy.typing as npt
 
 from peer.base.names import printable
-from peer.data.dataset.cells import clean, first_padded, is_missing, is_numeric
+from peer.data.encoding.cells import clean, first_padded, is_missing, is_numeric
+from peer.data.encoding.column import Column
 from peer.errors import UserError
 from peer.tables.files import spellings
 from peer.tables.files.mending import recoded
 from peer.tables.files.options import MARKS, ORDERS, Options
 from peer.tables.files.spellings import LARGEST, Floats
-from peer.tables.files.table import Column, Table
+from peer.tables.files.table import Table
 from peer.wording import either, option
 
 Mask = npt.NDArray[np.bool_]

@@ -13,13 +13,14 @@ import numpy.typing as npt
 from peer.base.logs import warn_once
 from peer.base.names import printable
 from peer.base.user_code import user_code_errors
-from peer.data.dataset.cells import clean, clock, written
+from peer.data.encoding.cells import clean, clock, written
+from peer.data.encoding.column import Column
 from peer.errors import UserError
 from peer.tables.files.columns import typed
 from peer.tables.files.layout import INDEX, is_blank, named
 from peer.tables.files.mending import converted
 from peer.tables.files.options import Options, check_shape
-from peer.tables.files.table import Column, Table
+from peer.tables.files.table import Table
 from peer.wording import either, option
 
 _PERIODS: dict[str, Any] = {

@@ -9,7 +9,7 @@ from itertools import pairwise
 from typing import NamedTuple
 
 from peer.base.names import name_key, printable
-from peer.data.dataset.cells import clean, is_missing, is_numeric, whole
+from peer.data.encoding.cells import clean, is_missing, is_numeric, whole
 from peer.errors import UserError
 from peer.tables.files.options import Options, check_shape, ordinal
 from peer.tables.files.spellings import is_value

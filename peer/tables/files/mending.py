@@ -11,7 +11,8 @@ import numpy as np
 import numpy.typing as npt
 
 from peer.base.names import printable
-from peer.data.dataset.cells import Exact, clean, is_missing, is_numeric, written
+from peer.data.encoding.cells import Exact, clean, is_missing, is_numeric, written
+from peer.data.encoding.column import Column
 from peer.errors import UserError
 from peer.tables.files import spellings
 from peer.tables.files.options import Options
@@ -23,7 +24,7 @@ from peer.tables.files.rules import (
     options_text,
     with_rules,
 )
-from peer.tables.files.table import Column, Table
+from peer.tables.files.table import Table
 
 Mask = npt.NDArray[np.bool_]
 NO_MATCH = ": no cell matches"

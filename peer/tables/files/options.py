@@ -7,10 +7,11 @@ from dataclasses import dataclass, field, replace
 from typing import Protocol
 
 from peer.base.names import name_key, printable
+from peer.data.dataset.dialect import Dialect
+from peer.data.encoding.column import Column
 from peer.errors import UserError
 from peer.plan.tables.data import MAX_COLUMNS
 from peer.tables.files.rules import Fitted, fitted, for_site, names_of_file, rules_of
-from peer.tables.files.table import Column, Dialect
 from peer.wording import option
 
 MAX_BYTES = 1 << 32

@@ -16,6 +16,7 @@ from pathlib import Path
 from peer.base.files.user_files import parquet_parts
 from peer.base.logs import warn_once
 from peer.base.names import name_key
+from peer.data.dataset.dialect import Dialect
 from peer.errors import UserError
 from peer.tables.files.formats import arrow, signatures, statistical
 from peer.tables.files.formats.arff import is_arff, read_arff
@@ -33,7 +34,7 @@ from peer.tables.files.options import (
     validated,
 )
 from peer.tables.files.rules import rules_of
-from peer.tables.files.table import Dialect, Table
+from peer.tables.files.table import Table
 
 __all__ = ["from_frame", "is_frame", "is_table", "named_files", "read_table"]
 

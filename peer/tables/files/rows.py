@@ -10,7 +10,8 @@ import numpy as np
 import numpy.typing as npt
 
 from peer.base.names import printable
-from peer.data.dataset.cells import clean, first_padded
+from peer.data.encoding.cells import clean, first_padded
+from peer.data.encoding.column import Column
 from peer.errors import UserError
 from peer.tables.files import spellings
 from peer.tables.files.layout import (
@@ -25,7 +26,7 @@ from peer.tables.files.layout import (
 )
 from peer.tables.files.mending import converted
 from peer.tables.files.options import MARKS, Options, check_shape
-from peer.tables.files.table import Column, Table
+from peer.tables.files.table import Table
 from peer.tables.files.totals import NO_SUMS, TOTAL, typed_without_totals
 from peer.wording import option
 

@@ -14,18 +14,11 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from peer.base.names import name_key, printable
-from peer.data.dataset.cells import canonical, clean
+from peer.data.dataset.dialect import FORMS, Dialect
+from peer.data.encoding.cells import canonical, clean
 from peer.errors import UserError
-from peer.tables.files.table import Dialect
 from peer.wording import option, together
 
-FORMS = {
-    "rename": ("OLD:NEW", (2,)),
-    "recode": ("COLUMN:OLD:NEW", (3,)),
-    "convert": ("COLUMN:FACTOR[:OFFSET]", (2, 3)),
-    "missing": ("COLUMN:CODE", (2,)),
-}
-"""The options that hold rules: how one rule is written, and its possible numbers of parts."""
 EVERY_COLUMN = "*"
 NONE_STORED = "no"
 """In place of a rule: the rules of this option that a model has stored do not hold."""

@@ -15,7 +15,7 @@ from math import isnan, nan
 import numpy as np
 import numpy.typing as npt
 
-from peer.data.dataset.cells import Exact, clean, is_missing, is_numeric
+from peer.data.encoding.cells import Exact, clean, is_missing, is_numeric
 
 Floats = npt.NDArray[np.float64]
 DAY = 86_400

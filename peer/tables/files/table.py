@@ -1,4 +1,4 @@
-"""A table in memory, whatever its format was: its columns, its dialect, and work on its blocks."""
+"""A table in memory, whatever its format was: its columns, and work on its blocks."""
 
 from __future__ import annotations
 
@@ -7,55 +7,17 @@ from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 from functools import cached_property
-from typing import Annotated, Any, Literal, NamedTuple, TypeVar
+from typing import TypeVar
 
 import numpy as np
 import numpy.typing as npt
-from pydantic import Field
 
 from peer.base.names import name_key
-
-_Rules = Annotated[str | None, Field(exclude_if=lambda rules: rules is None)]
-"""A stored card without such a key keeps its bytes, which enter checksums and digests."""
+from peer.data.dataset.dialect import Dialect
+from peer.data.encoding.column import Column
 
 ValueLabels = Mapping[str, Mapping[str, str]]
 """By the name of a column, the cell of each code, such as {"smoker": {"1": "Yes", "2": "No"}}."""
-
-
-@dataclass(frozen=True)
-class Dialect:
-    """How a file is written, in the words of the options. None: it is found out.
-
-    `rename` to `missing` hold the site's rules, between `|`; see `peer.tables.files.rules`.
-    """
-
-    separator: str | None = None
-    decimal: str | None = None
-    dates: str | None = None
-    encoding: str | None = None
-    header: str | None = None
-    sheet: str | None = None
-    rename: _Rules = None
-    recode: _Rules = None
-    convert: _Rules = None
-    missing: _Rules = None
-    quotes: _Rules = None
-
-
-class Column(NamedTuple):
-    """One column.
-
-    `values` [m] of numbers are float64, and those of dates are float64 days since 1970; NaN is a
-    missing cell. Those of text are int32 places in `levels`, the distinct cells, among which are ""
-    and other spellings of a missing value. A column without any value is one of numbers.
-    `padded` is one of the first numbers that was written with a leading zero, as codes are.
-    """
-
-    name: str
-    kind: Literal["number", "date", "text"]
-    values: npt.NDArray[Any]
-    levels: tuple[str, ...] = ()
-    padded: str = ""
 
 
 @dataclass(frozen=True)
@@ -78,7 +40,7 @@ class Table:
     places: npt.NDArray[np.int64]
     unit: str = "line"
     index: frozenset[str] = frozenset()
-    dialect: Dialect = Dialect()
+    dialect: Dialect = field(default_factory=Dialect)
     notes: tuple[str, ...] = ()
     value_labels: ValueLabels = field(default_factory=dict)
     site_labels: Mapping[str, ValueLabels] = field(default_factory=dict)

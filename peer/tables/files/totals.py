@@ -12,11 +12,12 @@ import numpy as np
 import numpy.typing as npt
 
 from peer.base.names import printable
-from peer.data.dataset.cells import clean
+from peer.data.encoding.cells import clean
+from peer.data.encoding.column import Column
 from peer.tables.files.columns import typed
 from peer.tables.files.options import Options
 from peer.tables.files.spellings import Floats
-from peer.tables.files.table import Column, Table
+from peer.tables.files.table import Table
 
 Places = npt.NDArray[np.int64]
 

@@ -15,9 +15,11 @@ import numpy as np
 
 from peer.base.logs import warn_once
 from peer.base.names import shown
-from peer.data.dataset.cells import is_missing
 from peer.data.dataset.dataset import Array, Dataset
+from peer.data.dataset.labels import Classes
 from peer.data.dataset.splits import Keys
+from peer.data.encoding.cells import is_missing
+from peer.data.encoding.column import Column, Rows, distinct
 from peer.data.encoding.summary import ColumnSummary, Summary
 from peer.data.loading.by_row.split import text_keys
 from peer.data.loading.local_data import Reading
@@ -26,10 +28,10 @@ from peer.errors import UserError
 from peer.plan.catalog import LANGUAGE_MODEL
 from peer.plan.tables.data import Encoding, TablePlan
 from peer.tables.checks.remedies import column_option
-from peer.tables.encoding.columns import Rows, distinct, is_identifier
-from peer.tables.files.table import Column, Table
+from peer.tables.encoding.columns import is_identifier
+from peer.tables.files.table import Table
 from peer.tables.loading.table_data import TableData
-from peer.tables.sources.labels import Classes, RowLabels
+from peer.tables.sources.labels import RowLabels
 from peer.tables.sources.roles import check_not_omitted
 from peer.tables.sources.sites import Site
 from peer.tables.sources.tables import Tables, column_of

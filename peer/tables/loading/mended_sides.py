@@ -11,12 +11,13 @@ from dataclasses import replace
 import numpy as np
 
 from peer.data.dataset.classes import ClassPlan
+from peer.data.dataset.dialect import FORMS
 from peer.data.dataset.splits import Sides, hashes, renamed
 from peer.data.loading.local_data import LocalData
 from peer.data.sources.registry import parse_spec
 from peer.errors import UserError
 from peer.tables.encoding.inputs import cells_of, inputs_of
-from peer.tables.files.rules import FORMS, rules_of
+from peer.tables.files.rules import rules_of
 from peer.tables.loading.table_data import TableData
 from peer.tables.sources.tables import Tables, joined, read_tables
 

@@ -8,14 +8,16 @@ from dataclasses import replace
 import numpy as np
 
 from peer.data.dataset.dataset import Dataset
+from peer.data.dataset.dialect import FORMS
+from peer.data.encoding.column import Rows
+from peer.data.encoding.layout import cell_type, with_optional
+from peer.data.encoding.own import OwnEncoding
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM
 from peer.plan.tables.data import Scale
-from peer.tables.encoding.columns import Rows
-from peer.tables.encoding.inputs import cell_type, cells_of, with_optional
-from peer.tables.encoding.own import OwnEncoding, own_columns, scale_of
+from peer.tables.encoding.inputs import cells_of
+from peer.tables.encoding.own import own_columns, scale_of
 from peer.tables.encoding.tails import Tails
-from peer.tables.files.rules import FORMS
 from peer.tables.loading.site_tails import with_tails
 from peer.tables.sources.sites import Site
 

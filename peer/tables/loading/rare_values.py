@@ -6,9 +6,10 @@ from collections.abc import Collection, Iterator
 
 import numpy as np
 
+from peer.data.encoding.layout import Layout
 from peer.data.encoding.summary import LEAST_ROWS
 from peer.tables.checks.notes import Note, quoted
-from peer.tables.encoding.inputs import Layout, inputs_of
+from peer.tables.encoding.inputs import inputs_of
 from peer.tables.encoding.ridge import ridge
 from peer.tables.encoding.tails import Tails
 from peer.tables.loading.site_tails import sample_of, with_tails

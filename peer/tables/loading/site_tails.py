@@ -11,12 +11,13 @@ import numpy as np
 from peer.base.logs import warn_once
 from peer.base.names import name_key
 from peer.data.dataset.dataset import Array
+from peer.data.encoding.column import Rows
+from peer.data.encoding.layout import width_of
 from peer.data.encoding.summary import CLIP
 from peer.data.encoding.votes import Tail, Votes, adapted
 from peer.plan.tables.data import Encoding
 from peer.tables.checks.notes import MOST_COLUMNS, quoted
-from peer.tables.encoding.columns import Rows
-from peer.tables.encoding.inputs import cells_of, width_of
+from peer.tables.encoding.inputs import cells_of
 from peer.tables.encoding.own import own_columns, scale_of
 from peer.tables.encoding.tails import SKEWED, Tails, skew_of, tails_of
 from peer.tables.sources.sites import Site

@@ -14,8 +14,12 @@ from peer.base.logs import warn_once
 from peer.base.names import natural, printable, shown
 from peer.data.dataset.classes import class_numbers, one_class, without_spares
 from peer.data.dataset.dataset import Array, Dataset
+from peer.data.dataset.labels import Classes, is_comparison
 from peer.data.dataset.schema import plan_line
 from peer.data.dataset.splits import Keys
+from peer.data.encoding.column import Column, Rows
+from peer.data.encoding.layout import with_optional
+from peer.data.encoding.moments import moments_of
 from peer.data.encoding.summary import LEAST_ROWS, ColumnSummary, Summary
 from peer.data.loading.advice import warn_of_lost_values
 from peer.data.loading.by_row.classes import planned_classes, planned_labels
@@ -24,6 +28,7 @@ from peer.data.loading.fixed_head import room_in_module, with_spare_classes
 from peer.data.loading.local_data import LocalData, Reading, scaled_target, statistics_of
 from peer.data.loading.split_notes import warn_of_split
 from peer.data.loading.splitting import split_site
+from peer.data.sources.spec import SPLITTING, named_by
 from peer.errors import UserError
 from peer.plan.catalog import CUSTOM
 from peer.plan.tables.data import Encoding
@@ -31,31 +36,19 @@ from peer.tables.checks.check import check_fit, check_tables
 from peer.tables.checks.clipping import clipping_notes, without_repeats
 from peer.tables.checks.notes import Note, tell
 from peer.tables.checks.numbers import is_dated
-from peer.tables.encoding.columns import Rows, dates_of, is_identifier
-from peer.tables.encoding.inputs import (
-    as_they_are,
-    cells_of,
-    check_complete,
-    inputs_of,
-    with_optional,
-)
-from peer.tables.encoding.summarising import moments_of, summarise
+from peer.tables.encoding.columns import dates_of, is_identifier
+from peer.tables.encoding.inputs import as_they_are, cells_of, check_complete, inputs_of
+from peer.tables.encoding.summarising import summarise
 from peer.tables.encoding.tails import Tails
-from peer.tables.files.table import Column, Table
+from peer.tables.files.table import Table
 from peer.tables.loading.lacking import lacking_columns
 from peer.tables.loading.own_inputs import with_own_encodings
 from peer.tables.loading.rare_values import rare_value_notes
 from peer.tables.loading.site_table import site_table_of
 from peer.tables.loading.site_tails import site_tails, without_mistyped
-from peer.tables.sources.labels import (
-    Classes,
-    RowLabels,
-    is_comparison,
-    read_labels,
-    respelling_hint,
-)
+from peer.tables.sources.labels import RowLabels, read_labels, respelling_hint
 from peer.tables.sources.mending import of_site
-from peer.tables.sources.roles import SPLITTING, check_not_omitted, named_by, without_omitted
+from peer.tables.sources.roles import check_not_omitted, without_omitted
 from peer.tables.sources.sites import Site, file_names, groups_of
 from peer.tables.sources.tables import Tables, column_of, joined
 from peer.wording import flag, option

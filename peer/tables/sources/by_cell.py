@@ -15,9 +15,11 @@ import numpy as np
 
 from peer.base.logs import warn_once
 from peer.base.names import name_key, printable
-from peer.data.dataset.cells import canonical, clean, is_missing, is_numeric
+from peer.data.dataset.dialect import Dialect
+from peer.data.encoding.cells import canonical, clean, is_missing, is_numeric
+from peer.data.encoding.column import Column
 from peer.data.encoding.summary import category_key
-from peer.data.sources.spec import Request
+from peer.data.sources.spec import Request, named_by
 from peer.errors import UserError
 from peer.plan.tables.data import TablePlan
 from peer.tables.encoding.columns import as_numbers, dates_of
@@ -25,8 +27,6 @@ from peer.tables.files import spellings
 from peer.tables.files.columns import clean_text
 from peer.tables.files.options import MARKS, ORDERS
 from peer.tables.files.spellings import Floats
-from peer.tables.files.table import Column, Dialect
-from peer.tables.sources.roles import named_by
 from peer.wording import option
 
 

@@ -8,7 +8,8 @@ from typing import Literal
 
 from peer.base.logs import warn_once
 from peer.base.names import printable, shown
-from peer.data.dataset.cells import canonical
+from peer.data.dataset.dialect import Dialect
+from peer.data.encoding.cells import canonical
 from peer.errors import UserError
 from peer.tables.files.rules import (
     Rule,
@@ -18,7 +19,7 @@ from peer.tables.files.rules import (
     rules_of,
     with_rules,
 )
-from peer.tables.files.table import Dialect, Table
+from peer.tables.files.table import Table
 
 
 def mending_option(

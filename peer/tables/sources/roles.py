@@ -14,30 +14,25 @@ from pydantic import ValidationError
 
 from peer.base.logs import warn_once
 from peer.base.names import name_key, printable, shown
-from peer.data.dataset.cells import clean
-from peer.data.sources.spec import LISTS, Request, encoded, fraction, split_list
+from peer.data.encoding.cells import clean
+from peer.data.sources.spec import (
+    LISTS,
+    ROLES,
+    SPLITTING,
+    Request,
+    encoded,
+    fraction,
+    named_by,
+    omitted_by_owner,
+    split_list,
+)
 from peer.errors import UserError
 from peer.plan.mistakes import describe
 from peer.plan.tables.data import TablePlan
 from peer.tables.files.table import Table
 from peer.wording import option
 
-ROLES = tuple(key for key in TablePlan.model_fields if key != "test")
-SPLITTING = ("group", "subject", "split_column", "split_by_time")
-"""The roles that only sort rows on the device. No cell of such a column enters a model."""
 _NEEDED = ("label", "text", *SPLITTING)
-
-
-def named_by(roles: TablePlan, *keys: str) -> tuple[str, ...]:
-    """Return the columns that have one of some roles."""
-    values = (getattr(roles, key) or () for key in keys)
-    return tuple(name for own in values for name in ((own,) if isinstance(own, str) else own))
-
-
-def omitted_by_owner(request: Request) -> tuple[str, ...]:
-    """Return the columns of the option `omit`."""
-    given = request.options.get("omit")
-    return tuple(map(clean, split_list(given))) if given else ()
 
 
 def roles_in(request: Request) -> TablePlan:

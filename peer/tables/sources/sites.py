@@ -11,13 +11,14 @@ import numpy as np
 
 from peer.base.logs import warn_once
 from peer.base.names import natural, printable
-from peer.data.dataset.cells import canonical, first_padded, is_missing
+from peer.data.dataset.labels import one_spelling
 from peer.data.dataset.units import Evidence
+from peer.data.encoding.cells import canonical, first_padded, is_missing
+from peer.data.encoding.column import Column, Rows, distinct
 from peer.errors import UserError
 from peer.plan import PartitionPlan
-from peer.tables.encoding.columns import Rows, distinct
-from peer.tables.files.table import Column, Table
-from peer.tables.sources.labels import RowLabels, one_spelling
+from peer.tables.files.table import Table
+from peer.tables.sources.labels import RowLabels
 from peer.tables.sources.tables import column_of
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, fields, replace
+from dataclasses import dataclass, replace
 from difflib import get_close_matches
 from functools import reduce
 from typing import Any, NamedTuple
@@ -13,29 +13,22 @@ import numpy as np
 
 from peer.base.logs import warn_once
 from peer.base.names import name_key, printable, shown
-from peer.data.dataset.cells import is_missing
-from peer.data.sources.spec import Request, fraction
+from peer.data.dataset.dialect import DIALECT, Dialect
+from peer.data.encoding.cells import is_missing
+from peer.data.encoding.column import Column, distinct, is_yes_no
+from peer.data.sources.spec import SPLITTING, Request, fraction, named_by, omitted_by_owner
 from peer.errors import UserError
 from peer.plan.tables.data import MAX_NAME, Encoding, TablePlan
-from peer.tables.encoding.columns import as_numbers, distinct, is_yes_no
+from peer.tables.encoding.columns import as_numbers
 from peer.tables.files.mending import NO_MATCH
 from peer.tables.files.reading import from_frame, named_files, read_table
 from peer.tables.files.rules import rules_of, with_rules
-from peer.tables.files.table import Column, Dialect, Table, ValueLabels
+from peer.tables.files.table import Table, ValueLabels
 from peer.tables.sources.by_cell import CellReader
 from peer.tables.sources.mending import check_sites, mending_option
-from peer.tables.sources.roles import (
-    SPLITTING,
-    check_roles,
-    named_by,
-    omitted_by_owner,
-    roles_in,
-    skipped,
-)
+from peer.tables.sources.roles import check_roles, roles_in, skipped
 from peer.wording import either, option
 
-DIALECT = tuple(field.name for field in fields(Dialect))
-"""The options of a table's spec, beside the roles of its columns."""
 _LABEL, _SIDE = "(label)", "(side)"
 """Columns that are added to a data frame whose labels and test rows come apart from it."""
 

@@ -10,12 +10,12 @@ from typing import NamedTuple
 import numpy as np
 
 from peer.base.names import name_key
-from peer.data.dataset.cells import is_numeric
 from peer.data.dataset.dataset import Array
+from peer.data.encoding.cells import is_numeric
+from peer.data.encoding.column import is_yes_no, truth_of
+from peer.data.encoding.layout import PERIODS, UNSEEN, category_places
+from peer.data.encoding.moments import moments_of
 from peer.plan.tables.data import ColumnEncoding
-from peer.tables.encoding.columns import is_yes_no, truth_of
-from peer.tables.encoding.inputs import PERIODS, UNSEEN, category_places
-from peer.tables.encoding.summarising import moments_of
 from peer.tables.files.rules import Rule, factor_and_offset, for_site, names_of_file, rules_of
 from peer.tables.sources.sites import Site
 from peer.views.report.digits import number

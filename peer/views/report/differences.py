@@ -9,10 +9,11 @@ import numpy as np
 
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Array
+from peer.data.encoding.layout import UNSEEN
 from peer.plan import Plan
 from peer.plan.tables.data import Encoding, Scale
 from peer.tables.checks.notes import MOST_COLUMNS
-from peer.tables.encoding.inputs import UNSEEN, cells_of
+from peer.tables.encoding.inputs import cells_of
 from peer.tables.sources.sites import Site
 from peer.views.report.digits import number
 

@@ -11,13 +11,14 @@ import numpy as np
 
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Array
+from peer.data.encoding.layout import with_optional
 from peer.export.handing_on import common_linear
 from peer.export.held_out import HeldOut
 from peer.export.model import LearnedModel
 from peer.plan import Plan
 from peer.plan.tables.data import Encoding
 from peer.tables.common.common import can_fit
-from peer.tables.encoding.inputs import cells_of, inputs_of, with_optional
+from peer.tables.encoding.inputs import cells_of, inputs_of
 from peer.tables.export.coefficients import NO_WEIGHT
 from peer.tables.export.estimator import class_labels
 from peer.views.report.contrasts import OwnColumn, contrasts, own_columns

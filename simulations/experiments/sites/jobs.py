@@ -17,6 +17,7 @@ from safetensors.numpy import load_file
 from peer.base.logs import collected_warnings, warn_once
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Array, Dataset
+from peer.data.dataset.dialect import Dialect
 from peer.data.dataset.lazy_rows import unread
 from peer.data.dataset.partition import to_inputs
 from peer.export.model import LearnedModel, model_of_tensors
@@ -36,7 +37,6 @@ from peer.plan import Plan
 from peer.plan.catalog import CUSTOM, ESTIMATORS
 from peer.plan.methods import ALONE
 from peer.storage.run_directory import MODELS
-from peer.tables.files.table import Dialect
 from simulations.experiments.sites import baselines, pooling
 from simulations.experiments.sites.baselines import BEST as BEST  # noqa: PLC0414
 from simulations.experiments.sites.baselines import Scored

@@ -15,6 +15,7 @@ from peer.base.names import printable, shown
 from peer.base.sources import Sources, as_sources
 from peer.data.dataset.classes import one_class
 from peer.data.dataset.dataset import Array, Dataset
+from peer.data.dataset.labels import Classes
 from peer.data.encoding.summary import merge
 from peer.data.loading.advice import IMBALANCED
 from peer.data.loading.loading import read_data
@@ -28,7 +29,7 @@ from peer.plan.module_settings import ROUNDS
 from peer.plan.plan import OPEN_PLACES
 from peer.plan.tables.data import Encoding, TablePlan
 from peer.tables.loading.table_data import TableData
-from peer.tables.sources.labels import Classes, infer_task
+from peer.tables.sources.labels import infer_task
 from peer.tables.sources.sites import Site
 from peer.wording import flag
 from simulations.experiments.sites.own_training import TRAINING, usual_k, usual_steps, with_training

@@ -10,13 +10,14 @@ import pytest
 from panmesh import load_model
 from peer.base.logs import collected_warnings
 from peer.data.dataset.card import ModelCard
+from peer.data.dataset.dialect import Dialect
 from peer.data.dataset.schema import Schema
+from peer.data.encoding.layout import width_of
 from peer.errors import UserError
 from peer.export.model import model_of_tensors
 from peer.plan.tables.data import Encoding
-from peer.tables.encoding.inputs import inputs_of, width_of
+from peer.tables.encoding.inputs import inputs_of
 from peer.tables.export.coefficients import coefficients, table_of
-from peer.tables.files.table import Dialect
 from peer.tables.models.estimators import Linear
 
 COLUMNS = [

@@ -11,11 +11,11 @@ import pytest
 
 from peer.base.logs import warn_once
 from peer.data.dataset.card import ModelCard, card_fields, card_text, read_card
+from peer.data.dataset.dialect import Dialect
 from peer.data.loading.loading import read_data
 from peer.errors import UserError
 from peer.export.prediction import Given, read_cells
 from peer.plan import Plan
-from peer.tables.files.table import Dialect
 from tests.support.tables import card_of, clinic
 
 RULES = "rename=Alter:age|Kosten:cost&recode=ward:1:east&convert=age:1/12|cost:0.01&missing=-9"

@@ -11,10 +11,10 @@ from typer.testing import CliRunner
 from panmesh import Plan, held_out, load_model
 from peer.base.logs import collected_warnings, warn_once
 from peer.cli.main import app
+from peer.data.dataset.dialect import Dialect
 from peer.errors import UserError
 from peer.export.prediction import model_inputs
 from peer.tables.files.reading import from_frame
-from peer.tables.files.table import Dialect
 from tests.peer.export.asking import ask, served
 from tests.support.bootstrapped import federate
 

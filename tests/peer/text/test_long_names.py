@@ -4,8 +4,8 @@ import pytest
 
 from peer.base.files.spreadsheet import csv_text
 from peer.base.flower_app import _parsed
+from peer.data.dataset.labels import is_comparison
 from peer.errors import UserError
-from peer.tables.sources.labels import is_comparison
 from simulations.scenarios.spec.toml_location import line_of
 
 LONG = 500_000

@@ -6,21 +6,16 @@ import numpy as np
 
 from peer.base.logs import warn_once
 from peer.base.names import shown
-from peer.data.dataset.cells import canonical, is_missing, whole
 from peer.data.dataset.dataset import Samples
+from peer.data.dataset.labels import Classes, positives
+from peer.data.encoding.cells import canonical, is_missing, whole
+from peer.data.encoding.column import distinct
 from peer.data.encoding.summary import category_key
 from peer.data.loading.local_data import Reading
 from peer.errors import UserError
 from peer.plan.tables.data import TablePlan
-from peer.tables.encoding.columns import distinct
 from peer.tables.files.table import Table
-from peer.tables.sources.labels import (
-    Classes,
-    RowLabels,
-    positives,
-    respelling_hint,
-    warn_of_absent,
-)
+from peer.tables.sources.labels import RowLabels, respelling_hint, warn_of_absent
 from peer.tables.sources.tables import column_of
 from peer.wording import option
 

@@ -9,17 +9,18 @@ import numpy as np
 from peer.base.logs import warn_once
 from peer.base.names import name_key, printable
 from peer.base.rng import Purpose, integer_seed
-from peer.data.dataset.cells import is_numeric
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.splits import Keys, hashes, mixed, numbered_copies
 from peer.data.dataset.units import text_key
+from peer.data.encoding.cells import is_numeric
+from peer.data.encoding.column import Column, Rows, distinct
 from peer.data.loading.local_data import Reading
 from peer.errors import UserError
 from peer.plan.safety import dependent_draw
 from peer.plan.tables.data import Encoding, TablePlan
-from peer.tables.encoding.columns import Rows, as_numbers, dates_of, distinct
+from peer.tables.encoding.columns import as_numbers, dates_of
 from peer.tables.files import spellings
-from peer.tables.files.table import Column, Table
+from peer.tables.files.table import Table
 from peer.tables.sources.sites import Site
 from peer.tables.sources.tables import column_of
 

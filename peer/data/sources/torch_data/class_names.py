@@ -17,8 +17,8 @@ from torch.utils import data as torch_data
 
 from peer.base.logs import warn_once
 from peer.base.names import shown
-from peer.data.dataset.cells import canonical, whole
 from peer.data.dataset.lazy_rows import Array
+from peer.data.encoding.cells import canonical, whole
 from peer.data.sources.arrays import as_array
 from peer.data.sources.spec import Request
 

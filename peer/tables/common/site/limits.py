@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from peer.base.logs import warn_once
+from peer.data.encoding.own import WIDEST
 from peer.plan import Plan
 from peer.tables.common.common import MOST_CLASSES, MOST_CLASSES_ADAPTED, MOST_WEIGHTS, can_fit
 from peer.tables.common.rows import FOLDS
-from peer.tables.encoding.own import WIDEST
 from peer.wording import option
 
 _MOST_ROWS, _MOST_CELLS = 200_000, 20_000_000

@@ -11,7 +11,7 @@ from itertools import zip_longest
 
 from peer.base.logs import warn_once
 from peer.base.names import printable
-from peer.data.dataset.cells import clean
+from peer.data.encoding.cells import clean
 from peer.errors import UserError
 from peer.tables.files.layout import Layout, Record, head_of
 from peer.tables.files.options import Options, check_shape

@@ -16,7 +16,7 @@ import numpy as np
 from peer.base.files.user_files import parquet_parts
 from peer.base.logs import warn_once
 from peer.base.names import printable, shown
-from peer.data.dataset.cells import clean
+from peer.data.encoding.cells import clean
 from peer.errors import UserError
 from peer.tables.files.frames import cells_of_parts, read_frame
 from peer.tables.files.options import (

@@ -20,7 +20,7 @@ import numpy as np
 
 from peer.base.logs import warn_once
 from peer.base.names import name_key, printable
-from peer.data.dataset.cells import MISSING, clean, is_numeric
+from peer.data.encoding.cells import MISSING, clean, is_numeric
 from peer.errors import UserError
 from peer.tables.files.frames import as_numpy
 from peer.tables.files.layout import Record, find_layout, head_of, is_comment, usual_width

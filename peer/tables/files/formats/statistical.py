@@ -14,7 +14,7 @@ import numpy as np
 import numpy.typing as npt
 
 from peer.base.names import name_key, printable, shown
-from peer.data.dataset.cells import clean
+from peer.data.encoding.cells import clean
 from peer.errors import UserError, install
 from peer.tables.files.columns import MAX_NOTES
 from peer.tables.files.formats.value_labels import Declared, Labelled, labelled, with_value_labels

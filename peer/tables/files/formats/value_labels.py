@@ -11,13 +11,14 @@ import numpy as np
 import numpy.typing as npt
 
 from peer.base.names import printable
-from peer.data.dataset.cells import YES_NO_PAIRS, canonical, clean, is_missing, is_numeric, written
+from peer.data.encoding.cells import YES_NO_PAIRS, canonical, clean, is_missing, is_numeric, written
+from peer.data.encoding.column import Column
 from peer.tables.files.columns import typed
 from peer.tables.files.mending import converted
 from peer.tables.files.options import Options
 from peer.tables.files.rules import Rule, options_text
 from peer.tables.files.spellings import is_value
-from peer.tables.files.table import Column, Table, ValueLabels
+from peer.tables.files.table import Table, ValueLabels
 
 _NO_ANSWER = re.compile(
     r"(?i)refus|don.?t know|not (know|appl|ask|answ|stated)|unknown|no (answer|resp)|missing|^n/?a$"

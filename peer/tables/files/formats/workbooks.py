@@ -16,7 +16,7 @@ from xml.parsers import expat
 
 from peer.base.logs import warn_once
 from peer.base.names import name_key, printable
-from peer.data.dataset.cells import clock, written
+from peer.data.encoding.cells import clock, written
 from peer.errors import UserError
 from peer.tables.files.layout import Record, filled, find_layout, head_of, named
 from peer.tables.files.options import MAX_SHEET_CELLS, Options, check_bytes, ordinal, unreadable

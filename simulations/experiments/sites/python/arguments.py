@@ -12,11 +12,11 @@ import numpy as np
 from pydantic import BaseModel, BeforeValidator, Field, ValidationError
 
 from peer.data.sources.objects import Form, common_form, sites_in
+from peer.data.sources.spec import ROLES
 from peer.errors import UserError
 from peer.plan import Plan
 from peer.plan.mistakes import cause_of, describe
 from peer.plan.tables.data import TablePlan
-from peer.tables.sources.roles import ROLES
 from simulations.experiments.grid import parse_seeds
 from simulations.running.study import check_methods
 

@@ -11,7 +11,7 @@ from typing import Any
 
 from peer.base.files.user_files import user_path, write_output
 from peer.base.names import shown
-from peer.data.dataset.cells import canonical
+from peer.data.encoding.cells import canonical
 from peer.errors import PanmeshWarning
 from peer.export.model import LearnedModel
 from peer.plan import Plan

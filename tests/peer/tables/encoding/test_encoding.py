@@ -7,6 +7,7 @@ import torch
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from peer.data.encoding.moments import moments_of
 from peer.data.encoding.summary import ColumnSummary, Moments, Summary, merge, pooled
 from peer.data.loading.loading import read_data
 from peer.errors import UserError
@@ -15,7 +16,6 @@ from peer.export.prediction import model_inputs
 from peer.plan import Plan
 from peer.plan.tables.data import Encoding
 from peer.tables.encoding import inputs
-from peer.tables.encoding.summarising import moments_of
 from tests.support.tables import card_of, clinic
 
 PLAN = Plan(n=2, data="own")

@@ -3,11 +3,12 @@
 import numpy as np
 import pytest
 
+from peer.data.encoding.layout import width_of
 from peer.data.encoding.scales import encoding_of, names_of
 from peer.data.encoding.summary import ColumnSummary, Moments, Summary
 from peer.data.encoding.votes import WIDE_CLIP, Logs, Tail
 from peer.plan.tables.data import ColumnEncoding, Encoding, LogScale
-from peer.tables.encoding.inputs import inputs_of, width_of
+from peer.tables.encoding.inputs import inputs_of
 from peer.tables.encoding.tails import tails_of
 from tests.support.summed import summed_plan
 

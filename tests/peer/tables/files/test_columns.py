@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from peer.tables.files.table import Dialect
+from peer.data.dataset.dialect import Dialect
 from tests.peer.tables.files.helpers import cells, read, refused
 
 JANUARY_31 = 19753

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
+from peer.data.dataset.dialect import Dialect
 from peer.errors import UserError
 from peer.tables.files import options, reading
 from peer.tables.files.reading import is_table, named_files, read_table
-from peer.tables.files.table import Dialect
 from tests.peer.tables.files.helpers import EXPECTED, GOOD, cells, read, refused
 
 

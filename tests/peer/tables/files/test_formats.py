@@ -15,10 +15,10 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
+from peer.data.dataset.dialect import Dialect
 from peer.errors import UserError
 from peer.tables.files import options
 from peer.tables.files.reading import from_frame, is_frame
-from peer.tables.files.table import Dialect
 from tests.peer.tables.files.helpers import EXPECTED, GOOD, cells, read, refused
 
 

@@ -9,11 +9,11 @@ import numpy as np
 import pytest
 
 from peer.cli.table_options import in_terms_of_flags, table_spec
+from peer.data.dataset.dialect import Dialect
 from peer.data.sources.spec import split_spec
 from peer.errors import UserError
 from peer.tables.files.reading import from_frame
 from peer.tables.files.rules import Rule, rules_of
-from peer.tables.files.table import Dialect
 from peer.tables.sources.mending import mending_option
 from tests.peer.tables.files.helpers import cells, read, refused
 

@@ -19,10 +19,10 @@ from typer.testing import CliRunner
 
 from panmesh import Plan
 from peer.cli.main import app
+from peer.data.dataset.dialect import Dialect
 from peer.errors import UserError
 from peer.tables.files.formats import delimited
 from peer.tables.files.reading import from_frame, read_table
-from peer.tables.files.table import Dialect
 from tests.peer.tables.files.helpers import cells, read, refused
 from tests.support.trained import trained
 

@@ -10,9 +10,9 @@ import pandas as pd
 import pyreadstat
 import pytest
 
+from peer.data.dataset.dialect import Dialect
 from peer.tables.encoding.summarising import summarise
 from peer.tables.files.reading import read_table
-from peer.tables.files.table import Dialect
 from peer.tables.sources.mending import of_site
 from peer.tables.sources.tables import joined
 from tests.peer.tables.files.helpers import cells, read, refused

@@ -24,13 +24,13 @@ import pyreadstat
 import pytest
 from pyarrow import feather, ipc
 
+from peer.data.dataset.dialect import Dialect
 from peer.data.loading.loading import read_data
 from peer.export.prediction import read_cells
 from peer.plan import Plan
 from peer.tables.files import options
 from peer.tables.files.formats import arrow, statistical
 from peer.tables.files.reading import read_table
-from peer.tables.files.table import Dialect
 from tests.peer.tables.files.helpers import cells, read, refused
 from tests.support.tables import card_of
 

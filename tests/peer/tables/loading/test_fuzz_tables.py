@@ -20,13 +20,13 @@ from hypothesis import strategies as st
 
 from peer.base.names import natural
 from peer.data.dataset.dataset import Samples
+from peer.data.dataset.dialect import Dialect
 from peer.data.loading.loading import read_data
 from peer.data.sources.spec import encoded
 from peer.errors import UserError
 from peer.export.prediction import Given, read_inputs
 from peer.plan import Plan
 from peer.tables.export.rows import any_rows
-from peer.tables.files.table import Dialect
 from tests.support import tables as support
 
 pa = pytest.importorskip("pyarrow")

@@ -16,6 +16,7 @@ from peer import Plan, run
 from peer.base.names import natural
 from peer.cli.main import app
 from peer.data.dataset.dataset import Dataset, Samples
+from peer.data.dataset.dialect import Dialect
 from peer.data.dataset.schema import difference
 from peer.data.loading.advice import SCALES_SEEN
 from peer.data.loading.loading import load_dataset
@@ -24,7 +25,6 @@ from peer.errors import UserError
 from peer.export.model import load_model, predict_file
 from peer.export.prediction import Given, model_inputs, read_inputs
 from peer.learning.build import load_data, prepare
-from peer.tables.files.table import Dialect
 from tests.support.tables import card_of, read
 
 
