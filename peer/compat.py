@@ -24,6 +24,11 @@ MOVED: Final = {
     "peer.rounds.gossip": "peer.rounds.live.gossip",
     "peer.runtime.settings": "peer.settings",
     "peer.storage.export": "peer.export.model",
+    # Until release 44079994. Methods that began as a copy of a rival import the first two.
+    "peer.matching.baselines": "peer.matching.rivals.baselines",
+    "peer.matching.similarity": "peer.matching.panm.similarity",
+    "peer.matching.by_gain": "peer.matching.auto.by_gain",
+    "peer.matching.mixture": "peer.matching.panm.naem",
 }
 """Today's module for each former one."""
 _FORMER_NAMES: Final = {"Hooks": "Surroundings", "Health": "Vitals"}

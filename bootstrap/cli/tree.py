@@ -21,8 +21,8 @@ def tree(
     ] = None,
 ) -> None:
     """Draw how a run of the method cfl split its peers into clusters, and when."""
-    from bootstrap.methods.tree_picture import tree_figure
-    from bootstrap.methods.tree_store import INDEX, TREE, read_index
+    from bootstrap.methods.cfl.tree_picture import tree_figure
+    from bootstrap.methods.cfl.tree_store import INDEX, TREE, read_index
     from peer.plan import Plan
     from peer.storage.run_directory import PLAN
 
@@ -66,7 +66,7 @@ def theory(
     ],
 ) -> None:
     """Say whether the method cfl is sure to separate K clusters, given the noise in updates."""
-    from bootstrap.methods.separation_theorem import answer
+    from bootstrap.methods.cfl.separation_theorem import answer
 
     if not 0 <= gamma < 1:
         raise UserError(

@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from bootstrap.methods import fedavg
-from bootstrap.methods.cfl import Attempt
+from bootstrap.methods.cfl.server import Attempt
 from bootstrap.methods.exchanges import (
     Answers,
     Exchange,

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from bootstrap.methods.cfl import Attempt
+from bootstrap.methods.cfl.server import Attempt
 from peer.metrics.headline import headline_of
 from peer.metrics.rows import MetricRow, TopologyRow, TrueClusters, precision_and_recall
 from peer.network.wire.counters import Counters

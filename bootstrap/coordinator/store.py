@@ -13,9 +13,9 @@ from typing import Annotated
 
 from pydantic import BaseModel, ConfigDict, Field
 
+from bootstrap.methods.cfl.tree_store import TREE, TreeStore
 from bootstrap.methods.exchanges import ClusterRounds, Method, ModelRounds
 from bootstrap.methods.tensor_store import TensorDigest, TensorFiles
-from bootstrap.methods.tree_store import TREE, TreeStore
 from peer.base.files.checksummed import Checksummed
 from peer.errors import StateError
 from peer.network.wire.fields import Digest, Index, ModelNumber, PeerId, Round

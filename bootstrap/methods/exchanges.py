@@ -14,8 +14,8 @@ from dataclasses import dataclass, field
 from typing import Protocol, TypeVar
 
 from bootstrap.methods import ifca
-from bootstrap.methods.cfl import Attempt, ClusteredServer
-from bootstrap.methods.tree import ParameterTree
+from bootstrap.methods.cfl.server import Attempt, ClusteredServer
+from bootstrap.methods.cfl.tree import ParameterTree
 from peer.learning.learner import Vector
 from peer.network.wire.fields import Task, Work
 from peer.plan import Plan

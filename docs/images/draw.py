@@ -12,8 +12,8 @@ import matplotlib.pyplot as plt
 import numpy as np
 from matplotlib.figure import Figure
 
-from bootstrap.methods.bipartition import bipartition, cosines, gram
-from peer.matching.mixture import fit_two_gaussians
+from bootstrap.methods.cfl.bipartition import bipartition, cosines, gram
+from peer.matching.panm.naem import fit_two_gaussians
 from simulations.reports.purity_theory import all_true, nsmc, pens
 
 OWN, OTHER = "#2166ac", "#b2182b"

@@ -12,12 +12,14 @@ from enum import StrEnum
 from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Protocol, Self, cast
 
 import numpy as np
+import numpy.typing as npt
 
-from peer.matching.similarity import Vector
 from peer.plan.periods import Periods
 
 if TYPE_CHECKING:
     from peer.plan import Plan
+
+Vector = npt.NDArray[np.float32]
 
 
 class Evidence(StrEnum):
@@ -55,8 +57,8 @@ class MatcherSettings:
         validated_until: the last round that does not train on the validation samples of a blend.
         periods: where rounds go on after T, those that end with a usable model.
         by_sums: whether only masked sums leave a peer, so that it can choose nobody.
-        guards_naem: whether NAEM has the guards that the paper lacks (`peer.matching.mixture`).
-        by_gain: whether `auto` is `peer.matching.by_gain`.
+        guards_naem: whether NAEM has the guards that the paper lacks (`peer.matching.panm.naem`).
+        by_gain: whether `auto` is `peer.matching.auto.by_gain`.
         classifies: whether losses are in nats.
     """
 

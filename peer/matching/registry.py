@@ -80,7 +80,7 @@ def create_matcher(name: str, settings: MatcherSettings) -> Matcher:
     Raises UserError when there is no such method or its numbers are out of range.
     """
     if settings.by_sums and name in BY_SUMS:
-        summed: Matcher = importlib.import_module("peer.matching.baselines").Summed(settings)
+        summed: Matcher = importlib.import_module("peer.matching.rivals.baselines").Summed(settings)
         return summed
     check_method(name)
     if module := traits_of(name).matcher:

@@ -21,7 +21,7 @@ from peer.plan import Plan
 _LAG = 2
 """[choice] The rounds by which a running device may be behind the others."""
 _FIRST_SEARCH = 2
-"""The round in which `peer.matching.by_gain` begins to test for groups."""
+"""The round in which `peer.matching.auto.by_gain` begins to test for groups."""
 _BLIND = frozenset({"fedavg", "ditto", "dpsgd", "epidemic"})
 """Beside the baselines, these methods choose partners without looking at them."""
 
@@ -92,7 +92,7 @@ class BagGroups:
 
 def forms_groups(plan: Plan) -> bool:
     """Tell whether the plan's method matches or clusters the sites."""
-    return not (plan.by_sums or plan.traits.matcher == "baselines" or plan.method in _BLIND)
+    return not (plan.by_sums or plan.traits.matcher == "rivals.baselines" or plan.method in _BLIND)
 
 
 def shows_bag_groups(plan: Plan) -> bool:

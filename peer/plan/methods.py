@@ -112,7 +112,7 @@ def _gossip(matcher: str, matching: frozenset[str], **traits: Any) -> MethodTrai
 
 METHODS = {
     "auto": _gossip(
-        "auto",
+        "auto.matcher",
         _SEARCH | {"loss_samples", "tau"},
         t1_share=1 / 3,
         gate=Gate(samples=20, share=0.1, ratio=1.5, margin=0.3),
@@ -131,9 +131,9 @@ METHODS = {
     "fedfomo": _gossip(
         "rivals.fedfomo", (_MIX - {"k", "weighting"}) | {"l"}, chooses_by_loss=True, validates=True
     ),
-    "fixed": _gossip("baselines", _MIX, needs_n=True),
+    "fixed": _gossip("rivals.baselines", _MIX, needs_n=True),
     "kith": _gossip(
-        "kith",
+        "auto.kith",
         _MIX | {"l", "loss_samples", "sketch_buckets"},
         sketch_buckets=512,
         merge="bag",
@@ -141,17 +141,19 @@ METHODS = {
         quantisation=4.0,
         gate=Gate(samples=20, share=0.1, ratio=1.5, margin=0.3),
     ),
-    "local": MethodTraits("alone", "baselines", matching=frozenset(), central=frozenset()),
-    "oracle": _gossip("baselines", _MIX, needs_clusters=True),
-    "oracle-mean": _gossip("baselines", _MIX - {"k"}, needs_clusters=True),
+    "local": MethodTraits("alone", "rivals.baselines", matching=frozenset(), central=frozenset()),
+    "oracle": _gossip("rivals.baselines", _MIX, needs_clusters=True),
+    "oracle-mean": _gossip("rivals.baselines", _MIX - {"k"}, needs_clusters=True),
     "panm-grad": _gossip(
-        "panm", _PANM | {"alpha", "evidence", "fade", "sketch_buckets"}, search="nsmc"
+        "panm.matcher", _PANM | {"alpha", "evidence", "fade", "sketch_buckets"}, search="nsmc"
     ),
-    "panm-loss": _gossip("panm", _PANM | {"loss_samples"}, search="nsmc", chooses_by_loss=True),
+    "panm-loss": _gossip(
+        "panm.matcher", _PANM | {"loss_samples"}, search="nsmc", chooses_by_loss=True
+    ),
     "pfedgraph": _gossip("rivals.pfedgraph", _GRAPH),
     "pfedgraph-panm": _gossip("rivals.pfedgraph", _GRAPH | {"alpha", "fade"}),
     "pens": _gossip("rivals.pens", _SEARCH | {"loss_samples"}, search="pens", chooses_by_loss=True),
-    "random": _gossip("baselines", _MIX),
+    "random": _gossip("rivals.baselines", _MIX),
     "fedavg": MethodTraits(
         "central", matching=frozenset({"weighting"}), central=frozenset({"fraction"})
     ),

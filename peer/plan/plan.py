@@ -556,8 +556,8 @@ class Plan(PlanTable):
 
     @property
     def groups_by_gain(self) -> bool:
-        """Whether the peers match by `peer.matching.by_gain`, so that their bags are the groups
-        that pay."""
+        """Whether the peers match by `peer.matching.auto.by_gain`, so that their bags are the
+        groups that pay."""
         return self.tailors_blend and self.method == AUTO and not self.by_sums
 
     @property

@@ -27,8 +27,8 @@ FEW = 3
 
 
 class Entry(NamedTuple):
-    """A peer's sketch of a round (`peer.matching.sketch.shorten`), and the proof that the peer has
-    signed it: public key and signature in hexadecimal digits, empty without keys.
+    """A peer's sketch of a round (`peer.matching.panm.sketch.shorten`), and the proof that the peer
+    has signed it: public key and signature in hexadecimal digits, empty without keys.
 
     `relayed`: it came from another peer, which may have kept it from an earlier run.
     """

@@ -10,8 +10,8 @@ from typing import Any
 from peer.aggregation import defence
 from peer.aggregation.mean import average, with_own_statistics
 from peer.learning.learner import Learner, Vector, local_state, proximal, restore
+from peer.matching.auto.by_gain import ByGain
 from peer.matching.base import Choice, Matcher, PulledModels
-from peer.matching.by_gain import ByGain
 from peer.network.wire.vectors import is_sound
 from peer.plan import Plan
 from peer.rounds import rules

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 from peer.base.rng import Purpose, generator
 from peer.learning.learner import Vector
 from peer.matching.base import Choice, Matcher
-from peer.matching.baselines import Local, Summed
+from peer.matching.rivals.baselines import Local, Summed
 from peer.matching.selection import draw
 from peer.metrics.difference import Overall
 from peer.plan import Plan

@@ -17,14 +17,14 @@ from peer.base.rng import Purpose, generator
 from peer.errors import UserError
 from peer.learning.learner import Learner, Manifest, Vector, app_in
 from peer.matching.base import Choice, Evidence, Losses, Matcher, PulledModels, choice_of
-from peer.matching.selection import draw
-from peer.matching.similarity import (
+from peer.matching.panm.similarity import (
     GradientEvidence,
     direction_similarities,
     gradient_similarities,
     gradient_similarity,
     loss_similarity,
 )
+from peer.matching.selection import draw
 from peer.metrics.rows import WENT_BACK
 from peer.network.wire.quantisation import Quantised, quantise, step_size
 from peer.network.wire.vectors import WIDTH, Precision

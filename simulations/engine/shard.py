@@ -14,7 +14,7 @@ import numpy.typing as npt
 
 from peer.errors import ProtocolError
 from peer.learning.learner import Manifest, Vector
-from peer.matching.similarity import GradientEvidence, gradient_similarity
+from peer.matching.panm.similarity import GradientEvidence, gradient_similarity
 from peer.network.wire.vectors import WIDTH, decode_vector, encode_vector, widen
 from peer.plan import Plan
 from peer.rounds.rules import alpha_and_fade

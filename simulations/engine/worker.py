@@ -48,7 +48,7 @@ from peer.learning.training.sklearn_learner import EstimatorLearner
 from peer.learning.training.tasks import task_for
 from peer.learning.training.torch_learner import TorchLearner
 from peer.learning.trial import check_same_model
-from peer.matching.sketch import CountSketch
+from peer.matching.panm.sketch import CountSketch
 from peer.plan import Plan
 from peer.plan.catalog import model_of
 from peer.plan.tables.data import Scale

@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from bootstrap.methods import fedavg
-from bootstrap.methods.cfl import Attempt
+from bootstrap.methods.cfl.server import Attempt
 from bootstrap.methods.exchanges import Answers, Exchange, drive, new_method
 from peer.errors import UserError
 from peer.learning.blend.access import summary_of

@@ -10,8 +10,8 @@ from typing import Self
 from peer.errors import ProtocolError
 from peer.learning.learner import Learner, Manifest, Vector
 from peer.matching.base import Evidence
-from peer.matching.similarity import GradientEvidence
-from peer.matching.sketch import CountSketch
+from peer.matching.panm.similarity import GradientEvidence
+from peer.matching.panm.sketch import CountSketch
 from peer.network.wire.vectors import Precision, decode_vector, encode_vector
 from peer.plan import Plan
 from peer.rounds import rules

@@ -11,7 +11,7 @@ import numpy as np
 import numpy.typing as npt
 
 from peer.matching.base import Evidence
-from peer.matching.similarity import (
+from peer.matching.panm.similarity import (
     GradientEvidence,
     direction_similarities,
     faded,

@@ -23,7 +23,7 @@ from typing import Any, Self
 
 import psutil
 
-from bootstrap.methods.tree_store import TREE
+from bootstrap.methods.cfl.tree_store import TREE
 from peer.base.files.atomic import write_atomically
 from peer.base.flower_app import FlowerApp
 from peer.base.sources import Sources

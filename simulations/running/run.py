@@ -323,8 +323,8 @@ def _harm(
 
 def _keep_tree(population: Population, out: Path) -> None:
     """Write the parameter tree that CFL has grown to the run directory."""
+    from bootstrap.methods.cfl.tree_store import TREE, TreeStore
     from bootstrap.methods.exchanges import ClusterRounds
-    from bootstrap.methods.tree_store import TREE, TreeStore
 
     if isinstance(population, CentralPopulation) and isinstance(population.method, ClusterRounds):
         store = TreeStore(out / TREE, population.plan.digest)

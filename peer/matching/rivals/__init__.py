@@ -1,1 +1,1 @@
-"""Methods of other papers, one module each, to compare with. Pure, as all of `peer.matching`."""
+"""Baselines and the methods of other papers, to compare with. Pure, as all of `peer.matching`."""

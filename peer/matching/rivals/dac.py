@@ -18,9 +18,9 @@ from typing import Any, ClassVar
 import numpy as np
 
 from peer.matching.base import Evidence, MatcherSettings
-from peer.matching.baselines import Random
 from peer.matching.common import Round
 from peer.matching.registry import method
+from peer.matching.rivals.baselines import Random
 from peer.matching.selection import check_keys, read_scores
 
 TAU = 30.0

@@ -13,8 +13,8 @@ where w is the shared model. v_i is evaluated and exported, and is never sent. l
 
 from __future__ import annotations
 
-from peer.matching.baselines import Random
 from peer.matching.registry import method
+from peer.matching.rivals.baselines import Random
 
 
 @method("ditto")

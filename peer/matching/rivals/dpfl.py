@@ -15,10 +15,10 @@ from __future__ import annotations
 import numpy as np
 
 from peer.matching.base import Choice, PulledModels
-from peer.matching.baselines import Random
 from peer.matching.common import Round
 from peer.matching.indices import Without, among
 from peer.matching.registry import method
+from peer.matching.rivals.baselines import Random
 from peer.matching.selection import draw
 
 

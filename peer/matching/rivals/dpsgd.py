@@ -7,9 +7,9 @@ from functools import lru_cache
 
 from peer.base.rng import Purpose, generator
 from peer.matching.base import MatcherSettings
-from peer.matching.baselines import Uniform
 from peer.matching.common import Round
 from peer.matching.registry import method
+from peer.matching.rivals.baselines import Uniform
 
 
 @method("dpsgd")

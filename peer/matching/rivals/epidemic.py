@@ -5,10 +5,10 @@ from __future__ import annotations
 from functools import lru_cache
 
 from peer.base.rng import Purpose, generator
-from peer.matching.baselines import Random
 from peer.matching.common import Round
 from peer.matching.indices import others
 from peer.matching.registry import method
+from peer.matching.rivals.baselines import Random
 from peer.matching.selection import draw
 
 

@@ -21,12 +21,12 @@ from typing import Any
 import numpy as np
 
 from peer.matching.base import Choice, MatcherSettings, PulledModels
-from peer.matching.baselines import Uniform
 from peer.matching.common import Round
 from peer.matching.indices import Without, among
+from peer.matching.panm.similarity import length
 from peer.matching.registry import method
+from peer.matching.rivals.baselines import Uniform
 from peer.matching.selection import check_keys, draw, most_similar, read_scores
-from peer.matching.similarity import length
 
 EPSILON, DECAY = 0.3, 0.95
 """[choice] The chance that a pull is random in round 1, and its factor a round."""

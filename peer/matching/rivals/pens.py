@@ -17,9 +17,9 @@ import numpy as np
 
 from peer.matching.base import Evidence, MatcherSettings
 from peer.matching.indices import Without
+from peer.matching.panm.two_stage import TwoStages
 from peer.matching.registry import method
 from peer.matching.selection import check_keys, draw, read_count, read_peers
-from peer.matching.two_stage import TwoStages
 
 
 @method("pens")

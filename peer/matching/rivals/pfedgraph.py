@@ -25,9 +25,9 @@ import numpy as np
 import numpy.typing as npt
 
 from peer.matching.base import Evidence, MatcherSettings
-from peer.matching.baselines import Random
 from peer.matching.common import Round
 from peer.matching.registry import method
+from peer.matching.rivals.baselines import Random
 
 LAMBDA = 0.8
 """lambda: the larger, the more equal the weights. The authors' default."""

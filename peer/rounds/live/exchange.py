@@ -24,8 +24,8 @@ from peer.base.rng import Purpose, generator
 from peer.errors import ForgedError, MisdirectedError, ProtocolError, RefusedError, UnreachableError
 from peer.learning.learner import Vector
 from peer.matching.base import Evidence
-from peer.matching.similarity import GradientEvidence
-from peer.matching.sketch import CountSketch, expand, shorten
+from peer.matching.panm.similarity import GradientEvidence
+from peer.matching.panm.sketch import CountSketch, expand, shorten
 from peer.network.security.limits import Allowance
 from peer.network.security.offences import Offence
 from peer.network.swarm.swarm import Swarm

@@ -23,10 +23,10 @@ from peer.base.quorum import Quorum
 from peer.base.tasks import background
 from peer.errors import StateError, UserError
 from peer.learning.learner import Vector, enter_round
+from peer.matching.auto.by_gain import ByGain
 from peer.matching.base import Evidence, MatcherSettings, PulledModels
-from peer.matching.by_gain import ByGain
+from peer.matching.panm.similarity import GradientEvidence
 from peer.matching.registry import create_matcher
-from peer.matching.similarity import GradientEvidence
 from peer.network.swarm.rings import FEW
 from peer.network.wire.fields import Status
 from peer.rounds import program, rules

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 
 from peer.base.files.offload import Offloaded
 from peer.errors import RefusedError
-from peer.matching.similarity import GradientEvidence
+from peer.matching.panm.similarity import GradientEvidence
 from peer.network.wire.fields import Reason, Status
 from peer.rounds.directory import Entry
 from peer.rounds.finisher import Experience

@@ -7,8 +7,8 @@ from typing import Any
 
 import numpy as np
 
-from bootstrap.methods.bipartition import bipartition, contrast, cosines, gram
-from peer.matching.mixture import fit_two_gaussians
+from bootstrap.methods.cfl.bipartition import bipartition, contrast, cosines, gram
+from peer.matching.panm.naem import fit_two_gaussians
 from peer.matching.selection import most_similar
 from simulations.experiments.bench.harness import Row, markdown_table, timed
 

@@ -15,7 +15,7 @@ import numpy as np
 from pydantic import TypeAdapter, ValidationError
 from rich.console import Console
 
-from bootstrap.methods.bipartition import bipartition, cosines, gram, separation_gap
+from bootstrap.methods.cfl.bipartition import bipartition, cosines, gram, separation_gap
 from peer.base.files.atomic import write_atomically
 from peer.errors import UserError
 from peer.learning.learner import Learner, Vector

@@ -15,8 +15,8 @@ from typing import Protocol, Self, TypeVar
 from peer.learning.learner import Learner, Manifest, Scores, Vector, app_in
 from peer.learning.training.budget import spent_by
 from peer.matching.base import Evidence, MatcherSettings
+from peer.matching.panm.similarity import GradientEvidence
 from peer.matching.registry import create_matcher
-from peer.matching.similarity import GradientEvidence
 from peer.rounds.local_work import LocalWork
 from peer.rounds.rules import sketches
 from simulations.engine.common_samples import has_own_tests

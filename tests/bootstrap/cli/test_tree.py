@@ -10,9 +10,9 @@ from typer.testing import CliRunner
 
 from bootstrap.cli.main import app
 from bootstrap.cli.tree import theory, tree
-from bootstrap.methods.tree import ParameterTree
-from bootstrap.methods.tree_picture import tree_figure
-from bootstrap.methods.tree_store import INDEX, TREE, TreeStore, read_index
+from bootstrap.methods.cfl.tree import ParameterTree
+from bootstrap.methods.cfl.tree_picture import tree_figure
+from bootstrap.methods.cfl.tree_store import INDEX, TREE, TreeStore, read_index
 from peer.errors import StateError, UserError
 from peer.plan import Plan
 

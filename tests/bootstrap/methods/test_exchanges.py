@@ -8,6 +8,7 @@ from typing import Any
 import numpy as np
 import pytest
 
+from bootstrap.methods.cfl.tree import ParameterTree
 from bootstrap.methods.exchanges import (
     Answers,
     ClusterRounds,
@@ -18,7 +19,6 @@ from bootstrap.methods.exchanges import (
     Outcome,
     Round,
 )
-from bootstrap.methods.tree import ParameterTree
 from peer.learning.learner import Vector
 from peer.network.wire.fields import Work
 from peer.plan import Plan

@@ -6,9 +6,9 @@ import numpy as np
 import pytest
 
 from peer.matching.base import Evidence, MatcherSettings
-from peer.matching.baselines import Local
 from peer.matching.common import BaseMatcher, Round
 from peer.matching.registry import create_matcher, method_names
+from peer.matching.rivals.baselines import Local
 
 SETTINGS = MatcherSettings(index=0, n=4, seed=0, l=2, k=1, t1=1, tau=1, clusters=(0, 0, 1, 1))
 

@@ -11,10 +11,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from peer.errors import UserError
-from peer.matching.auto import Auto
+from peer.matching.auto.matcher import Auto
 from peer.matching.base import Evidence, Matcher, MatcherSettings
-from peer.matching.baselines import OracleMean
 from peer.matching.registry import create_matcher, method, method_names
+from peer.matching.rivals.baselines import OracleMean
 from peer.matching.rivals.dpfl import Dpfl
 from peer.matching.rivals.dpsgd import DPsgd
 from peer.matching.rivals.epidemic import Epidemic

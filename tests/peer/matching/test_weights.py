@@ -11,10 +11,10 @@ import numpy as np
 import pytest
 
 from peer.matching.base import Evidence, Matcher, MatcherSettings
+from peer.matching.panm.similarity import GradientEvidence
 from peer.matching.registry import create_matcher
 from peer.matching.rivals.dac import TAU, temperature
 from peer.matching.rivals.pfedgraph import LAMBDA, collaboration_weights, project
-from peer.matching.similarity import GradientEvidence
 from peer.plan import Plan
 from peer.rounds import rules
 from simulations.engine.sharded import ShardedEngine

@@ -16,7 +16,7 @@ from peer.base.rng import Purpose, generator
 from peer.data.dataset.partition import deal
 from peer.data.loading.loading import load_dataset
 from peer.errors import UserError
-from peer.matching.similarity import GradientEvidence
+from peer.matching.panm.similarity import GradientEvidence
 from peer.plan import Plan
 from peer.rounds.program import Publish, Train
 from peer.storage.runs.rows import final_rows, read_metrics

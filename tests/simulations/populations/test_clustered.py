@@ -10,8 +10,8 @@ from typing import Any
 import numpy as np
 import pytest
 
+from bootstrap.methods.cfl.tree_store import TREE, TreeStore
 from bootstrap.methods.exchanges import drive
-from bootstrap.methods.tree_store import TREE, TreeStore
 from peer.learning.learner import Entry, Manifest, Scores, Vector
 from peer.plan import Plan
 from peer.storage.runs.rows import read_metrics

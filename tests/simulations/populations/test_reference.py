@@ -12,8 +12,8 @@ from peer.aggregation.mean import average
 from peer.base.rng import Purpose, generator
 from peer.errors import UserError
 from peer.learning.learner import Vector
-from peer.matching.similarity import GradientEvidence, gradient_similarity
-from peer.matching.sketch import CountSketch
+from peer.matching.panm.similarity import GradientEvidence, gradient_similarity
+from peer.matching.panm.sketch import CountSketch
 from peer.network.wire.vectors import decode_vector, encode_vector
 from peer.plan import Plan
 from simulations.populations.lockstep import Row

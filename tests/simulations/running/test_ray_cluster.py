@@ -134,7 +134,7 @@ def test_a_mistake_is_told_as_on_this_machine_and_a_fault_names_the_run(
 def test_modules_of_this_folder_are_sent_to_the_nodes(cluster: Any, tmp_path: Path) -> None:
     (tmp_path / "patient.py").write_text(
         "from peer.matching.registry import method\n"
-        "from peer.matching.baselines import Random\n\n\n"
+        "from peer.matching.rivals.baselines import Random\n\n\n"
         "@method('patient')\nclass Patient(Random):\n    pass\n"
     )
     (tmp_path / "plan.toml").write_text(PLAN.to_toml())

@@ -29,7 +29,7 @@ OWN_MODULES = {
     "patient.py": "from peer.matching.registry import method\nfrom helper import Base\n\n"
     "@method('patient')\nclass Patient(Base):\n    pass\n",
     "helper.py": "from loose.base import Random as Base\nimport whole\n",
-    "loose/base.py": "from peer.matching.baselines import Random\n",
+    "loose/base.py": "from peer.matching.rivals.baselines import Random\n",
     "whole/__init__.py": "",
     "whole/words.txt": "",
 }

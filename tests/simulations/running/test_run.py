@@ -16,7 +16,7 @@ import psutil
 import pytest
 import tomli_w
 
-from bootstrap.methods.tree_store import INDEX, TREE, read_index
+from bootstrap.methods.cfl.tree_store import INDEX, TREE, read_index
 from peer.errors import UserError
 from peer.plan import Plan
 from peer.storage.run_directory import read_plan

@@ -14,7 +14,7 @@ import numpy as np
 import pytest
 
 from bootstrap.coordinator.service import Coordinator
-from bootstrap.methods.cfl import ClusteredServer
+from bootstrap.methods.cfl.server import ClusteredServer
 from bootstrap.methods.exchanges import ClusterRounds
 from bootstrap.registry.results import PeerResult
 from peer import run

@@ -10,7 +10,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from bootstrap.methods.tree_store import TREE, TreeStore
+from bootstrap.methods.cfl.tree_store import TREE, TreeStore
 from peer.learning.build import prepare
 from peer.learning.learner import Learner
 from peer.metrics.rows import MetricRow, TopologyRow

@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 from sklearn.metrics import adjusted_rand_score
 
-from bootstrap.methods.tree_store import INDEX, TREE, TreeRecord, read_index
+from bootstrap.methods.cfl.tree_store import INDEX, TREE, TreeRecord, read_index
 from peer.plan import Plan
 from peer.storage.run_directory import find_runs, replica_states
 from peer.storage.runs.rows import read_metrics

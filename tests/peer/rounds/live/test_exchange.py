@@ -12,7 +12,7 @@ import pytest
 
 from peer.errors import RefusedError
 from peer.matching.base import Evidence
-from peer.matching.sketch import shorten
+from peer.matching.panm.sketch import shorten
 from peer.network.security.limits import Allowance
 from peer.network.security.offences import Offence
 from peer.network.swarm.swarm import Swarm

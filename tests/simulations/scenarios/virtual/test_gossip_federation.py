@@ -41,7 +41,7 @@ def of_peer(rows: Rows, index: int) -> list[int]:
 
 
 def test_cosines_of_many_have_the_bits_of_each() -> None:
-    from peer.matching.similarity import (
+    from peer.matching.panm.similarity import (
         GradientEvidence,
         gradient_similarities,
         gradient_similarity,

@@ -10,8 +10,8 @@ from typing import Any
 import numpy as np
 import pytest
 
-from bootstrap.methods.bipartition import Cut, contrast, cosines, gram
-from bootstrap.methods.cfl import (
+from bootstrap.methods.cfl.bipartition import Cut, contrast, cosines, gram
+from bootstrap.methods.cfl.server import (
     Attempt,
     ClusteredServer,
     SplitEvidence,
@@ -19,8 +19,8 @@ from bootstrap.methods.cfl import (
     thresholds,
     why_not_split,
 )
-from bootstrap.methods.tree import Node, ParameterTree
-from bootstrap.methods.tree_store import TreeStore
+from bootstrap.methods.cfl.tree import Node, ParameterTree
+from bootstrap.methods.cfl.tree_store import TreeStore
 from peer.aggregation.defence import pool
 from peer.errors import UserError
 from peer.learning.learner import Entry, Manifest

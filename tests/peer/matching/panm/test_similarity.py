@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from hypothesis.extra.numpy import arrays
 
-from peer.matching.similarity import (
+from peer.matching.panm.similarity import (
     GradientEvidence,
     cosine,
     faded,

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from scipy import stats
 
-from bootstrap.methods.bipartition import (
+from bootstrap.methods.cfl.bipartition import (
     Cut,
     bipartition,
     contrast,

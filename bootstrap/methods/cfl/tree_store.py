@@ -11,8 +11,8 @@ from typing import Annotated
 
 from pydantic import BaseModel, ConfigDict, Field
 
+from bootstrap.methods.cfl.tree import Edge, Node, ParameterTree
 from bootstrap.methods.tensor_store import TensorDigest, TensorFiles
-from bootstrap.methods.tree import Edge, Node, ParameterTree
 from peer.base.files import formats
 from peer.base.files.checksummed import Checksummed
 from peer.errors import StateError

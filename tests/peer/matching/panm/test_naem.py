@@ -7,7 +7,7 @@ import pytest
 from hypothesis import assume, given
 from hypothesis import strategies as st
 
-from peer.matching.mixture import MAX_STEPS, SIGMA_FLOOR, fit_two_gaussians
+from peer.matching.panm.naem import MAX_STEPS, SIGMA_FLOOR, fit_two_gaussians
 
 # Sixteenths are exact in binary, so sums of them do not depend on their order or scale.
 samples = st.lists(

@@ -10,8 +10,8 @@ from matplotlib.backends.backend_agg import FigureCanvasAgg
 from matplotlib.lines import Line2D
 from matplotlib.ticker import MaxNLocator
 
-from bootstrap.methods.tree import ROOT
-from bootstrap.methods.tree_store import TreeRecord
+from bootstrap.methods.cfl.tree import ROOT
+from bootstrap.methods.cfl.tree_store import TreeRecord
 from peer.metrics.formatting import CLUSTER_COLOURS
 from peer.text.figures import Figure
 

@@ -13,10 +13,10 @@ import numpy as np
 
 from peer.matching.base import Evidence
 from peer.matching.indices import Without, among
-from peer.matching.mixture import fit_two_gaussians
+from peer.matching.panm.naem import fit_two_gaussians
+from peer.matching.panm.two_stage import TwoStages
 from peer.matching.registry import method
 from peer.matching.selection import draw
-from peer.matching.two_stage import TwoStages
 
 DIGITS = 4
 """Digits of the similarities that notes tell of."""

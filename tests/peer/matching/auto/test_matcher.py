@@ -8,7 +8,7 @@ import pytest
 
 from peer import Plan
 from peer.matching.base import MatcherSettings, PulledModels
-from peer.matching.panm import PanmGrad
+from peer.matching.panm.matcher import PanmGrad
 from peer.matching.registry import create_matcher
 
 

@@ -10,11 +10,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from peer.matching.auto.kith import ENTER, ENTER_SMALL, HEARD, Kith
 from peer.matching.base import Choice, MatcherSettings
-from peer.matching.kith import ENTER, ENTER_SMALL, HEARD, Kith
+from peer.matching.panm.similarity import corrected_cosines, cosine, direction_similarities
+from peer.matching.panm.sketch import expand, shorten
 from peer.matching.registry import create_matcher
-from peer.matching.similarity import corrected_cosines, cosine, direction_similarities
-from peer.matching.sketch import expand, shorten
 from tests.support.pulled import pulled
 
 SETTINGS = MatcherSettings(index=0, n=6, seed=3, l=3, k=2, t1=2, tau=1)

@@ -6,7 +6,7 @@ fit, which parts the clusters. Then NAEM lets in everybody on the near side of a
 without a gap, NSMC goes on. So k need not be below the smallest cluster.
 
 The defaults (prior, blend, outer momentum, merging, quantisation) are in `peer.plan.methods`.
-A user's module is matched by `peer.matching.by_gain` instead.
+A user's module is matched by `peer.matching.auto.by_gain` instead.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ from typing import Any, ClassVar
 
 import numpy as np
 
+from peer.matching.auto.by_gain import ByGain
 from peer.matching.base import Choice, Evidence, Matcher, MatcherSettings, PulledModels
-from peer.matching.by_gain import ByGain
 from peer.matching.common import BaseMatcher, Round, Similarities
 from peer.matching.indices import Without, among
-from peer.matching.mixture import fit_two_gaussians
-from peer.matching.panm import PanmGrad
+from peer.matching.panm.matcher import PanmGrad
+from peer.matching.panm.naem import fit_two_gaussians
 from peer.matching.registry import method
 from peer.matching.selection import check_keys, draw, most_similar, read_count, read_peers
 

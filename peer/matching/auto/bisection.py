@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 
 import numpy as np
 
-from peer.matching.similarity import Vector
+from peer.matching.base import Vector
 
 BLOCK = 1 << 14
 """Values of each model that are copied at a time."""

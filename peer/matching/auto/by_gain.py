@@ -15,12 +15,11 @@ from typing import Any, ClassVar
 
 import numpy as np
 
-from peer.matching.base import Choice, MatcherSettings, PulledModels
-from peer.matching.bisection import Bisection
+from peer.matching.auto.bisection import Bisection
+from peer.matching.base import Choice, MatcherSettings, PulledModels, Vector
 from peer.matching.common import BaseMatcher, Round
 from peer.matching.indices import Without, among
 from peer.matching.selection import check_keys, draw, read_peers
-from peer.matching.similarity import Vector
 
 EARLY = 0.6
 LEAST_EARLY = 4

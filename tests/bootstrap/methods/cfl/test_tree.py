@@ -10,8 +10,8 @@ import pytest
 from pydantic import ConfigDict
 from safetensors.numpy import save_file
 
-from bootstrap.methods.tree import ParameterTree
-from bootstrap.methods.tree_store import INDEX, TreeStore, read_index
+from bootstrap.methods.cfl.tree import ParameterTree
+from bootstrap.methods.cfl.tree_store import INDEX, TreeStore, read_index
 from peer.base.files import formats
 from peer.base.files.checksummed import Checksummed
 from peer.errors import StateError

@@ -9,9 +9,8 @@ from typing import NamedTuple
 import numpy as np
 import numpy.typing as npt
 
-from peer.matching.sketch import shorten
-
-Vector = npt.NDArray[np.float32]
+from peer.matching.base import Vector
+from peer.matching.panm.sketch import shorten
 
 LOSS_FLOOR = 1e-12
 """A mean loss below this counts as this, so that a perfect model's similarity stays finite."""

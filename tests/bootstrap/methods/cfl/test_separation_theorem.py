@@ -8,8 +8,8 @@ import math
 import numpy as np
 import pytest
 
-from bootstrap.methods.bipartition import bipartition, cosines, gram
-from bootstrap.methods.separation_theorem import (
+from bootstrap.methods.cfl.bipartition import bipartition, cosines, gram
+from bootstrap.methods.cfl.separation_theorem import (
     alignment,
     answer,
     can_separate,

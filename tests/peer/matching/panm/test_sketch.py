@@ -8,8 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from hypothesis.extra.numpy import arrays
 
-from peer.matching.similarity import cosine
-from peer.matching.sketch import BLOCK, CountSketch
+from peer.matching.panm.similarity import cosine
+from peer.matching.panm.sketch import BLOCK, CountSketch
 
 whole = arrays(np.int64, 50, elements=st.integers(-1000, 1000)).map(lambda a: a.astype(np.float32))
 

@@ -28,8 +28,9 @@ from typing import Any
 
 import numpy as np
 
-from bootstrap.methods import fedavg, separation_theorem
-from bootstrap.methods.bipartition import (
+from bootstrap.methods import fedavg
+from bootstrap.methods.cfl import separation_theorem
+from bootstrap.methods.cfl.bipartition import (
     bipartition,
     contrast,
     cosines,
@@ -38,7 +39,7 @@ from bootstrap.methods.bipartition import (
     outliers,
     separation_gap,
 )
-from bootstrap.methods.tree import Node, ParameterTree
+from bootstrap.methods.cfl.tree import Node, ParameterTree
 from peer.learning.learner import Vector
 from peer.plan import CflPlan, DefencePlan
 from peer.plan.tables.protection import UNDEFENDED

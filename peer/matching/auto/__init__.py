@@ -1,0 +1,1 @@
+"""The methods of panmesh itself: `auto` in its two forms, and `kith`."""

@@ -1,0 +1,4 @@
+"""PANM (Z. Li et al., 2022). Read `matcher`, then its two stages `nsmc` and `naem`.
+
+`similarity` has the paper's two measures, and `sketch` lets peers estimate one of them cheaply.
+"""
