@@ -23,7 +23,7 @@ from peer.base.user_code import import_module, with_place
 from peer.cli.process import end_by_exception, run_command
 from peer.errors import UserError
 from peer.learning.task_check import task_kind
-from peer.network.wire.coding import plan_text
+from peer.network.wire import coding
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM, HUB, OWN
 from peer.plan.module_settings import ROUNDS
@@ -95,7 +95,7 @@ def check(settings: PeerSettings) -> None:
     least = _keys(settings).get("min_peers")
     plan = plan_for(settings, max(2, least) if isinstance(least, int) else 2)
     check_plan(plan, central=True)
-    plan_text(plan)  # it refuses a plan that is too long to send
+    coding.plan_text(plan)  # it refuses a plan that is too long to send
     if not any(settings.sources.texts):
         return  # an override file may give them to the peers alone
     from peer.joining.preview import Preview

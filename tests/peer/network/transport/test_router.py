@@ -7,7 +7,7 @@ import pytest
 from peer.errors import RefusedError
 from peer.network.transport.router import Router, refuse_for_now
 from peer.network.transport.transport import Transport
-from peer.network.wire import messages
+from peer.network.wire import coding, messages
 from peer.network.wire.fields import Reason
 from peer.network.wire.messages import (
     KINDS,
@@ -54,7 +54,9 @@ def test_every_request_names_a_reply_that_can_be_decoded():
 
 
 async def test_a_new_message_is_its_classes_a_handler_and_a_call(monkeypatch):
-    monkeypatch.setattr(messages, "KINDS", dict(KINDS))
+    kinds = dict(KINDS)
+    monkeypatch.setattr(messages, "KINDS", kinds)
+    monkeypatch.setattr(coding, "KINDS", kinds)
 
     class Doubled(Reply):
         kind: Literal["doubled"] = "doubled"
