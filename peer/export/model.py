@@ -32,8 +32,10 @@ from peer.data.dataset.dialect import FORMS, Dialect
 from peer.data.dataset.lazy_rows import makes_batches
 from peer.data.pretrained.base import Base, predicted_tokens
 from peer.errors import PanmeshWarning, UserError
-from peer.export import former_meanings, programs
-from peer.export.app_arrays import app_arrays, write_arrays
+from peer.export import former_meanings
+from peer.export.answers.intervals import LEVEL, bounds
+from peer.export.answers.printing import described, digits_for, network_warning, prediction_cells
+from peer.export.answers.threshold import checked_threshold
 from peer.export.code_check import (
     check_model,
     check_same_code,
@@ -42,13 +44,12 @@ from peer.export.code_check import (
     probe_of_model,
     probe_of_unused,
 )
-from peer.export.intervals import LEVEL, bounds
+from peer.export.formats import programs
+from peer.export.formats.app_arrays import app_arrays, write_arrays
+from peer.export.formats.programs import first_line
 from peer.export.own_code import remember_code, with_code
 from peer.export.prediction import Given, model_inputs, read_cells, read_inputs, without_tensors
-from peer.export.printing import described, digits_for, network_warning, prediction_cells
-from peer.export.programs import first_line
 from peer.export.python_terms import in_python_terms
-from peer.export.threshold import checked_threshold
 from peer.learning.blend.blend import SINGLE, own_encoding_in, single_in
 from peer.learning.blend.finishing import Finishing
 from peer.learning.blend.network_cost import NetworkCost

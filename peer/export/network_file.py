@@ -11,9 +11,9 @@ from safetensors.torch import save
 from peer.base.files.atomic import OWNER_ONLY
 from peer.base.files.user_files import write_output
 from peer.errors import PanmeshWarning, UserError
+from peer.export.answers.printing import beside_network
 from peer.export.model import LearnedModel
 from peer.export.modules import scale_of_hook
-from peer.export.printing import beside_network
 
 
 def write_network(learned: LearnedModel, out: Path) -> list[str]:

@@ -15,7 +15,7 @@ from typer.testing import CliRunner
 
 import panmesh
 from peer.cli.main import app
-from peer.export.serving import ModelServer, answers
+from peer.export.serving.routes import ModelServer, answers
 from peer.learning.build import prepare
 from tests.own_code.made_up import is_probed
 from tests.support.torch_settings import all_settings

@@ -81,7 +81,7 @@ def test_a_users_text_is_never_reworded(front_end):
 OUT_OF_REACH = (
     "peer/cli/",
     "peer/observing/",
-    "peer/export/json_server.py",
+    "peer/export/serving/json_server.py",
     "peer/runtime/health/diagnosis.py",
     "simulations/running/jobs.py",
     "simulations/running/earlier_studies.py",

@@ -10,7 +10,7 @@ from peer.base.logs import warn_once
 from peer.cli.main import app
 from peer.errors import UserError
 from peer.export.handing_on import common_model, risk_of
-from peer.export.serving import ModelServer
+from peer.export.serving.routes import ModelServer
 from peer.runtime.start.model_alone import PATIENCE
 from peer.storage.generations import model_directory
 from peer.storage.made_alone import models_alone

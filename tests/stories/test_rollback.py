@@ -8,7 +8,7 @@ import pytest
 
 from panmesh import load_model
 from peer.errors import StateError, UserError
-from peer.export.following import Follower
+from peer.export.serving.following import Follower
 from peer.storage.checkpoint import USABLE
 from peer.storage.generations import model_directory
 from tests.peer.export.asking import ask, peer, served

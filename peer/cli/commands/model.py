@@ -58,10 +58,10 @@ def export(
     This writes the model of the last renewal. Later renewals do not change the file.
     The arrays of a Flower app go to a .npz or .safetensors file.
     """
-    from peer.export.app_arrays import app_arrays, write_arrays
+    from peer.export.answers.threshold import threshold_text
+    from peer.export.formats.app_arrays import app_arrays, write_arrays
     from peer.export.handing_on import common_model, risk_of
     from peer.export.model import format_of, read_model
-    from peer.export.threshold import threshold_text
 
     path = settings_of(context, state=state).state
     if not common and threshold is None and (arrays := app_arrays(path)) is not None:

@@ -43,10 +43,10 @@ def serve(
     by the federation's first. Serve an export to keep the same model after a restart.
     """
     from peer.data.pretrained.base import Base
-    from peer.export.following import Follower
+    from peer.export.answers.threshold import threshold_text
     from peer.export.model import LearnedModel, read_model
-    from peer.export.serving import ModelServer
-    from peer.export.threshold import threshold_text
+    from peer.export.serving.following import Follower
+    from peer.export.serving.routes import ModelServer
 
     path = settings_of(context, state=state).state
 

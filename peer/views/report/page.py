@@ -36,10 +36,10 @@ from peer.tables.export.estimator import class_labels
 from peer.tables.export.rows import any_rows
 from peer.text.templates import Environment
 from peer.views.report import quality, records
-from peer.views.report.differences import differences
 from peer.views.report.digits import number, odds, points
-from peer.views.report.effects import effects
-from peer.views.report.importance import importance
+from peer.views.report.tables.differences import differences
+from peer.views.report.tables.effects import effects
+from peer.views.report.tables.importance import importance
 from peer.views.report.thresholds import Tested, of_two_classes
 
 log = logging.getLogger(__name__)

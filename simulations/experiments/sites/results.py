@@ -11,7 +11,7 @@ import numpy as np
 from peer.base.names import printable
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.partition import deal
-from peer.export.printing import prediction_cells
+from peer.export.answers.printing import prediction_cells
 from peer.learning.blend.blend import LEAST_PROBABLE, shares_of
 from peer.learning.blend.comparison import compare, errors_of, evaluate, with_parts
 from peer.learning.learner import columns_of

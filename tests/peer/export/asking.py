@@ -12,7 +12,7 @@ from typer.testing import CliRunner
 
 from panmesh import load_model
 from peer.cli.main import app
-from peer.export.serving import ModelServer
+from peer.export.serving.routes import ModelServer
 
 
 def peer(line):

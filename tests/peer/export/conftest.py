@@ -1,19 +1,18 @@
-"""Models of every kind, each trained once for all tests of this folder."""
+"""Models of every kind, each trained once for this folder and for the exports of tables."""
 
-from functools import cache
+from functools import cache, partial
 
 import pytest
 
 from tests.peer.export.kinds import learn
 
 
+@cache
+def _learned(folders, kind):
+    return learn(kind, folders.mktemp(kind), partial(_learned, folders))
+
+
 @pytest.fixture(scope="session")
 def source(tmp_path_factory):
     """Returns the state directory, or the export, of a kind of model."""
-
-    @cache
-    def of(kind):
-        folder = tmp_path_factory.mktemp(kind)
-        return learn(kind, folder, of)
-
-    return of
+    return partial(_learned, tmp_path_factory)

@@ -13,8 +13,8 @@ import pytest
 
 from panmesh import load_model
 from peer.errors import UserError
-from peer.export.json_server import MOST_BYTES
-from peer.export.serving import ModelServer
+from peer.export.serving.json_server import MOST_BYTES
+from peer.export.serving.routes import ModelServer
 from peer.plan import Plan
 from tests.peer.export.asking import ask, served
 from tests.peer.export.kinds import table
@@ -96,7 +96,7 @@ def test_what_waitress_refuses_is_json_too(size, status, port):
 
 
 def test_a_failure_is_json_and_tells_nothing(port, monkeypatch):
-    monkeypatch.setattr("peer.export.serving.answers", lambda *_: 1 / 0)
+    monkeypatch.setattr("peer.export.serving.routes.answers", lambda *_: 1 / 0)
     assert ask(port, ROW) == (500, {"error": "the server has failed", "hint": "its log says why"})
 
 

@@ -22,7 +22,7 @@ from sklearn.metrics import get_scorer
 
 from panmesh import Plan, held_out, load_model, run
 from peer.errors import UserError
-from peer.export.json_server import MOST_BYTES
+from peer.export.serving.json_server import MOST_BYTES
 from peer.learning.blend.blend import MARGINS
 from peer.learning.blend.margins import margins_of
 from tests.docs.test_examples import patients

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import numpy as np
 import pytest
 
-from peer.export.programs import _descriptions
+from peer.export.formats.programs import _descriptions
 from tests.support.bases import LORA, base_plan, write_texts
 from tests.support.trained import trained
 

@@ -7,7 +7,8 @@ from peer.metrics.rows import MetricRow
 from peer.observing.federation_log import FederationLog
 from peer.observing.presence import Presence
 from peer.plan.tables.data import Scale
-from peer.views.report import differences, records
+from peer.views.report import records
+from peer.views.report.tables import differences
 from tests.peer.views.web.test_intervals import plan, verdict
 
 

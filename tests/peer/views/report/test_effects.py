@@ -20,8 +20,8 @@ from peer.tables.common.rare import rare_inputs
 from peer.tables.common.rows import FOLDS, Rows, Site, in_one_place
 from peer.tables.common.site.summed import estimator_of
 from peer.tables.encoding.inputs import cells_of, inputs_of
-from peer.views.report.contrasts import OwnColumn, own_columns
-from peer.views.report.effects import MOST_EFFECTS, of_weights
+from peer.views.report.tables.contrasts import OwnColumn, own_columns
+from peer.views.report.tables.effects import MOST_EFFECTS, of_weights
 from tests.support.tables import card_of
 
 ROWS = 6000

@@ -14,8 +14,8 @@ from sklearn.utils import estimator_checks
 from panmesh import held_out, load_model
 from peer.data.dataset.card import SiteTable
 from peer.errors import UserError
+from peer.export.answers.printing import prediction_cells
 from peer.export.model import model_of_tensors
-from peer.export.printing import prediction_cells
 from peer.plan import Plan
 from peer.plan.tables.data import Scale
 from peer.tables.export.columns import table_columns

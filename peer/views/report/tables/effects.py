@@ -21,7 +21,7 @@ from peer.tables.common.common import can_fit
 from peer.tables.encoding.inputs import cells_of, inputs_of
 from peer.tables.export.coefficients import NO_WEIGHT
 from peer.tables.export.estimator import class_labels
-from peer.views.report.contrasts import OwnColumn, contrasts, own_columns
+from peer.views.report.tables.contrasts import OwnColumn, contrasts, own_columns
 
 MOST_EFFECTS = 40
 """[choice] Effects that a page lists."""

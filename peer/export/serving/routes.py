@@ -13,9 +13,9 @@ import numpy as np
 
 from peer.base.logs import collected_warnings, warn_once
 from peer.errors import UserError
-from peer.export.json_server import MOST_BYTES, TOO_LARGE, JsonServer, Reply, refusal
 from peer.export.model import LearnedModel
 from peer.export.prediction import model_inputs
+from peer.export.serving.json_server import MOST_BYTES, TOO_LARGE, JsonServer, Reply, refusal
 from peer.network.wire.address import is_loopback, parse_address
 from peer.storage.made_alone import MADE_ALONE
 from peer.tables.export.columns import site_columns

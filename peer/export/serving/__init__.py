@@ -1,0 +1,1 @@
+"""Predictions over HTTP: the server, its routes, and which model answers."""
