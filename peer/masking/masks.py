@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives.ciphers import Cipher, algorithms
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from peer.errors import ProtocolError
-from peer.tables.common.rows import Sum
+from peer.masking.requests import Sum
 
 Words = npt.NDArray[np.uint32]
 

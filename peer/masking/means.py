@@ -7,13 +7,11 @@ from collections.abc import Mapping
 import numpy as np
 
 from peer.base.logs import warn_once
-from peer.learning.blend.summary import ErrorSummary
 from peer.learning.learner import Manifest
-from peer.metrics.difference import TERMS
+from peer.masking.requests import Program, Regrouped, Sum
 from peer.plan.tables.common import LEAST_MEMBERS
 from peer.rounds.addends import Mean, Part
 from peer.rounds.large_values import STANDARDISE, tensor_at
-from peer.tables.common.rows import Program, Regrouped, Sum
 
 _UNIT, _LARGEST = 2.0**30, 2.0**20
 """A mean has so many steps for each 1, and none of its values is larger."""
@@ -21,13 +19,6 @@ _LARGEST_STATISTIC = 2.0**50
 """The bound of a network's values that are not trained. Their whole part has a sum of its own."""
 _AT_ONCE = 2**18
 """Values in one sum. So a collector holds 2 MB of each member, and large models take turns."""
-_MOST_ROWS, _LARGEST_ERROR = 300, 10.0
-"""[choice] No site's errors count for more rows, or are larger for a row: nobody can see in a sum
-that a site is far off."""
-ERROR_SIZES = tuple(count**2 for count in range(2, 12))
-"""Of the summaries of release 0.4.0, whose peers count the same list. This is a format."""
-_ERROR_SIZES_WITH_GROUPS = (*ERROR_SIZES, 12**2, 13**2, 14**2)
-VERDICT_SIZES = (TERMS,)
 
 
 def mean_of(
@@ -88,25 +79,3 @@ def _warn_of_clipping(place: int, bound: float, manifest: Manifest | None) -> No
     if place >= manifest.trainable and bound == _LARGEST:
         remedy = "a member has an older release: upgrade it, or " + STANDARDISE
     warn_once(f"the model's tensor {tensor_at(place, manifest)} {clipped}; " + remedy)
-
-
-def errors_part(summary: ErrorSummary | None, *, with_groups: bool = False) -> Part:
-    """Return what a site gives of the summary of its candidates' errors."""
-    sizes = _ERROR_SIZES_WITH_GROUPS if with_groups else ERROR_SIZES
-    if summary is None or not summary.is_possible():
-        return Part(sizes)
-    g = summary.products
-    # One factor for each candidate, so that it stays the product of some errors.
-    factors = np.sqrt(_LARGEST_ERROR / g.diagonal().clip(_LARGEST_ERROR))
-    weight = min(int(summary.rows), _MOST_ROWS)
-    return Part(sizes, (g * np.outer(factors, factors)).ravel(), weight)
-
-
-def pooled_errors(mean: Mean | None, own: ErrorSummary | None) -> ErrorSummary | None:
-    """Return the summary in a mean of `errors_part`, if it is possible and of the candidates of a
-    site's `own` summary."""
-    if mean is None or own is None or mean.values.size != own.products.size:
-        return None
-    g = mean.values.reshape(own.products.shape)
-    found = ErrorSummary.of(own.names, mean.weight, (g + g.T) / 2)
-    return found if found.is_possible() else None

@@ -11,10 +11,9 @@ from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
 from peer.base.quorum import Quorum
 from peer.errors import ProtocolError
+from peer.masking.requests import LARGEST_GROUP, MOST_MEMBERS
 from peer.network.wire.fields import Index, Proof
 from peer.plan.tables.common import LEAST_MEMBERS
-from peer.tables.common.common import MOST_MEMBERS
-from peer.tables.common.rows import LARGEST_GROUP
 
 OFFER_BYTES = 1024
 LIST_BYTES = MOST_MEMBERS * OFFER_BYTES

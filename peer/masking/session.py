@@ -21,6 +21,7 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from peer.errors import ProtocolError
 from peer.masking.masks import Masks, opened, size_of, words_of
+from peer.masking.requests import LARGEST_GROUP, Meeting, Program, Regrouped, Sum
 from peer.masking.roster import (
     COUNTS_INPUTS,
     LIST_BYTES,
@@ -34,7 +35,6 @@ from peer.masking.roster import (
     list_of,
 )
 from peer.plan.tables.common import LEAST_MEMBERS
-from peer.tables.common.rows import LARGEST_GROUP, Meeting, Program, Regrouped, Sum
 
 Item = TypeVar("Item")
 OFFER, LIST = "offer", "list"

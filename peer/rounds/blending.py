@@ -13,12 +13,12 @@ from peer.learning.blend import access
 from peer.learning.blend.summary import ErrorSummary, pool
 from peer.learning.blend.weights import Advice
 from peer.learning.learner import Learner
-from peer.masking.means import VERDICT_SIZES, errors_part, pooled_errors
 from peer.metrics.difference import Errors, Overall, terms_of
 from peer.metrics.verdict_figures import counted_errors, with_partners
 from peer.plan import Plan
 from peer.rounds import summary_messages
 from peer.rounds.addends import Mean, Of, Part
+from peer.rounds.error_parts import VERDICT_SIZES, errors_part, pooled_errors
 from peer.rounds.final_step import Step
 from peer.rounds.finisher import Finisher
 

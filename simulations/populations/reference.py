@@ -25,13 +25,13 @@ from peer.learning.learner import (
 from peer.learning.training.budget import spent_by
 from peer.learning.trial import check_same_model
 from peer.masking.means import mean_of
+from peer.masking.requests import in_one_place
 from peer.matching.base import PulledModels
 from peer.plan import Plan
 from peer.rounds.blending import BLENDING
 from peer.rounds.local_work import LocalWork
 from peer.rounds.program import AddUp, Compare, Consult, Program, Publish, Pull, Train
 from peer.rounds.rules import Divergence
-from peer.tables.common.rows import in_one_place
 from simulations.populations.lockstep import Lockstep, Row
 from simulations.populations.snapshots import Rules, SimulatedSnapshot
 from simulations.populations.sums import among, renew_sums

@@ -12,9 +12,10 @@ from typing import TYPE_CHECKING, Any
 from peer.learning.blend.access import at_finishing, common_of
 from peer.learning.learner import Learner
 from peer.learning.training.budget import SharedBudget
+from peer.masking.requests import in_one_place
 from peer.plan import Plan
 from peer.plan.tables.common import LEAST_MEMBERS
-from peer.tables.common.rows import Site, in_one_place
+from peer.tables.common.rows import Site
 from peer.tables.common.site.summed import common_program
 
 if TYPE_CHECKING:

@@ -3,10 +3,10 @@
 import numpy as np
 import pytest
 
+from peer.masking.requests import Meeting, in_one_place
 from peer.network.security.identity import IdentityKey
 from peer.tables.common import common
 from peer.tables.common.groups import fit
-from peer.tables.common.rows import Meeting, in_one_place
 from tests.privacy.devices import learned, sent_by
 from tests.privacy.drawn import first_plan, patients
 from tests.privacy.test_canaries import forbidden

@@ -11,12 +11,13 @@ from peer.base.audit import read_audit
 from peer.cli.doctor import doctor
 from peer.errors import UserError
 from peer.learning.training.budget import SharedBudget
+from peer.masking.requests import Regrouped, Sum
 from peer.masking.session import Session
 from peer.network.security.identity import IdentityKey
 from peer.runtime.owner.floors import Floors
 from peer.tables.common import noise
 from peer.tables.common.noise import NoisySums, colluders, share_of_noise
-from peer.tables.common.rows import Regrouped, Rows, Sum
+from peer.tables.common.rows import Rows
 from tests.privacy.devices import learned, start
 from tests.privacy.drawn import first_plan
 from tests.support import summed

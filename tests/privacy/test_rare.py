@@ -6,9 +6,9 @@ import pytest
 from peer.data.dataset.partition import deal
 from peer.data.encoding.layout import Layout
 from peer.data.loading.loading import read_data
+from peer.masking.requests import Regrouped
 from peer.tables.common import linear
 from peer.tables.common.common import common_models
-from peer.tables.common.rows import Regrouped
 from peer.tables.common.site.summed import site_of
 from tests.privacy.drawn import first_plan, patients, seeds
 

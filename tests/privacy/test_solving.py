@@ -13,12 +13,13 @@ import pytest
 from peer.data.encoding import scales
 from peer.data.encoding.summary import ColumnSummary, Moments, Summary
 from peer.data.encoding.votes import Logs
+from peer.masking.requests import Regrouped, in_one_place
 from peer.metrics.difference import Errors, Overall, of_federation, of_site, terms_of
 from peer.tables.common import trees
 from peer.tables.common.common import common_models
 from peer.tables.common.levels import site_rows_of
 from peer.tables.common.linear import linear_model
-from peer.tables.common.rows import FOLDS, SITE_ROWS, X_UNIT, Regrouped, Rows, in_one_place
+from peer.tables.common.rows import FOLDS, SITE_ROWS, X_UNIT, Rows
 from tests.privacy.drawn import seeds
 from tests.support.summed import site, summed_plan
 

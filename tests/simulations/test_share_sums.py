@@ -8,8 +8,8 @@ from peer import Plan
 from peer.errors import UserError
 from peer.masking import means
 from peer.masking.means import Part, mean_of
+from peer.masking.requests import Regrouped, in_one_place
 from peer.runtime.start.plan_check import check_plan
-from peer.tables.common.rows import Regrouped, in_one_place
 from simulations.experiments.sites.planning import with_public_ranges
 from simulations.running.maker import ComputeOptions, PopulationMaker
 from simulations.running.run import changed, run_population

@@ -3,9 +3,10 @@
 from collections import defaultdict
 from hashlib import sha256
 
+from peer.masking.requests import Sum
 from peer.tables.common import common
 from peer.tables.common.groups import fit
-from peer.tables.common.rows import Rows, Sum
+from peer.tables.common.rows import Rows
 
 
 def groups_in(models):

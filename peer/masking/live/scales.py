@@ -26,6 +26,7 @@ from peer.joining.agreement.protocol import Agreement
 from peer.joining.agreement.requests import TRANSFER_TIMEOUT, digest_of, download
 from peer.masking.live.company import are_genuine, is_listed, signed
 from peer.masking.masks import Masks, opened, size_of, words_of
+from peer.masking.requests import Sum
 from peer.masking.roster import Offer, Roster, is_enough
 from peer.network.wire.coding import shared, split
 from peer.network.wire.counters import Fault
@@ -33,7 +34,6 @@ from peer.network.wire.fields import Reason
 from peer.network.wire.messages import Collect, Posted, Response, Share
 from peer.plan.tables.common import LEAST_MEMBERS
 from peer.plan.tables.data import Encoding
-from peer.tables.common.rows import Sum
 from peer.wording import flag
 
 log = logging.getLogger(__name__)

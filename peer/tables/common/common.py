@@ -10,6 +10,7 @@ from typing import Self
 
 import numpy as np
 
+from peer.masking.requests import MOST_MEMBERS, Meeting, Numbers, Program, Regrouped
 from peer.metrics.groups import Grouping
 from peer.plan.tables.common import LEAST_MEMBERS, MAX_PEERS
 from peer.tables.common.groups.fit import Start, found_groups
@@ -18,21 +19,10 @@ from peer.tables.common.groups.search import Division
 from peer.tables.common.levels import FEWEST_SITE_ROWS, site_rows_of
 from peer.tables.common.linear import linear_model
 from peer.tables.common.rare import Hidden, rare_at_site, rare_inputs
-from peer.tables.common.rows import (
-    FOLDS,
-    SITE_ROWS,
-    Meeting,
-    Numbers,
-    Program,
-    Regrouped,
-    Rows,
-    Site,
-    outputs_of,
-)
+from peer.tables.common.rows import FOLDS, SITE_ROWS, Rows, Site, outputs_of
 from peer.tables.common.stored import check_tensors, rounds_in
 from peer.tables.common.trees import LEAVES, TREES, Trees, boosted_trees, census_of
 
-MOST_MEMBERS = 1000
 MOST_WEIGHTS = 100_000
 """Inputs times outputs of the largest linear model."""
 MOST_CLASSES = 20

@@ -14,8 +14,9 @@ from typing import Annotated, Self
 
 from pydantic import BaseModel, ConfigDict, Field
 
+from peer.masking.requests import MOST_MEMBERS
 from peer.plan.tables.common import MAX_PEERS
-from peer.tables.common.common import MOST_MEMBERS, Common
+from peer.tables.common.common import Common
 
 MORE_ROWS = 1.1
 """[choice] So many times the rows are clearly more. They are counted on a random draw."""

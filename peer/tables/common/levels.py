@@ -13,7 +13,8 @@ from typing import NamedTuple
 
 import numpy as np
 
-from peer.tables.common.rows import SITE_ROWS, Program, Rows, Sum
+from peer.masking.requests import Program, Sum
+from peer.tables.common.rows import SITE_ROWS, Rows
 
 FEWEST_SITE_ROWS = 0.05
 _CAUTION = 2.0

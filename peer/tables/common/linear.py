@@ -14,16 +14,8 @@ from typing import NamedTuple
 
 import numpy as np
 
-from peer.tables.common.rows import (
-    FOLDS,
-    LARGEST_GRADIENT,
-    LARGEST_W,
-    X_UNIT,
-    Numbers,
-    Program,
-    Rows,
-    Sum,
-)
+from peer.masking.requests import Numbers, Program, Sum
+from peer.tables.common.rows import FOLDS, LARGEST_GRADIENT, LARGEST_W, X_UNIT, Rows
 
 PENALTIES = (1000.0, 100.0, 10.0, 1.0)
 _DEVIATION_PENALTIES = (200.0, 20.0, 2.0)

@@ -13,9 +13,10 @@ from collections.abc import Callable, Mapping
 import numpy as np
 
 from peer.learning.training.budget import SharedBudget
+from peer.masking.requests import LARGEST_GROUP, Meeting, Numbers, Program, Regrouped, Sum
 from peer.plan.tables.common import LEAST_MEMBERS
 from peer.tables.common.paid import Noisy, Paid, PaidSum
-from peer.tables.common.rows import LARGEST_GROUP, Meeting, Numbers, Program, Regrouped, Rows, Sum
+from peer.tables.common.rows import Rows
 
 _LEVELS = 32
 """Members compare what is left of their budgets in so many steps."""

@@ -11,9 +11,9 @@ from typing import NamedTuple, Self
 
 import numpy as np
 
+from peer.masking.requests import MOST_MEMBERS, Numbers
 from peer.plan.tables.common import LEAST_MEMBERS, MAX_PEERS
-from peer.tables.common.common import MOST_MEMBERS, digest_of
-from peer.tables.common.rows import Numbers
+from peer.tables.common.common import digest_of
 
 MOST_SUMS = 40
 _LARGEST = 2.0**52

@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import numpy as np
 
-from peer.tables.common.rows import FOLDS, X_UNIT, Numbers, Rows
+from peer.masking.requests import Numbers
+from peer.tables.common.rows import FOLDS, X_UNIT, Rows
 from peer.tables.common.trees import LEAVES, RATE, TREES, Trees, added_by, leaves_of
 
 SLOPE_ROWS = 30.0

@@ -19,22 +19,13 @@ import numpy as np
 
 from peer.data.encoding.layout import Layout
 from peer.learning.training.budget import SharedBudget
+from peer.masking.requests import Meeting, Numbers, Program, in_one_place
 from peer.plan import Plan
 from peer.plan.tables.data import Encoding
 from peer.tables.common.common import MOST_CLASSES, Common
 from peer.tables.common.noise import NoisySums
 from peer.tables.common.paid import Noisy, Paid
-from peer.tables.common.rows import (
-    FOLDS,
-    LARGEST_W,
-    X_UNIT,
-    Meeting,
-    Numbers,
-    Program,
-    Rows,
-    Site,
-    in_one_place,
-)
+from peer.tables.common.rows import FOLDS, LARGEST_W, X_UNIT, Rows, Site
 from peer.tables.common.trees import DEPTH, LEAVES, NEVER, TREES, Trees
 
 STEPS, ROUNDS, CUTS = 20, 20, 4

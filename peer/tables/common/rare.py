@@ -16,9 +16,10 @@ from typing import NamedTuple
 import numpy as np
 
 from peer.data.encoding.layout import Layout, width_of
+from peer.masking.requests import Numbers, Program, Regrouped, Sum
 from peer.plan.tables.common import LEAST_MEMBERS
 from peer.plan.tables.data import Encoding
-from peer.tables.common.rows import Numbers, Program, Regrouped, Site, Sum
+from peer.tables.common.rows import Site
 from peer.tables.encoding.inputs import as_they_are
 
 LEAST_ROWS = 10

@@ -1,4 +1,4 @@
-"""The rows that a program adds up, and its one request: the sum over all members.
+"""The rows that a program adds up over all members.
 
 Whatever is added up over rows is an integer. Such a sum does not depend on its order, so a
 simulation, whose program has the rows of all sites, gets the same bits as live peers, whose
@@ -7,24 +7,18 @@ programs have one site each.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Sequence
 from functools import cached_property
 from hashlib import sha256
-from typing import Any, NamedTuple, TypeVar
+from typing import NamedTuple
 
 import numpy as np
-import numpy.typing as npt
 
 from peer.base.rng import Purpose, generator
+from peer.masking.requests import Numbers, Program, Regrouped, Sum
 from peer.plan.tables.common import MANY_MEMBERS
 from peer.plan.tables.data import Encoding
 
-Numbers = npt.NDArray[Any]
-Result = TypeVar("Result")
-
-LARGEST_GROUP = 64
-"""A member masks its values once for each other member of its group."""
 FOLDS = 5
 """Each model is fitted so many times in the same sums, each time without one fold of the rows."""
 LARGEST_GRADIENT = 8.0
@@ -54,47 +48,6 @@ class Site(NamedTuple):
     pretrained: bool = False
     secret: int = 0
     encoding: Encoding | None = None
-
-
-class Sum(NamedTuple):
-    """The request to add up these integers over all members. The totals of `small` must stay below
-    2^31, and those of `large` below 2^50. Answer: a `Sum` of the totals, or `Regrouped`."""
-
-    small: Numbers = np.zeros(0, np.int64)
-    large: Numbers = np.zeros(0, np.int64)
-
-
-class Regrouped(NamedTuple):
-    """The step is lost, and these `members` go on."""
-
-    members: tuple[int, ...]
-
-
-@dataclass
-class Meeting:
-    """What a member knows of the others in its sums. A live member renews it at each meeting."""
-
-    counts_inputs: bool = True
-    """Whether all members begin a fit by counting rare inputs. Those of release 0.4.0 do not."""
-    trusted: int | None = None
-    """How many members of its group the owner's floor lists, itself included; None without one."""
-    listed: frozenset[int] | None = None
-    """Those members themselves."""
-
-
-Program = Generator[Sum, Sum | Regrouped, Result]
-
-
-def in_one_place(program: Program[Result]) -> Result:
-    """Return the result of a program that has the values of all members: its requests are the
-    totals already."""
-    try:
-        request = next(program)
-        while True:
-            request = program.send(request)
-    except StopIteration as end:
-        result: Result = end.value
-        return result
 
 
 def outputs_of(classes: int) -> int:

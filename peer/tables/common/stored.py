@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 import numpy as np
 
-from peer.tables.common.rows import Numbers
+from peer.masking.requests import Numbers
 from peer.tables.common.trees import ROUNDS
 
 _WEIGHTS = ("linear", "deviation", "start", "values")

@@ -16,7 +16,8 @@ from typing import NamedTuple
 
 import numpy as np
 
-from peer.tables.common.rows import FOLDS, LARGEST_W, Numbers, Program, Rows, Sum
+from peer.masking.requests import Numbers, Program, Sum
+from peer.tables.common.rows import FOLDS, LARGEST_W, Rows
 
 TREES = 4
 DEPTH = 6

@@ -11,8 +11,9 @@ import numpy as np
 
 from peer.errors import UserError, pip_install
 from peer.learning.blend.estimator import scores_of
+from peer.masking.requests import Numbers, in_one_place
 from peer.tables.common.common import common_models
-from peer.tables.common.rows import FOLDS, Numbers, Site, in_one_place
+from peer.tables.common.rows import FOLDS, Site
 from peer.tables.common.site.summed import estimator_of
 from simulations.experiments.bench.harness import Row, announce, markdown_table
 

@@ -15,13 +15,14 @@ from typing import Any
 from peer.learning.blend.access import at_finishing, common_of
 from peer.masking.masks import size_of
 from peer.masking.means import mean_of
+from peer.masking.requests import Regrouped, Sum, in_one_place
 from peer.masking.roster import collectors_of, groups_of, is_enough
 from peer.plan import Plan
 from peer.rounds.addends import Mean, Part
 from peer.rounds.program import resume
 from peer.tables.common.common import Common
 from peer.tables.common.editions import Edition, Succession
-from peer.tables.common.rows import Regrouped, Site, Sum, in_one_place
+from peer.tables.common.rows import Site
 from peer.tables.common.site.summed import common_program
 from simulations.populations.sums import as_told, budgets_of
 from simulations.scenarios.virtual.deferred_training import Backlog

@@ -3,11 +3,12 @@
 import numpy as np
 import pytest
 
+from peer.masking.requests import Meeting, Regrouped, Sum
 from peer.tables.common.common import common_models
 from peer.tables.common.groups import search
 from peer.tables.common.groups.choices import ForgedChoiceError, who_chooses
 from peer.tables.common.groups.circle import until_dropout
-from peer.tables.common.rows import Meeting, Regrouped, Site, Sum
+from peer.tables.common.rows import Site
 from tests.support.grouped import GroupSums, groups_in
 from tests.support.simulator.light import lighten
 from tests.support.summed import Room, site

@@ -13,13 +13,13 @@ from scipy.stats import chisquare
 
 from peer.errors import ProtocolError
 from peer.masking.masks import Masks, opened, words_of
-from peer.tables.common.rows import Sum
+from peer.masking.requests import Sum
 
 ANSWER = Sum(np.arange(20_000) % 7, np.arange(5))
 
 KILLED = """
 import os, sys
-from peer.tables.common.rows import Sum
+from peer.masking.requests import Sum
 from tests.support.summed import Room
 import numpy as np
 def begin(*_):

@@ -7,11 +7,11 @@ import pytest
 
 from peer.errors import ProtocolError
 from peer.masking.masks import opened
+from peer.masking.requests import Regrouped, Sum
+from peer.masking.requests import in_one_place as fitted
 from peer.masking.roster import Offer, Roster, collectors_of, groups_of, list_of
 from peer.masking.session import Post, Read
 from peer.tables.common.common import common_models
-from peer.tables.common.rows import Regrouped, Sum
-from peer.tables.common.rows import in_one_place as fitted
 from tests.support.summed import Room, site
 
 STEPS = 6

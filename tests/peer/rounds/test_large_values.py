@@ -13,9 +13,9 @@ from peer.learning.learner import Entry, Manifest
 from peer.masking import means
 from peer.masking.live.company import LiveCompany
 from peer.masking.means import Part, mean_of
+from peer.masking.requests import in_one_place
 from peer.network.wire.vectors import decode_vector, encode_vector
 from peer.rounds.large_values import is_usable
-from peer.tables.common.rows import in_one_place
 from simulations.running.maker import ComputeOptions, PopulationMaker
 from tests.support.bootstrapped import federate
 

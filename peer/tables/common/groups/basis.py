@@ -12,9 +12,10 @@ from typing import NamedTuple
 
 import numpy as np
 
+from peer.masking.requests import Numbers, Program
 from peer.tables.common.groups.circle import Draws, product, total_of
 from peer.tables.common.groups.rare_classes import are_usual
-from peer.tables.common.rows import Numbers, Program, Site
+from peer.tables.common.rows import Site
 
 _THRESHOLDS = np.array([-1.4, -0.8, -0.35, 0.02, 0.4, 0.85, 1.4], np.float32)
 """[choice] Where a standardised input may have a step."""

@@ -13,10 +13,10 @@ from typing import NamedTuple
 
 import numpy as np
 
+from peer.masking.requests import Numbers, Program
 from peer.plan.tables.common import LEAST_MEMBERS
 from peer.tables.common.groups.circle import Draws, product, total_of
 from peer.tables.common.groups.gradients import Gradients, SiteGradients
-from peer.tables.common.rows import Numbers, Program
 
 _SHARPNESS = (0.5,) * 5 + (1.0, 1.5, 2.0, 2.0, 2.0)
 """[choice] In each step of the iteration, a site weighs its vector by tanh(sharpness x position).

@@ -10,7 +10,8 @@ from __future__ import annotations
 
 import numpy as np
 
-from peer.tables.common.rows import Numbers, Rows, Sum
+from peer.masking.requests import Numbers, Sum
+from peer.tables.common.rows import Rows
 from peer.tables.common.trees import (
     CUT_ROWS,
     DEPTH,

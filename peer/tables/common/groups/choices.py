@@ -12,8 +12,9 @@ from collections.abc import Mapping, Sequence
 import numpy as np
 
 from peer.errors import ProtocolError
+from peer.masking.requests import Meeting, Program, Sum
 from peer.plan.tables.common import LEAST_MEMBERS
-from peer.tables.common.rows import Meeting, Program, Rows, Sum
+from peer.tables.common.rows import Rows
 
 Circle = tuple[int, ...]
 """Some members by index, in rising order."""

@@ -7,7 +7,8 @@ from itertools import count
 
 import numpy as np
 
-from peer.tables.common.rows import Numbers, Program, Regrouped, Result, Rows, Sum
+from peer.masking.requests import Numbers, Program, Regrouped, Result, Sum
+from peer.tables.common.rows import Rows
 
 UNIT = 2.0**16
 """Numbers are added up as whole multiples of one over this."""

@@ -5,9 +5,10 @@ from __future__ import annotations
 import numpy as np
 
 from peer.data.encoding.layout import Layout
+from peer.masking.requests import Numbers
 from peer.metrics.groups import MOST_COLUMNS, ColumnEffects
 from peer.tables.common.rare import encoding_of
-from peer.tables.common.rows import FOLDS, Numbers, Site
+from peer.tables.common.rows import FOLDS, Site
 
 _LEAST_SHARE = 0.05
 """[choice] A column is named if it has this share of the difference of the first one."""

@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 import numpy as np
 
+from peer.masking.requests import Numbers, Program, Regrouped, Sum
 from peer.metrics.groups import Group, Grouping
 from peer.tables.common.groups.boosting import GroupGrower
 from peer.tables.common.groups.choices import Circle
@@ -18,7 +19,7 @@ from peer.tables.common.groups.rare_classes import weighted_rows, without_rare_c
 from peer.tables.common.groups.search import LEAST_Z, Division
 from peer.tables.common.linear import linear_deviation
 from peer.tables.common.rare import Hidden, rare_inputs
-from peer.tables.common.rows import Numbers, Program, Regrouped, Rows, Sum
+from peer.tables.common.rows import Rows
 from peer.tables.common.trees import START, Census, Trees, outputs_by, unseen_outputs
 
 MOST_LEAF_VALUES = 50

@@ -13,11 +13,12 @@ from typing import NamedTuple
 
 import numpy as np
 
+from peer.masking.requests import Numbers, Program
 from peer.tables.common.groups.basis import Basis, agreed_basis
 from peer.tables.common.groups.circle import DRAWN, Draws, product, total_of
 from peer.tables.common.groups.rare_classes import only_rows, weighted_rows, without_rare_classes
 from peer.tables.common.rare import Hidden, rare_inputs
-from peer.tables.common.rows import Numbers, Program, Rows, Site
+from peer.tables.common.rows import Rows, Site
 
 MOST_ROWS = 1000
 """[choice] Rows of a site that the search uses. A difference that needs more gains little."""

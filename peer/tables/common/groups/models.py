@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from peer.tables.common.rows import Numbers
+from peer.masking.requests import Numbers
 from peer.tables.common.stored import check_tensors, rounds_in
 from peer.tables.common.trees import LEAVES, NEVER, Trees
 

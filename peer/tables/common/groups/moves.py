@@ -9,9 +9,9 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping, Sequence
 
+from peer.masking.requests import Numbers, Program
 from peer.plan.tables.common import LEAST_MEMBERS
 from peer.tables.common.groups.choices import Circle, who_chooses
-from peer.tables.common.rows import Numbers, Program
 
 _LEAST_RATIO = 2.0
 _LEAST_RATIO_IF_UNSURE = 1.1

@@ -10,9 +10,10 @@ from collections.abc import Sequence
 
 import numpy as np
 
+from peer.masking.requests import Numbers, Program, Sum
 from peer.plan.tables.common import LEAST_MEMBERS
 from peer.tables.common.rare import LEAST_ROWS
-from peer.tables.common.rows import Numbers, Program, Site, Sum
+from peer.tables.common.rows import Site
 
 
 def without_rare_classes(sites: Sequence[Site], circle: Sequence[int]) -> Program[list[Site]]:

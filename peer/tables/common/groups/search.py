@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from peer.masking.requests import Meeting, Numbers, Program
 from peer.metrics.groups import FEWEST_SITES, MOST_GROUPS, MOST_SITES, Answer
 from peer.plan.tables.common import LEAST_MEMBERS
 from peer.tables.common.groups.bipartition import Cut, cut_by_gradients, cut_by_inputs
 from peer.tables.common.groups.choices import Circle, all_consent, who_chooses
 from peer.tables.common.groups.circle import Draws
 from peer.tables.common.groups.gradients import Gradients, gradients_in, z_value
-from peer.tables.common.rows import Meeting, Numbers, Program, Rows
+from peer.tables.common.rows import Rows
 
 LEAST_Z = 3.0
 """[choice] From this z value on, sites differ beyond chance."""

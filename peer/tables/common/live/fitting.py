@@ -10,13 +10,14 @@ from enum import Enum, auto
 from peer.learning.training.budget import SharedBudget
 from peer.masking.live.board import Board
 from peer.masking.live.company import LiveCompany, answered
+from peer.masking.requests import Program
 from peer.masking.session import OFFER, Post, Read
 from peer.metrics.formatting import human_bytes
 from peer.rounds.live.context import PeerContext
 from peer.tables.common.common import Common
 from peer.tables.common.groups.choices import ForgedChoiceError
 from peer.tables.common.live.holding import Given, Holding
-from peer.tables.common.rows import Program, Site
+from peer.tables.common.rows import Site
 from peer.tables.common.site.summed import common_program
 
 log = logging.getLogger("peer.tables.common.live.service")

@@ -17,16 +17,17 @@ from peer.learning.blend.access import at_finishing
 from peer.learning.blend.blend import under, within
 from peer.learning.blend.finishing import Finishing
 from peer.learning.learner import Learner
+from peer.masking.requests import MOST_MEMBERS, Numbers
 from peer.metrics import group_text
 from peer.metrics.found_groups import FoundGroups
 from peer.network.security.member_list import ListedCredentials
 from peer.rounds.live.context import PeerContext
 from peer.storage.sums import HELD, PAID, keep_sums, stored_sums
-from peer.tables.common.common import MOST_MEMBERS, Common
+from peer.tables.common.common import Common
 from peer.tables.common.editions import Edition, Succession
 from peer.tables.common.paid import Paid
 from peer.tables.common.private import models_so_far, sums_of
-from peer.tables.common.rows import Numbers, Site
+from peer.tables.common.rows import Site
 
 log = logging.getLogger(__name__)
 

@@ -16,13 +16,14 @@ from peer.learning.blend.estimator import Estimator, scores_of
 from peer.learning.training.budget import SharedBudget
 from peer.learning.training.folds import fold_of_each
 from peer.learning.training.schedule import Indices
+from peer.masking.requests import Meeting, Program
 from peer.metrics.groups import Place
 from peer.plan import Plan
 from peer.tables.common.common import Common, common_models
 from peer.tables.common.paid import Paid
 from peer.tables.common.personal import linear_forms, tree_forms, with_intercept
 from peer.tables.common.private import private_models
-from peer.tables.common.rows import FOLDS, Meeting, Program, Rows, Site
+from peer.tables.common.rows import FOLDS, Rows, Site
 from peer.tables.common.site.limits import most_rows
 from peer.tables.common.site.place import place_among
 from peer.tables.common.trees import DEPTH, LEAVES, Trees

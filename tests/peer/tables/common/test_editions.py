@@ -6,12 +6,12 @@ import numpy as np
 import pytest
 
 from peer.learning.training.budget import SharedBudget
+from peer.masking.requests import Regrouped, Sum, in_one_place
 from peer.rounds.program import resume
 from peer.tables.common.common import common_models
 from peer.tables.common.editions import Edition, Succession
 from peer.tables.common.paid import Paid
 from peer.tables.common.private import models_so_far, private_models
-from peer.tables.common.rows import Regrouped, Sum, in_one_place
 from tests.support.summed import site, summed_plan
 
 REVOKED = 9

@@ -5,6 +5,7 @@ import pytest
 
 from peer.learning.blend.estimator import scores_of
 from peer.masking.masks import size_of
+from peer.masking.requests import Meeting, in_one_place
 from peer.tables.common import trees
 from peer.tables.common.common import Common, common_models
 from peer.tables.common.groups import boosting
@@ -15,7 +16,7 @@ from peer.tables.common.groups.moves import after_moves, wished_group
 from peer.tables.common.groups.search import Division
 from peer.tables.common.levels import site_rows_of
 from peer.tables.common.linear import linear_model
-from peer.tables.common.rows import FOLDS, SITE_ROWS, Meeting, Rows, Site, in_one_place
+from peer.tables.common.rows import FOLDS, SITE_ROWS, Rows, Site
 from peer.tables.common.site.place import is_like_nobody, place_among
 from peer.tables.common.site.summed import estimator_of
 from tests.support.summed import Room

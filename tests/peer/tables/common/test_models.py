@@ -8,12 +8,13 @@ from sklearn.linear_model import LogisticRegression, Ridge
 from peer.data.dataset.partition import PeerData
 from peer.learning.blend.estimator import scores_of
 from peer.learning.training.folds import fold_of_each
+from peer.masking.requests import Regrouped, Sum
+from peer.masking.requests import in_one_place as fitted
 from peer.plan import Plan
 from peer.rounds.program import resume
 from peer.tables.common.common import Common, common_models
 from peer.tables.common.personal import linear_forms, tree_forms
-from peer.tables.common.rows import Regrouped, Rows, Sum
-from peer.tables.common.rows import in_one_place as fitted
+from peer.tables.common.rows import Rows
 from peer.tables.common.site.summed import estimator_of
 from peer.tables.models.estimators import fit_forest
 from tests.support.summed import rule, site

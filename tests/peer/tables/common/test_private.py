@@ -11,10 +11,11 @@ from peer.data.encoding.summary import merge
 from peer.data.loading.loading import read_data
 from peer.learning.blend.estimator import scores_of
 from peer.learning.training.budget import SharedBudget
+from peer.masking.requests import Regrouped, Sum, in_one_place
 from peer.tables.common import noise, private
 from peer.tables.common.common import Common
 from peer.tables.common.noise import Noisy, NoisySums, colluders
-from peer.tables.common.rows import Regrouped, Rows, Sum, in_one_place
+from peer.tables.common.rows import Rows
 from peer.tables.common.site.summed import estimator_of, private_site_of
 from simulations.running.run import changed
 from tests.support.summed import Room, frame, rule, site, summed_plan

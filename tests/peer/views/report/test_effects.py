@@ -13,11 +13,12 @@ import pytest
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Dataset, Schema
 from peer.data.loading.loading import read_data
+from peer.masking.requests import in_one_place
 from peer.plan import Plan
 from peer.plan.tables.data import ColumnEncoding, Encoding, LogScale, Scale
 from peer.tables.common.linear import linear_model
 from peer.tables.common.rare import rare_inputs
-from peer.tables.common.rows import FOLDS, Rows, Site, in_one_place
+from peer.tables.common.rows import FOLDS, Rows, Site
 from peer.tables.common.site.summed import estimator_of
 from peer.tables.encoding.inputs import cells_of, inputs_of
 from peer.views.report.tables.contrasts import OwnColumn, own_columns
