@@ -19,7 +19,7 @@ from peer.learning.blend.blend import LEAST_PROBABLE, Blend, encoding_of
 from peer.learning.blend.estimator import Estimator
 from peer.learning.blend.finishing import Finishing
 from peer.learning.blend.networks import Network
-from peer.learning.blend.single import with_prior
+from peer.learning.blend.weighing.single import with_prior
 from peer.learning.learner import Vector, local_state, restore
 from peer.learning.modules.calling import Logits
 from peer.learning.modules.untouched import copied

@@ -11,7 +11,7 @@ import numpy as np
 
 from peer.learning.blend import access
 from peer.learning.blend.summary import ErrorSummary, pool
-from peer.learning.blend.weights import Advice
+from peer.learning.blend.weighing.weights import Advice
 from peer.learning.learner import Learner
 from peer.metrics.difference import Errors, Overall, terms_of
 from peer.metrics.verdict_figures import counted_errors, with_partners

@@ -9,7 +9,7 @@ from typing import Any, Protocol, TypeVar, runtime_checkable
 
 from peer.learning.blend.finishing import Finishing
 from peer.learning.blend.summary import ErrorSummary
-from peer.learning.blend.weights import Advice
+from peer.learning.blend.weighing.weights import Advice
 from peer.learning.learner import Learner, Vector
 from peer.learning.personal import PartlyPersonal
 from peer.plan import Plan

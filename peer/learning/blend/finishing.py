@@ -24,8 +24,8 @@ from peer.data.dataset.lazy_rows import unread
 from peer.data.dataset.partition import PeerData
 from peer.data.encoding.own import WIDEST
 from peer.errors import UserError
-from peer.learning.blend import comparison, margins, weights
-from peer.learning.blend.alone import MakeLearner, OwnModels
+from peer.learning.blend import comparison, margins
+from peer.learning.blend.alone.own_models import MakeLearner, OwnModels
 from peer.learning.blend.blend import LEAST_PROBABLE, PREFIX, Blend, Inputs, Part, encoding_of
 from peer.learning.blend.bounds import Bounds
 from peer.learning.blend.candidates import (
@@ -41,10 +41,10 @@ from peer.learning.blend.candidates import (
 )
 from peer.learning.blend.networks import Network, Networks
 from peer.learning.blend.progress import OWN, TRIAL, Progress, plan_alone, plan_of_track
-from peer.learning.blend.short_series import towards_plain_mean
-from peer.learning.blend.single import NetworkChoice, for_others
 from peer.learning.blend.summary import LEAST_SHARED, ON_FOLDS, UNNAMED, ErrorSummary, summarise
-from peer.learning.blend.tuning import tuned, tuned_heavily
+from peer.learning.blend.weighing import weights
+from peer.learning.blend.weighing.single import NetworkChoice, for_others
+from peer.learning.blend.weighing.tuning import tuned, tuned_heavily
 from peer.learning.learner import MAKING, LocalState, Scores, Vector, Wrapper, local_state, restore
 from peer.learning.training.budget import spent_by
 from peer.learning.training.scoring import Scorer
@@ -57,6 +57,7 @@ from peer.plan.catalog import CUSTOM
 from peer.tables.common.common import Common, can_fit
 from peer.tables.common.rows import Site
 from peer.tables.common.site.place import is_like_nobody
+from peer.tables.common.site.short_series import towards_plain_mean
 from peer.tables.common.site.summed import SummedModels, linear_of, private_site_of, site_of
 
 if TYPE_CHECKING:
@@ -303,7 +304,7 @@ class Finishing(Wrapper):
 
     @property
     def _forecasts(self) -> bool:
-        """Whether the rule of `peer.learning.blend.short_series` is for this site."""
+        """Whether the rule of `peer.tables.common.site.short_series` is for this site."""
         plan = self._plan
         is_allowed = plan.adaptive and not plan.epsilon and not self._skips_blend
         return is_allowed and self._data.in_time and self._scorer.task is REGRESSION

@@ -8,7 +8,7 @@ import numpy as np
 
 from peer.base.user_code import user_code_errors
 from peer.data.dataset.dataset import Array, Dataset
-from peer.learning.blend.alone import OwnModels
+from peer.learning.blend.alone.own_models import OwnModels
 from peer.learning.blend.candidates import CANDIDATES, MEAN, NETWORK
 from peer.learning.blend.progress import OWN
 from peer.learning.training.tasks import Task, unscaled

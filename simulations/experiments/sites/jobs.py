@@ -22,11 +22,11 @@ from peer.data.dataset.lazy_rows import unread
 from peer.data.dataset.partition import to_inputs
 from peer.export.model import LearnedModel, model_of_tensors
 from peer.learning.blend.access import finishing_in
-from peer.learning.blend.alone import OwnModels
+from peer.learning.blend.alone.own_models import OwnModels
+from peer.learning.blend.alone.reuse import Store, reusing
 from peer.learning.blend.finishing import Finishing
 from peer.learning.blend.progress import OWN, TRIAL, plan_alone
-from peer.learning.blend.reuse import Store, reusing
-from peer.learning.blend.single import checked_samples, fold_prior
+from peer.learning.blend.weighing.single import checked_samples, fold_prior
 from peer.learning.build import prepare, rebuild
 from peer.learning.learner import Learner, LocalState, take_tensors
 from peer.learning.training.prior import PRIOR

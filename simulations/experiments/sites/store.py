@@ -10,7 +10,7 @@ from pathlib import Path
 import numpy as np
 import safetensors.numpy
 
-from peer.learning.blend.reuse import KEPT
+from peer.learning.blend.alone.reuse import KEPT
 from peer.learning.learner import LocalState
 
 

@@ -4,8 +4,8 @@ import numpy as np
 import pandas as pd
 import pytest
 
-from peer.learning.blend import weights
-from peer.learning.blend.alone import OwnModels
+from peer.learning.blend.alone.own_models import OwnModels
+from peer.learning.blend.weighing import weights
 from peer.plan import Plan
 from tests.peer.export.asking import peer
 from tests.peer.learning.blend.test_blend import OWN_SHARES

@@ -15,9 +15,10 @@ from torch.utils.data import DataLoader, TensorDataset
 
 import panmesh
 from peer.errors import UserError
-from peer.learning.blend import finishing, weights
+from peer.learning.blend import finishing
 from peer.learning.blend.blend import shares_of
-from peer.learning.blend.single import NetworkChoice
+from peer.learning.blend.weighing import weights
+from peer.learning.blend.weighing.single import NetworkChoice
 from peer.learning.training.prior import PRIOR
 from simulations.experiments.sites import workers
 from tests.own_code.made_up import network

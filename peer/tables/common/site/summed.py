@@ -11,7 +11,7 @@ import numpy as np
 
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.partition import PeerData, thinned
-from peer.learning.blend.alone import residuals
+from peer.learning.blend.alone.own_models import residuals
 from peer.learning.blend.estimator import Estimator, scores_of
 from peer.learning.training.budget import SharedBudget
 from peer.learning.training.folds import fold_of_each

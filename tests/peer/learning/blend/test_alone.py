@@ -14,7 +14,7 @@ from peer.data.loading.loading import read_data
 from peer.export.model import model_of_tensors
 from peer.learning.blend.access import concluded, summary_of
 from peer.learning.blend.summary import pool
-from peer.learning.blend.weights import Advice
+from peer.learning.blend.weighing.weights import Advice
 from peer.learning.build import prepare
 from peer.learning.learner import local_state, restore, tensors_of
 from peer.tables.encoding.inputs import inputs_of

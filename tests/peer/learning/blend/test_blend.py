@@ -11,11 +11,11 @@ from safetensors.numpy import load_file, save_file
 
 from peer import Plan, load_model
 from peer.errors import UserError
-from peer.learning.blend import weights
 from peer.learning.blend.access import concluded, summary_of
-from peer.learning.blend.alone import OwnModels
+from peer.learning.blend.alone.own_models import OwnModels
 from peer.learning.blend.candidates import CANDIDATES, FROM_SUMS
 from peer.learning.blend.summary import UNNAMED, ErrorSummary
+from peer.learning.blend.weighing import weights
 from peer.learning.build import make_learner, rebuild
 from peer.learning.learner import local_state
 from peer.learning.training.schedule import epoch_orders, validation

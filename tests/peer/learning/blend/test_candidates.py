@@ -10,9 +10,9 @@ import torch
 
 from peer import Plan, load_model
 from peer.errors import ProtocolError
-from peer.learning.blend import weights
 from peer.learning.blend.candidates import CANDIDATES
 from peer.learning.blend.summary import UNNAMED, pool, summarise
+from peer.learning.blend.weighing import weights
 from peer.metrics.verdict import Verdict
 from peer.metrics.verdict_figures import PeerVerdict
 from peer.metrics.verdict_text import details

@@ -5,7 +5,7 @@ import pytest
 
 from peer.errors import ProtocolError
 from peer.learning.blend.summary import UNNAMED, ErrorSummary, pool, summarise
-from peer.learning.blend.weights import LEAST_WEIGHT, SUMS, best_of, blend_weights
+from peer.learning.blend.weighing.weights import LEAST_WEIGHT, SUMS, best_of, blend_weights
 from peer.network.wire.messages import Summary
 from peer.rounds.summary_messages import from_wire, to_wire
 from simulations.populations.attacks import false_summary

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 
 from peer.learning.blend.candidates import CANDIDATES
 from peer.learning.blend.summary import ErrorSummary
-from peer.learning.blend.weights import is_far_worse
+from peer.learning.blend.weighing.weights import is_far_worse
 
 _MEAN_ROWS = 20
 """[choice] The plain mean counts as much as weights from so many scored rows."""

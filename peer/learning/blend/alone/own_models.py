@@ -17,7 +17,8 @@ import numpy as np
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.partition import PeerData, blank_inputs
 from peer.data.encoding.own import OwnEncoding
-from peer.learning.blend import early_stopping, weights
+from peer.learning.blend.alone import early_stopping
+from peer.learning.blend.alone.reuse import KEPT, STORE
 from peer.learning.blend.blend import Blend, Inputs, Part, encoding_of, estimator_in
 from peer.learning.blend.bounds import Bounds, bounds_of
 from peer.learning.blend.candidates import CANDIDATES, MEAN, NETWORK, own_estimators
@@ -33,8 +34,8 @@ from peer.learning.blend.progress import (
     stopped_early,
     tracks,
 )
-from peer.learning.blend.reuse import KEPT, STORE
 from peer.learning.blend.summary import summarise
+from peer.learning.blend.weighing import weights
 from peer.learning.learner import MAKING, LocalState, local_state, restore
 from peer.learning.training.folds import folds
 from peer.learning.training.schedule import Indices, validation
@@ -215,7 +216,7 @@ class OwnModels:
         return Network.of(tensors, manifest)
 
     def _reused(self, name: str, make: Callable[[], LocalState]) -> LocalState:
-        """Return what `make` does; see `peer.learning.blend.reuse`."""
+        """Return what `make` does; see `peer.learning.blend.alone.reuse`."""
         return make() if self._store is None else self._store(f"{self._index}-{name}", make)
 
     def blend(self, shares: Mapping[str, float], track: str = OWN) -> Blend:

@@ -14,14 +14,15 @@ import numpy as np
 from peer.data.dataset.calling import Calling
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.partition import PeerData
-from peer.learning.blend import comparison, margins, weights
-from peer.learning.blend.alone import OwnModels, residuals
+from peer.learning.blend import comparison, margins
+from peer.learning.blend.alone.own_models import OwnModels, residuals
 from peer.learning.blend.blend import LEAST_PROBABLE, Blend
 from peer.learning.blend.candidates import CANDIDATES, NETWORK, NetworkCandidate
 from peer.learning.blend.network_cost import BRIER, NetworkCost, SingleNetwork
 from peer.learning.blend.networks import Network, Networks
 from peer.learning.blend.progress import TRIAL, Progress
 from peer.learning.blend.summary import ErrorSummary
+from peer.learning.blend.weighing import weights
 from peer.learning.learner import Manifest, Vector, columns_of, local_state
 from peer.learning.training.prior import PRIOR
 from peer.learning.training.scoring import Scorer

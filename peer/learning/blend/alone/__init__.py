@@ -1,0 +1,1 @@
+"""What a site trains without the federation."""

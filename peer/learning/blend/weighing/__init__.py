@@ -1,0 +1,1 @@
+"""How a site makes its candidates, measures them, and chooses their weights."""
