@@ -105,4 +105,4 @@ nav:
       - Results: research/results.md
       - Performance: research/performance.md
       - Scale: research/scale.md
-      - Faults and single options: research/trials.md
+      - Faults and single options: research/faults.md
