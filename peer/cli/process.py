@@ -23,7 +23,7 @@ from peer.base.logs import with_usage
 from peer.cli.entry_points import is_command
 from peer.errors import StateError, UserError
 from peer.runtime.health.file_limit import allow_open_files
-from peer.settings import unread
+from peer.settings.variables import unread
 from peer.storage.run_directory import panmesh_version
 from peer.text.terminal import print
 

@@ -11,7 +11,7 @@ from typing import Any, Protocol, runtime_checkable
 from peer.errors import UserError
 from peer.learning.learner import Learner
 from peer.plan import Plan
-from peer.plan.plan import LEAST_GATED
+from peer.plan.meaning import LEAST_GATED
 from peer.wording import flag, option
 
 SCALE_HINT = (

@@ -10,7 +10,7 @@ from peer.base.files.environment import DATASETS, datasets_folder
 from peer.cli.entry_points import make_callable
 from peer.cli.process import end_by_exception, run_command
 from peer.errors import FederationError
-from peer.settings import without_settings
+from peer.settings.variables import without_settings
 from peer.text.terminal import print
 from simulations.cli.options import app
 from simulations.cli.outline import OUTLINE

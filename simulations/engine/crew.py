@@ -21,9 +21,10 @@ import torch
 from peer.base.user_code import import_module
 from peer.errors import FederationError, UserError
 from simulations.engine import children
+from simulations.engine.job import Job
 from simulations.engine.machine import memory_of_process
 from simulations.engine.shares import Arena
-from simulations.engine.worker import Job, Worker
+from simulations.engine.worker import Worker
 
 _ENVIRONMENT = children.ONE_THREAD | {
     # Buffers of training go back to the heap, not to the system, and need no new pages next time.

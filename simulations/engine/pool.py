@@ -34,9 +34,9 @@ from simulations.engine.common_samples import common_tests
 from simulations.engine.crew import Crew, Here, Processes
 from simulations.engine.description import describe
 from simulations.engine.estimate import check_memory
+from simulations.engine.job import Job, Lent, Mixture, Pairs
 from simulations.engine.machine import cores
 from simulations.engine.shares import Arena, Array, Holding, Shares, lay_out, memory_of
-from simulations.engine.worker import Job, Lent, Mixture, Pairs
 
 Item = TypeVar("Item")
 

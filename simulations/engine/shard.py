@@ -18,8 +18,8 @@ from peer.matching.panm.similarity import GradientEvidence, gradient_similarity
 from peer.network.wire.vectors import WIDTH, decode_vector, encode_vector, widen
 from peer.plan import Plan
 from peer.rounds.rules import alpha_and_fade
+from simulations.engine.job import Lent, Mixture
 from simulations.engine.pool import Engine
-from simulations.engine.worker import Lent, Mixture
 
 Bytes = npt.NDArray[np.uint8]
 Indices = npt.NDArray[np.int64]

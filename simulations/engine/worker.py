@@ -2,27 +2,19 @@
 
 from __future__ import annotations
 
-import itertools
-import warnings
 from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Sequence
+from dataclasses import replace
 from functools import cached_property, partial
 from operator import methodcaller
-from typing import Any, NamedTuple, cast
+from typing import Any, cast
 
 import numpy as np
-import numpy.typing as npt
 import torch
 from torch import Tensor, nn
 
-from peer.aggregation.mean import average
-from peer.base.sources import Sources
-from peer.compute.device import find_device
-from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import is_text
 from peer.data.dataset.partition import PeerData, Ties, blank_inputs, to_inputs
-from peer.data.encoding.own import OwnEncoding
 from peer.errors import UserError
 from peer.learning.blend.blend import encoding_of
 from peer.learning.blend.candidates import NETWORK
@@ -31,7 +23,6 @@ from peer.learning.blend.progress import Progress, tracks
 from peer.learning.build import module_of
 from peer.learning.learner import (
     Learner,
-    Manifest,
     Scores,
     Vector,
     WithOtherTests,
@@ -51,28 +42,16 @@ from peer.learning.trial import check_same_model
 from peer.matching.panm.sketch import CountSketch
 from peer.plan import Plan
 from peer.plan.catalog import model_of
-from peer.plan.tables.data import Scale
 from peer.rounds import rules
 from peer.rounds.final_step import Step
 from simulations.engine import trainer
-from simulations.engine.common_samples import CommonTest
-from simulations.engine.gauges import Gauges
+from simulations.engine.job import Job, Lent, Pairs, Rows
+from simulations.engine.matrices.distances import Distances
+from simulations.engine.matrices.mixing import Mixer
 from simulations.engine.objective import Objective
-from simulations.engine.shares import Arena, Array, Field, peer_data, rows_of
+from simulations.engine.shares import Arena, peer_data, rows_of
 from simulations.engine.stack import Stack, compose
 from simulations.engine.trainer import balanced, train_alone
-
-Rows = npt.NDArray[np.int64]
-
-_MIXED = 1 << 19
-"""Values of a column block of all models: they stay in a core's cache while they are mixed."""
-
-_COMPARED = 4096
-"""Columns of a block of a Gram matrix."""
-_GRAM = 2000
-"""Peers up to which exact cosines come from Gram matrices, whose size and time are of n^2."""
-_GATHERED = 1024
-"""Pairs whose vectors are gathered at a time, for more peers."""
 
 _IN_CACHE = 16_000_000
 """Bytes that a chunk may touch in a step: activations once, weights and velocities six times.
@@ -80,96 +59,15 @@ _IN_CACHE = 16_000_000
 Measured: with more, the products wait for memory; with much less, Python's share grows.
 """
 
-LARGEST = {"float16": 65504.0, "bfloat16": float(torch.finfo(torch.bfloat16).max)}
 
-
-@dataclass(frozen=True)
-class Job:
-    """What every worker of an engine is told once."""
-
-    plan: Plan
-    card: ModelCard
-    stacked: bool
-    exact: bool
-    """Whether peers are mixed one at a time, as on a device."""
-    mixed: bool
-    """Whether stacks compute in mixed precision."""
-    manifest: Manifest
-    digest: str
-    """That of every peer's model at the start."""
-    device: str
-    layout: dict[str, Field]
-    first: int
-    """The plan's index of the engine's peer 0: all other indices count from there."""
-    peers: tuple[int, int]
-    """First and last-but-one of the peers that this worker trains and evaluates."""
-    columns: tuple[int, int]
-    """The same of the columns that it compares."""
-    modules: tuple[str, ...]
-    """Those that register metrics of one's own."""
-    sources: Sources
-    target: Scale | None
-    own: dict[int, OwnEncoding | None]
-    """The own encodings of this worker's peers, by the plan's index."""
-    held: Sequence[PeerData] = ()
-    """The data of each holding, where the arena cannot have them."""
-    common: Mapping[int, CommonTest] | None = None
-    """The common test set by cluster, if the engine has one."""
-
-
-class Pairs(NamedTuple):
-    """Pairs (i, j): peer i wants to know how much peer j resembles it; each [number of pairs]."""
-
-    i: Rows
-    j: Rows
-
-
-class Mixture(NamedTuple):
-    """w_i = sum_j weight_ij w_j, the weights [entries] by rows (CSR), and where in them each row's
-    own is [n]. Columns are those of the engine's models and the lent ones, by the plan's index.
-    `momentum` is beta of `peer.rounds.rules.outer_step`; the rows `restarted` lose theirs."""
-
-    starts: Rows
-    columns: Rows
-    weights: npt.NDArray[np.float64]
-    own: Rows
-    momentum: float = 0.0
-    restarted: tuple[int, ...] = ()
-
-
-class Lent(NamedTuple):
-    """Models of other engines' peers, as they arrived, in the columns `start` to `stop`: they lie
-    in the arena's array `lent`, by the plan's index. `before` of them come before the engine's."""
-
-    models: int
-    before: int
-    start: int
-    stop: int
-
-
-_Mix = Callable[[Mixture, Tensor, Tensor], Tensor]
-"""Mixes own models [n, columns] with all as they arrive [sources, columns]."""
-
-
-class Worker(Gauges):
-    """Trains, compares, mixes and evaluates its share; every command reads and writes the arena.
-
-    On the CPU the matrices are the arena's own memory; on another device they live there, and the
-    parent reads them through `fetch`.
-    """
+class Worker(Distances, Mixer):
+    """Trains, compares, mixes and evaluates its share; every command reads and writes the arena."""
 
     def __init__(self, job: Job, arena: Arena) -> None:
-        super().__init__(find_device(job.device), mixed=job.mixed)
-        self._job = job
-        self._plan = job.plan
+        super().__init__(job, arena)
         self._task = task_for(job.plan, job.sources.task)
         self._own_step = job.sources.load_step()
-        self._arena = arena
         self._held = [*job.held]
-        self._models, self._trained, self._initial = (
-            self._matrix(name) for name in ("models", "trained", "initial")
-        )
-        self._previous = self._matrix("previous") if "previous" in arena.arrays else None
         self._rows: list[Rows] = rows_of(arena.arrays, "train")
         self._test_rows: list[Rows] = rows_of(arena.arrays, "test")
         trainable = job.manifest.trainable
@@ -401,7 +299,7 @@ class Worker(Gauges):
         most = 20 if self._device.type == "cpu" else 1 << 10
         return int(max(1, min(most, budget // used)))
 
-    # Comparing
+    # Losses
 
     def losses(self, t: int, pairs: Pairs, held: bool, lent: Lent | None) -> list[float]:
         """Return F_i(w_j) of the pairs, on round t's draw of peer i's training samples.
@@ -429,130 +327,6 @@ class Worker(Gauges):
         if held:
             return own[judging(self._plan, index, len(own), self._ties(index, own))]
         return own[loss_sample(self._plan, index, t, len(own))]
-
-    def cosines(self, pairs: Pairs) -> npt.NDArray[np.float64]:
-        """Return, of the worker's columns, what exact cosines of the pairs are made of.
-
-        [2 (of g, of h), 3, pairs]: own_i . arrived_j, own_i . own_i, arrived_j . arrived_j, where
-        what arrives has the wire's precision. Up to `_GRAM` peers all pairs come from Gram matrices
-        of column blocks, which at the usual l cost less than gathering the vectors of the pairs.
-        """
-        n, start, stop = len(self._models), *self._job.columns
-        stop = min(stop, self._job.manifest.trainable)
-        i, j = (torch.from_numpy(side) for side in pairs)
-        gram = n <= _GRAM
-        dots = torch.zeros(2, *((n, n) if gram else (len(i),)), dtype=torch.float64)
-        squares = torch.zeros(2, 2, n, dtype=torch.float64)
-        for first in range(start, stop, _COMPARED):
-            block = slice(first, min(first + _COMPARED, stop))
-            w, before, initial = (
-                matrix[:, block] for matrix in (self._trained, self._models, self._initial)
-            )
-            own = (w - before, w - initial)
-            arrived = (self._wire(own[0]), self._wire(w) - initial)
-            for place in range(2):
-                if gram:
-                    dots[place] += (own[place] @ arrived[place].T).cpu()
-                else:
-                    for begin in range(0, len(i), _GATHERED):
-                        part = slice(begin, begin + _GATHERED)
-                        products = own[place][i[part]] * arrived[place][j[part]]
-                        dots[place, part] += products.sum(dim=1, dtype=torch.float64).cpu()
-                for side, vectors in enumerate((own[place], arrived[place])):
-                    squares[place, side] += vectors.double().square().sum(dim=1).cpu()
-        compared = dots[:, i, j] if gram else dots
-        return torch.stack([compared, squares[:, 0, i], squares[:, 1, j]], dim=1).numpy()
-
-    def squared_distances(self, pairs: Pairs) -> npt.NDArray[np.float64]:
-        """Return, of the worker's columns, what ||w_j - w_i||^2 of the pairs is made of: [pairs],
-        w_j as it arrives. Pairs (i, i) are of w_i^{t-1/2} and w_i^{t-1}: one's own update."""
-        start, stop = self._job.columns
-        found = torch.zeros(len(pairs.i), dtype=torch.float64)
-        for place, (i, j) in enumerate(zip(pairs.i.tolist(), pairs.j.tolist(), strict=True)):
-            own = self._trained[i, start:stop].double()
-            other = (
-                self._models[i, start:stop] if i == j else self._wire(self._trained[j, start:stop])
-            )
-            found[place] = (other.double() - own).square().sum()
-        return found.numpy()
-
-    # Mixing
-
-    def mix(self, mixture: Mixture, start: int, stop: int, lent: Lent | None) -> None:
-        """w_i^t of all peers in the columns `start` to `stop`: own models as they are, others' by
-        wire."""
-        if self._plan.training.statistics == "local":
-            kept = slice(max(start, self._job.manifest.trainable), stop)
-            self._models[:, kept] = self._trained[:, kept]
-            stop = min(stop, self._job.manifest.trainable)
-        sources = len(self._models) + (lent.models if lent else 0)
-        before = lent.before if lent else 0
-        mix = (
-            self._mix_exactly
-            if self._job.exact
-            else self._mix_by_products(mixture, sources, before)
-        )
-        width = max(64, _MIXED // sources)
-        for first in range(start, stop, width):
-            block = slice(first, min(first + width, stop))
-            w = self._trained[:, block]
-            wire = self._wire(w)
-            if lent is not None:
-                there = slice(block.start - lent.start, block.stop - lent.start)
-                # In the plan's order of peers: sums of floats depend on it.
-                others_wire = self._lent(lent)[:, there]
-                wire = torch.cat([others_wire[: lent.before], wire, others_wire[lent.before :]])
-            mixed = mix(mixture, w, wire)
-            if self._previous is not None:
-                self._add_outer_step(mixed, block, mixture)
-            self._models[:, block] = mixed
-
-    def _add_outer_step(self, mixed: Tensor, block: slice, mixture: Mixture) -> None:
-        """Add `peer.rounds.rules.outer_step` to the averages [n, columns] of a block."""
-        assert self._previous is not None
-        learned = slice(block.start, min(block.stop, self._job.manifest.trainable))
-        restarted = [*mixture.restarted]
-        if mixture.momentum and learned.start < learned.stop:
-            step = self._models[:, learned] - self._previous[:, learned]
-            step *= mixture.momentum
-            step[restarted] = 0
-            mixed[:, : learned.stop - learned.start] += step
-        self._previous[:, block] = self._models[:, block]
-        self._previous[restarted, block] = mixed[restarted]
-
-    def _mix_by_products(self, mixture: Mixture, sources: int, before: int) -> _Mix:
-        """Return what mixes [n, columns] by one sparse product."""
-        n, weights = len(self._models), mixture.weights.astype(np.float32)
-        starts, columns, values = (
-            self._tensor(part) for part in (mixture.starts, mixture.columns, weights)
-        )
-        with warnings.catch_warnings():
-            warnings.filterwarnings("ignore", message="Sparse CSR tensor support")  # "in beta"
-            matrix = torch.sparse_csr_tensor(
-                starts, columns, values, (n, sources), check_invariants=True
-            )
-        own = self._tensor(weights[mixture.own])[:, None]
-        rounded = self._plan.network.precision != "float32"
-
-        def mix(_: Mixture, w: Tensor, wire: Tensor) -> Tensor:
-            mixed = matrix @ wire
-            return mixed.addcmul_(own, w - wire[before : before + n]) if rounded else mixed
-
-        return mix
-
-    def _mix_exactly(self, mixture: Mixture, w: Tensor, wire: Tensor) -> Tensor:
-        """Mix [n, columns] as a device does, bit by bit."""
-        own, arrived = w.cpu().numpy(), wire.cpu().numpy()
-        mixed = np.empty_like(own)
-        for i, (start, stop) in enumerate(itertools.pairwise(mixture.starts.tolist())):
-            mine = int(mixture.own[i])
-            others = [place for place in range(start, stop) if place != mine]
-            mixed[i] = average(
-                own[i],
-                [arrived[mixture.columns[place]] for place in others],
-                [float(mixture.weights[place]) for place in (mine, *others)],
-            )
-        return self._tensor(mixed)
 
     # Evaluating
 
@@ -701,46 +475,6 @@ class Worker(Gauges):
             blank = blank_inputs(2, job.card.schema.shape, text=is_text(self._arena["train_x"]))
             module.eval()(torch.from_numpy(blank))  # creates what lazy layers lack
         return module
-
-    # The rest
-
-    def set_models(self, models: Array, rows: int | slice = slice(None)) -> None:
-        """Start from other models than w_0, in those rows of [n, e]."""
-        self._models[rows].copy_(torch.from_numpy(models))
-
-    def fetch(self, name: str, rows: int | slice) -> Array:
-        """Return those rows of `models` or `trained` [n, e] as they are on the device."""
-        matrix = self._models if name == "models" else self._trained
-        return matrix[rows].cpu().numpy()
-
-    def _matrix(self, name: str) -> Tensor:
-        return self._tensor(self._arena[name])
-
-    def _tensor(self, array: Array) -> Tensor:
-        return torch.from_numpy(array).to(self._device)
-
-    def _put(self, name: str, i: int, vector: Vector) -> None:
-        matrix = self._models if name == "models" else self._trained
-        matrix[i] = torch.from_numpy(vector)
-
-    def _received(self, j: int, lent: Lent | None) -> Tensor:
-        """Return w_j [e] as it arrives."""
-        n = len(self._trained)
-        return self._wire(self._trained[j]) if j < n else self._lent(lent)[j - n]
-
-    def _lent(self, lent: Lent | None) -> Tensor:
-        """Return lent models [models, columns]."""
-        assert lent is not None
-        width = lent.stop - lent.start
-        return self._tensor(self._arena["lent"][: lent.models * width].reshape(-1, width))
-
-    def _wire(self, values: Tensor) -> Tensor:
-        """Return values as they arrive: in the wire's precision, and no larger than it holds."""
-        precision = self._plan.network.precision
-        if precision == "float32":
-            return values
-        largest = LARGEST[precision]
-        return values.clamp(-largest, largest).to(getattr(torch, precision)).float()
 
 
 def _activations(module: nn.Module, inputs: Tensor) -> int:

@@ -11,7 +11,8 @@ import typer
 from bootstrap.cli.main import app
 from peer.base.files.environment import BOOTSTRAP
 from peer.errors import UserError
-from peer.settings import PeerSettings, unread, without_settings
+from peer.settings import PeerSettings
+from peer.settings.variables import unread, without_settings
 
 
 def gathered(config: Path | None = None, **flags: Any) -> PeerSettings:

@@ -33,7 +33,7 @@ from peer.network.swarm.rings import FEW
 from peer.network.swarm.roll import Roll
 from peer.network.wire.fields import PeerRecord, Reason, State, Status, Update
 from peer.plan import NetworkPlan
-from peer.plan.plan import OPEN_PLACES
+from peer.plan.keys import OPEN_PLACES
 
 if TYPE_CHECKING:
     import numpy as np

@@ -14,7 +14,8 @@ from peer.plan import Plan
 from peer.plan.adjustment import OF_ROWS, values_of
 from peer.plan.safety import check_classified, check_rows
 from peer.runtime.owner.last_data import has_own_rows, spare_of
-from peer.settings import ANY_MEMBER, PeerSettings
+from peer.settings import PeerSettings
+from peer.settings.values import ANY_MEMBER
 from peer.storage.checkpoint import CHECKPOINTS
 from peer.storage.generations import stored_plan
 from peer.storage.owner.consent import Consent

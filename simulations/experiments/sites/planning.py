@@ -24,9 +24,9 @@ from peer.learning.task_check import task_kind
 from peer.learning.training.tasks import task_for
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM, OWN
+from peer.plan.keys import OPEN_PLACES
 from peer.plan.methods import ALONE, traits_of
 from peer.plan.module_settings import ROUNDS
-from peer.plan.plan import OPEN_PLACES
 from peer.plan.tables.data import Encoding, TablePlan
 from peer.tables.loading.table_data import TableData
 from peer.tables.sources.labels import infer_task

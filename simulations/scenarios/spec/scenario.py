@@ -23,8 +23,8 @@ from peer.base.logs import warn_once
 from peer.errors import UserError
 from peer.plan import Plan
 from peer.plan.digests import digest_of
+from peer.plan.keys import Name
 from peer.plan.mistakes import cause_of
-from peer.plan.plan import Name
 from peer.wording import either
 from simulations.running.plans import load_plan, simulated
 from simulations.scenarios.spec.churn import Absence, Churn
