@@ -26,6 +26,7 @@ from pathlib import Path
 
 from bootstrap.coordinator.ahead import PeersAhead
 from bootstrap.coordinator.decisions import Client, Decisions, OpenExchange, RoundResult
+from bootstrap.coordinator.latecomers import Latecomers
 from bootstrap.coordinator.rows import RoundRows
 from bootstrap.coordinator.store import CoordinatorStore, Layout, Saved
 from bootstrap.coordinator.stragglers import Stragglers
@@ -127,12 +128,9 @@ class Coordinator:
         self._late_pulls = asyncio.Semaphore(1)
         self._ahead = PeersAhead()
         self._pace = Pace(plan)
-        self._hurried_for: set[int] = set()
-        self._peers_with_models: set[int] = set()
+        self._latecomers = Latecomers(plan, self._pace, present, lambda: self.finished)
         self._changed = asyncio.Event()
         self._turn = 0
-        self._begun = 0  # the last round that has begun
-        self._begun_with: dict[int, PeerRecord] = {}
         self.summed_up = False
         """Whether the last round was closed by those who were there, and their summary written."""
         self._store = None if state is None else CoordinatorStore(state, plan)
@@ -180,7 +178,7 @@ class Coordinator:
                 f"{'it will catch up' if self.plan.rolls else remedy}",
             )  # fmt: skip
             raise RefusedError(Reason.BEHIND, f"round {self.finished} was the last finished here")
-        self._hurry_for(record, status.finished)
+        self._latecomers.hurry_for(record, status.finished)
         self._contacts[record.index] = _Contact(record, self._clock())
         client = Client(record.peer, request.samples, status.finished)
         self._decisions.report(record.index, client)
@@ -202,31 +200,6 @@ class Coordinator:
             chunks, pooled = tuple(split(self._assignment)), self._summaries.pooled(task.round)
         port = self._transport.ports[-1]
         return Assignment(data_port=port, task=task, **to_wire(pooled, request)), chunks
-
-    def _hurry_for(self, record: PeerRecord, finished: int) -> None:
-        """Run a round at once for a peer that has missed some, and may have no usable model.
-        It then makes up the last renewal. A peer of an earlier release needs the next one."""
-        index = record.index
-        # A late round proves no model: a newcomer begins there. Only a finished renewal does.
-        if self.plan.periods.ends(finished):
-            self._peers_with_models.add(index)
-        elif finished < self.plan.rounds:
-            self._peers_with_models.discard(index)
-        has_missed_rounds = not finished or finished < self.finished - 1
-        if index in self._peers_with_models:
-            self._hurried_for.discard(index)
-            return
-        if has_missed_rounds:
-            self._hurried_for.add(index)
-            # A restart changes the record, and may have cost the peer its part in that round.
-            if self._present(index) == record.peer and self._begun_with.get(index) != record:
-                self._hurry_one_round()
-        if index in self._hurried_for and finished > self.plan.rounds and not has_missed_rounds:
-            self._pace.hurry_to_renewal(finished)
-
-    def _hurry_one_round(self) -> None:
-        """Do not rest before the first round that has not begun."""
-        self._pace.hurry_to(max(self._begun, self.finished) + 1)
 
     async def fetch(self, request: Fetch) -> Response:
         """Return a model. Raises RefusedError."""
@@ -320,7 +293,7 @@ class Coordinator:
         if opened is self._stragglers.late:
             opened.answers[index] = answer
             if answer is not None:
-                self._hurry_one_round()
+                self._latecomers.hurry_one_round()
         else:
             self._decisions.answer(opened, index, answer)
         self._notify()
@@ -431,8 +404,8 @@ class Coordinator:
             if quorum_of_round(self.plan, self.finished + 1).is_met(len(self._decisions.present)):
                 break
             await self._change(RETURN)
-        self._begun = self.finished + 1
-        self._begun_with = {i: self._contacts[i].record for i in self._decisions.present}
+        records = {i: self._contacts[i].record for i in self._decisions.present}
+        self._latecomers.note_round(self.finished + 1, records)
         with self._transport.activity.working():
             outcome = await self._drive(self._decisions.begin_round())
         if outcome is None:

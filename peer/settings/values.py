@@ -26,7 +26,6 @@ from peer.network.wire.address import without_password
 from peer.plan.tables.common import LEAST_MEMBERS, MAX_PEERS
 from peer.wording import flag
 
-
 ANY_MEMBER = "any"
 """The value of `members` that lifts that floor."""
 LEAST_DAILY_BYTES = 100_000
