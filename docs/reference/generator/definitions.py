@@ -41,7 +41,10 @@ def described(
     if isinstance(node, ast.ClassDef):
         items = []
         further = []
-        for name, usage, text in members_of(thing, node):
+        found = [*members_of(thing, node)]
+        if members is not None:
+            found = [*inherited_members(thing, {*members} - {name for name, *_ in found}), *found]
+        for name, usage, text in found:
             is_public = not name.startswith("_") if members is None else name in members
             if name in only_named:
                 further.append(name)
@@ -110,6 +113,14 @@ def members_of(kind: type, node: ast.ClassDef) -> Iterator[tuple[str, str, str]]
                 yield name, name, inspect.cleandoc(text)
             case ast.Assign(targets=[ast.Name(name)]), _ if issubclass(kind, Enum):
                 yield name, name, ""
+
+
+def inherited_members(kind: type, names: set[str]) -> Iterator[tuple[str, str, str]]:
+    """Yield what `members_of` does, for the `names` that a class has from its bases."""
+    for base in kind.__mro__[1:]:
+        if names & vars(base).keys():
+            (node,) = ast.parse(inspect.getsource(base)).body
+            yield from (member for member in members_of(base, node) if member[0] in names)
 
 
 def usage_of(method: Function, owner: str) -> str:
