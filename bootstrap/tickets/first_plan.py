@@ -248,8 +248,8 @@ def example_of(
     from peer.data.dataset.dialect import Dialect
     from peer.data.encoding.summary import merge
     from peer.data.loading.loading import read_data
+    from peer.data.loading.task import infer_task
     from peer.tables.loading.table_data import TableData
-    from peer.tables.sources.labels import infer_task
 
     if not roles.labels:
         raise UserError("which column of the example is the label?", "give --label COLUMN")

@@ -14,8 +14,8 @@ from peer.data.dataset.dataset import Array
 from peer.data.encoding.layout import UNSEEN, width_of
 from peer.data.encoding.summary import CLIP, LEAST_ROWS, ColumnSummary, Moments, merge
 from peer.data.encoding.votes import Logs
-from peer.data.loading.advice import why_left_out
 from peer.data.loading.loading import read_data
+from peer.data.loading.task import infer_task
 from peer.errors import UserError
 from peer.learning.task_check import task_kind
 from peer.learning.training.tasks import task_for
@@ -24,9 +24,9 @@ from peer.plan.catalog import OWN
 from peer.plan.tables.data import ColumnEncoding, Encoding, Scale, TablePlan
 from peer.storage.generations import directory_in_use
 from peer.storage.state import stored_card
+from peer.tables.checks.left_out import why_left_out
 from peer.tables.encoding.inputs import cells_of
 from peer.tables.loading.table_data import TableData
-from peer.tables.sources.labels import infer_task
 from peer.tables.sources.tables import column_of
 from peer.text.console import Console
 from peer.text.terminal import print, print_json

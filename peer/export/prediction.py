@@ -28,6 +28,7 @@ from peer.data.pretrained.base import Base
 from peer.data.pretrained.items import ArrayImages, Items
 from peer.data.sources import version_1
 from peer.data.sources.arrays import as_array, channels_first, read_npz_arrays, read_npz_inputs
+from peer.data.sources.tabular import is_frame
 from peer.data.sources.texts import lines_of, read_prompts
 from peer.errors import UserError
 from peer.plan.catalog import LANGUAGE_MODEL
@@ -37,7 +38,7 @@ from peer.tables.encoding.inputs import as_they_are, cells_of, check_complete, i
 from peer.tables.export.columns import table_columns
 from peer.tables.export.rows import check_answers, columns_of_rows, decoded, warn_of_empty_rows
 from peer.tables.export.stored_rules import notes_on
-from peer.tables.files.reading import from_frame, is_frame, is_table, read_prose, read_table
+from peer.tables.files.reading import from_frame, is_table, read_prose, read_table
 from peer.tables.files.rules import rules_of, with_rules
 from peer.tables.files.table import Table
 from peer.tables.loading.item_data import texts_of

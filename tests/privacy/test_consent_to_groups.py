@@ -9,9 +9,10 @@ import pytest
 
 from panmesh import PeerSettings
 from peer.cli.doctor import doctor
+from peer.data.dataset.use import Use
 from peer.errors import ConsentError, UserError
 from peer.runtime.owner.floors import FLOORS, Floors
-from peer.storage.owner.consent import CONSENT, Consent, Use
+from peer.storage.owner.consent import CONSENT, Consent
 from tests.privacy.devices import learned, read, serve_next, start
 from tests.privacy.drawn import first_plan, patients
 from tests.privacy.test_columns import command_in, peer

@@ -24,7 +24,8 @@ def agree(
 
     Without CODE, show what is agreed and what is asked. A running peer goes on by itself.
     """
-    from peer.storage.owner.consent import Consent, Use
+    from peer.data.dataset.use import Use
+    from peer.storage.owner.consent import Consent
     from peer.storage.owner.known_table import KnownTable, confirm_smaller
 
     path = settings_of(context, state=state).state

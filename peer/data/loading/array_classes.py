@@ -22,7 +22,7 @@ from peer.data.dataset.labels import Classes
 from peer.data.encoding.cells import canonical
 from peer.data.encoding.summary import Summary, merged_classes
 from peer.data.loading.fixed_head import room_in_module
-from peer.data.loading.local_data import Reading
+from peer.data.loading.reading import Reading
 from peer.errors import UserError
 from peer.plan.tables.data import MAX_NAME, Encoding
 

@@ -21,15 +21,9 @@ from peer.data.encoding.summary import ColumnSummary, Summary
 from peer.data.loading.array_classes import ArrayClasses
 from peer.data.loading.by_row.classes import check_classes
 from peer.data.loading.by_row.split import held_by_row, sample_units
-from peer.data.loading.local_data import (
-    LocalData,
-    Reading,
-    scaled_target,
-    standardised,
-    statistics_of,
-)
-from peer.data.loading.split_notes import warn_of_copies
-from peer.data.loading.splitting import drawn, may_overlap
+from peer.data.loading.local_data import LocalData, scaled_target, standardised, statistics_of
+from peer.data.loading.reading import Reading
+from peer.data.loading.splitting import drawn, may_overlap, warn_of_copies
 from peer.data.sources.spec import fraction, shard
 from peer.errors import UserError
 from peer.metrics.formatting import human_bytes

@@ -10,7 +10,7 @@ from dataclasses import replace
 from peer.base.user_code import user_code_errors
 from peer.data.dataset.classes import MAX_CLASSES, with_spare_outputs
 from peer.data.dataset.dataset import Dataset
-from peer.data.loading.local_data import Reading
+from peer.data.loading.reading import Reading
 from peer.errors import UserError
 from peer.plan.catalog import CUSTOM
 

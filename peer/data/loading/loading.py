@@ -31,7 +31,8 @@ from peer.data.dataset.dataset import Dataset, Samples
 from peer.data.dataset.lazy_rows import unread
 from peer.data.loading.array_data import ArrayData, check_image_size
 from peer.data.loading.by_row.split import check_draw
-from peer.data.loading.local_data import LocalData, Reading, takes_changes
+from peer.data.loading.local_data import LocalData
+from peer.data.loading.reading import Reading, takes_changes
 from peer.data.pretrained.base import Base, uses_base
 from peer.data.pretrained.items import ArrayImages
 from peer.data.sources.arrays import npz_parts, read_npz

@@ -3,59 +3,23 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 import numpy as np
 
 from peer import wording
 from peer.data.dataset.calling import Calling
-from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Array, Dataset
 from peer.data.dataset.schema import Statistics
 from peer.data.encoding.scales import encoding_of
 from peer.data.encoding.summary import LEAST_ROWS, Summary, merge
 from peer.data.loading.advice import advise
-from peer.data.sources.spec import Request, flag
+from peer.data.loading.reading import Reading
+from peer.data.sources.spec import flag
 from peer.errors import UserError
-from peer.plan import Plan
-from peer.plan.catalog import DATA_SETS
 from peer.plan.tables.data import Encoding, Targets
 
 _IN_THE_PLAN = "give the plan an [encoding]: peer inspect --toml makes one of a public table"
-
-
-def takes_changes(plan: Plan) -> bool:
-    """Tell whether the devices of a plan read their data again while they run."""
-    return bool(plan.until is not None or plan.pace) and not plan.privacy.enabled
-
-
-@dataclass(frozen=True)
-class Reading:
-    """For whom the data of `spec` are read: for all peers if `dealt`, else for peer `index`, whose
-    stored model has the `card`."""
-
-    spec: str
-    request: Request
-    plan: Plan
-    dealt: bool = False
-    index: int | None = None
-    card: ModelCard | None = None
-
-    @property
-    def is_private(self) -> bool:
-        """Whether noise is to protect these data: they are a device's own, and not built in."""
-        is_built_in = self.request.text.partition(":")[0] in DATA_SETS
-        return self.plan.has_noise and not (self.dealt or is_built_in)
-
-    @property
-    def splits_by_row(self) -> bool:
-        """Whether each row's side of the split depends on that row alone. Simulated sites split as
-        real ones do. Under DP-SGD, shards and the data of earlier releases keep their split."""
-        plan = self.plan
-        is_of_sites = self.is_private or (plan.has_noise and plan.partition.kind == "sites")
-        keeps_split = bool(self.request.options.keys() & {"shard", "version"})
-        keeps_split |= plan.partition.kind == "natural"
-        return bool(plan.epsilon) or (is_of_sites and not keeps_split)
 
 
 class LocalData(ABC):

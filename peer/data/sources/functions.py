@@ -15,8 +15,8 @@ from peer.data.dataset.dialect import DIALECT
 from peer.data.sources.arrays import as_array, from_arrays, from_one_hot
 from peer.data.sources.growth import note_glance
 from peer.data.sources.spec import ROLES, Request
+from peer.data.sources.tabular import is_frame
 from peer.errors import UserError
-from peer.tables.files.reading import is_frame
 from peer.tables.sources.tables import Tables, read_frames
 
 

@@ -26,9 +26,9 @@ from peer.data.sources.functions import (
 )
 from peer.data.sources.growth import note_glance
 from peer.data.sources.spec import Request
+from peer.data.sources.tabular import is_frame
 from peer.errors import UserError
 from peer.plan.catalog import CUSTOM
-from peer.tables.files.reading import is_frame
 from peer.tables.sources.tables import Tables, read_site_frames
 
 IMAGE_OPTIONS = ("size", "colour")

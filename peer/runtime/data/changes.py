@@ -12,7 +12,7 @@ from peer.base.condition import Cause
 from peer.base.names import name_key, shown
 from peer.base.user_code import HELD, with_place
 from peer.data.dataset.card import ModelCard
-from peer.data.loading.local_data import takes_changes
+from peer.data.loading.reading import takes_changes
 from peer.data.sources.growth import forget_reading
 from peer.data.sources.unreadable import UnreadableSampleError
 from peer.errors import (

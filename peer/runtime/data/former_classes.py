@@ -7,7 +7,7 @@ from pathlib import Path
 from peer.data.dataset.classes import class_numbers, without_spares
 from peer.data.encoding.summary import Summary
 from peer.data.loading.fixed_head import room_in_module
-from peer.data.loading.local_data import Reading
+from peer.data.loading.reading import Reading
 from peer.plan import Plan
 from peer.storage.generations import earlier_models, stored_plan
 from peer.storage.state import stored_card

@@ -19,7 +19,7 @@ from peer.base.condition import Cause
 from peer.base.user_code import HELD, with_place
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Dataset
-from peer.data.loading.local_data import takes_changes
+from peer.data.loading.reading import takes_changes
 from peer.errors import ConsentError, RefusedError, StateError, UserError
 from peer.learning.learner import Learner, local_state, restore
 from peer.network.transport.router import Router

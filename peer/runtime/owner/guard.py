@@ -6,6 +6,7 @@ import logging
 
 from peer.base.names import printable
 from peer.data.dataset.dataset import Dataset
+from peer.data.dataset.use import Use
 from peer.data.loading.array_data import ArrayData
 from peer.data.loading.by_row.classes import no_classes
 from peer.data.loading.local_data import LocalData
@@ -18,7 +19,7 @@ from peer.runtime.owner.last_data import has_own_rows, spare_of
 from peer.runtime.owner.use import use_by_model, use_of
 from peer.settings import PeerSettings
 from peer.storage.generations import model_directory
-from peer.storage.owner.consent import Consent, Use
+from peer.storage.owner.consent import Consent
 from peer.tables.loading.table_data import TableData
 from peer.wording import option
 

@@ -15,6 +15,7 @@ from peer.base.names import shown
 from peer.data.dataset.classes import class_numbers, without_spares
 from peer.data.dataset.dataset import Dataset
 from peer.data.dataset.labels import Classes
+from peer.data.dataset.use import Extent, Use
 from peer.data.encoding.summary import ColumnSummary
 from peer.data.loading.array_data import ArrayData
 from peer.data.loading.fixed_head import room_in_module
@@ -22,7 +23,7 @@ from peer.data.loading.local_data import LocalData
 from peer.plan.tables.data import Encoding
 from peer.runtime.owner.floors import Floors
 from peer.runtime.owner.use import use_of
-from peer.storage.owner.consent import Consent, Extent, Use
+from peer.storage.owner.consent import Consent
 from peer.tables.loading.lacking import spare_columns
 from peer.tables.loading.table_data import TableData
 

@@ -9,11 +9,11 @@ from pathlib import Path
 
 from peer.base.names import name_key
 from peer.data.dataset.dataset import Dataset
+from peer.data.dataset.use import Extent, Use
 from peer.data.sources.spec import Request, named_by
 from peer.errors import UserError
 from peer.plan.tables.data import Encoding
 from peer.storage.generations import stored_plan
-from peer.storage.owner.consent import Extent, Use
 from peer.storage.state import stored_card
 from peer.tables.loading.item_data import ItemData
 from peer.tables.loading.table_data import TableData

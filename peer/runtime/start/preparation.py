@@ -13,7 +13,7 @@ from peer.base.tasks import Start
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Dataset
 from peer.data.encoding.summary import Summary
-from peer.data.loading.local_data import takes_changes
+from peer.data.loading.reading import takes_changes
 from peer.errors import ModuleFailsError, UserError
 from peer.export.own_code import remember_code
 from peer.joining.agreement.classes import ClassAgreement

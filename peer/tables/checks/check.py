@@ -16,11 +16,11 @@ from peer.data.dataset.dialect import Dialect
 from peer.data.dataset.labels import Classes, is_comparison, positives
 from peer.data.encoding.column import Column, Rows, is_yes_no
 from peer.data.encoding.summary import LEAST_ROWS
-from peer.data.loading.advice import UNSHARED, why_left_out
 from peer.errors import UserError
 from peer.plan.tables.data import ColumnEncoding, Encoding, TablePlan
 from peer.tables.checks import label, names, numbers
 from peer.tables.checks.clipping import range_notes
+from peer.tables.checks.left_out import UNSHARED, why_left_out
 from peer.tables.checks.notes import MOST_COLUMNS, Note, Wording, quoted, sampled, tell
 from peer.tables.checks.remedies import adding
 from peer.tables.checks.sides import check_no_side_lacks, side_notes

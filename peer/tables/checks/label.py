@@ -13,11 +13,12 @@ from peer.data.dataset.classes import MANY_CLASSES
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.labels import Classes
 from peer.data.dataset.splits import mixed
-from peer.data.dataset.units import CATEGORY, count_of, words_of
+from peer.data.dataset.units import count_of, words_of
 from peer.data.encoding.cells import is_numeric
 from peer.data.encoding.column import MANY, Column, Rows
 from peer.tables.checks.notes import MOST_COLUMNS, SAMPLE, Note, quoted, sampled
 from peer.tables.checks.numbers import code_notes, is_dated
+from peer.tables.encoding.subjects import CATEGORY
 from peer.tables.sources.labels import RowLabels, bounds_hint
 from peer.tables.sources.mending import mending_option
 from peer.tables.sources.sites import Site

@@ -19,10 +19,6 @@ SAMPLE = 4000
 MOST_COLUMNS = 500
 """Columns of a table that are checked."""
 _MOST_NOTES = 5
-INFLATING = re.compile(
-    "reveal their label|label in every row|known subjects only|promise too much|may be too good"
-)
-"""The words of the notes on faults that make scores better than they will be in use."""
 SKEWED = re.compile("(?i)area|price|cost|income|salary|amount|sales|revenue|population")
 """Names of quantities that have no usual size."""
 Wording = Callable[[str], str]

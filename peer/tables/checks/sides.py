@@ -7,12 +7,12 @@ from collections.abc import Iterator, Sequence
 from peer.base.names import name_key, shown
 from peer.data.encoding.cells import is_missing
 from peer.data.encoding.column import Column
-from peer.data.loading.splitting import SIDES
 from peer.errors import UserError
 from peer.plan.tables.data import Encoding, TablePlan
 from peer.tables.checks.notes import MOST_COLUMNS, Note, quoted
 from peer.tables.checks.remedies import column_option
 from peer.tables.files.table import Table
+from peer.tables.loading.split.sides import SIDES
 from peer.tables.sources.mending import mending_option
 from peer.tables.sources.sites import Site
 from peer.wording import together

@@ -10,7 +10,7 @@ from typing import Any
 from peer.base.names import name_key, printable
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dialect import Dialect
-from peer.tables.files.frames import is_frame
+from peer.data.sources.tabular import is_frame
 from peer.tables.files.rules import rules_of
 
 

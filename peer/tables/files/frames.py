@@ -15,6 +15,7 @@ from peer.base.names import printable
 from peer.base.user_code import user_code_errors
 from peer.data.encoding.cells import clean, clock, written
 from peer.data.encoding.column import Column
+from peer.data.sources.tabular import is_frame
 from peer.errors import UserError
 from peer.tables.files.columns import typed
 from peer.tables.files.layout import INDEX, is_blank, named
@@ -27,19 +28,6 @@ _PERIODS: dict[str, Any] = {
     "Y": "Y", "A": "Y", "M": "M", "D": "D", "h": "m", "H": "m", "min": "m", "T": "m", "s": "s",
 }  # fmt: skip
 """numpy's unit for each frequency of pandas."""
-
-
-def is_frame(value: object) -> bool:
-    """Tell whether a value is a table of pandas, polars or pyarrow, or a dict of columns."""
-    if isinstance(value, Mapping):
-        return bool(value) and all(
-            isinstance(column, Iterable)
-            and hasattr(column, "__len__")
-            and not isinstance(column, str | bytes | Mapping)
-            and getattr(column, "ndim", 1) == 1
-            for column in value.values()
-        )
-    return hasattr(type(value), "columns") and hasattr(value, "shape")
 
 
 def read_frame(

@@ -22,7 +22,7 @@ from peer.tables.files.formats import arrow, signatures, statistical
 from peer.tables.files.formats.arff import is_arff, read_arff
 from peer.tables.files.formats.delimited import Content, copied, decoded, read_delimited
 from peer.tables.files.formats.workbooks import read_workbook
-from peer.tables.files.frames import is_frame, read_frame
+from peer.tables.files.frames import read_frame
 from peer.tables.files.options import (
     MAX_LINE,
     Options,
@@ -36,7 +36,7 @@ from peer.tables.files.options import (
 from peer.tables.files.rules import rules_of
 from peer.tables.files.table import Table
 
-__all__ = ["from_frame", "is_frame", "is_table", "named_files", "read_table"]
+__all__ = ["from_frame", "is_table", "named_files", "read_table"]
 
 SUFFIXES = frozenset(
     (".csv", ".tsv", ".tab", ".psv", ".txt", ".dat", ".data", ".arff", ".parquet", ".pq", ".xlsx",

@@ -21,8 +21,7 @@ from peer.data.dataset.splits import Keys
 from peer.data.encoding.cells import is_missing
 from peer.data.encoding.column import Column, Rows, distinct
 from peer.data.encoding.summary import ColumnSummary, Summary
-from peer.data.loading.by_row.split import text_keys
-from peer.data.loading.local_data import Reading
+from peer.data.loading.reading import Reading
 from peer.data.pretrained.base import Base, predicted_tokens
 from peer.errors import UserError
 from peer.plan.catalog import LANGUAGE_MODEL
@@ -30,6 +29,7 @@ from peer.plan.tables.data import Encoding, TablePlan
 from peer.tables.checks.remedies import column_option
 from peer.tables.encoding.columns import is_identifier
 from peer.tables.files.table import Table
+from peer.tables.loading.split.by_row import text_keys
 from peer.tables.loading.table_data import TableData
 from peer.tables.sources.labels import RowLabels
 from peer.tables.sources.roles import check_not_omitted

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from peer.data.encoding.summary import ColumnSummary, category_key, may_lack
-from peer.data.loading.local_data import Reading
+from peer.data.loading.reading import Reading
 from peer.errors import UserError
 from peer.plan.tables.data import ColumnEncoding, Encoding
 from peer.tables.checks.notes import quoted

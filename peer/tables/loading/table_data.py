@@ -21,19 +21,16 @@ from peer.data.encoding.column import Column, Rows
 from peer.data.encoding.layout import with_optional
 from peer.data.encoding.moments import moments_of
 from peer.data.encoding.summary import LEAST_ROWS, ColumnSummary, Summary
-from peer.data.loading.advice import warn_of_lost_values
-from peer.data.loading.by_row.classes import planned_classes, planned_labels
-from peer.data.loading.by_row.split import check_no_row_numbers, input_keys
 from peer.data.loading.fixed_head import room_in_module, with_spare_classes
-from peer.data.loading.local_data import LocalData, Reading, scaled_target, statistics_of
-from peer.data.loading.split_notes import warn_of_split
-from peer.data.loading.splitting import split_site
+from peer.data.loading.local_data import LocalData, scaled_target, statistics_of
+from peer.data.loading.reading import Reading
 from peer.data.sources.spec import SPLITTING, named_by
 from peer.errors import UserError
 from peer.plan.catalog import CUSTOM
 from peer.plan.tables.data import Encoding
 from peer.tables.checks.check import check_fit, check_tables
 from peer.tables.checks.clipping import clipping_notes, without_repeats
+from peer.tables.checks.left_out import warn_of_lost_values
 from peer.tables.checks.notes import Note, tell
 from peer.tables.checks.numbers import is_dated
 from peer.tables.encoding.columns import dates_of, is_identifier
@@ -43,9 +40,13 @@ from peer.tables.encoding.tails import Tails
 from peer.tables.files.table import Table
 from peer.tables.loading.lacking import lacking_columns
 from peer.tables.loading.own_inputs import with_own_encodings
+from peer.tables.loading.planned_labels import planned_classes, planned_labels
 from peer.tables.loading.rare_values import rare_value_notes
 from peer.tables.loading.site_table import site_table_of
 from peer.tables.loading.site_tails import site_tails, without_mistyped
+from peer.tables.loading.split.by_row import check_no_row_numbers, input_keys
+from peer.tables.loading.split.notes import warn_of_split
+from peer.tables.loading.split.sides import split_site
 from peer.tables.sources.labels import RowLabels, read_labels, respelling_hint
 from peer.tables.sources.mending import of_site
 from peer.tables.sources.roles import check_not_omitted, without_omitted

@@ -8,13 +8,13 @@ from collections.abc import Callable, Sequence
 from peer.base.names import shown
 from peer.base.user_code import HELD
 from peer.data.dataset.dataset import Dataset
+from peer.data.loading.advice import INFLATING
 from peer.metrics import group_text
 from peer.metrics.headline import headline_of, positive_of
 from peer.plan import Plan
 from peer.plan.methods import ALONE
 from peer.plan.tables.data import Encoding
 from peer.storage.run_directory import PLAN
-from peer.tables.checks.notes import INFLATING
 from peer.text.markup import escape
 from peer.wording import flag
 from simulations.experiments.sites.findings import Findings

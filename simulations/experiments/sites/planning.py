@@ -19,6 +19,7 @@ from peer.data.dataset.labels import Classes
 from peer.data.encoding.summary import merge
 from peer.data.loading.advice import IMBALANCED
 from peer.data.loading.loading import read_data
+from peer.data.loading.task import infer_task
 from peer.errors import UserError
 from peer.learning.task_check import task_kind
 from peer.learning.training.tasks import task_for
@@ -29,7 +30,6 @@ from peer.plan.methods import ALONE, traits_of
 from peer.plan.module_settings import ROUNDS
 from peer.plan.tables.data import Encoding, TablePlan
 from peer.tables.loading.table_data import TableData
-from peer.tables.sources.labels import infer_task
 from peer.tables.sources.sites import Site
 from peer.wording import flag
 from simulations.experiments.sites.own_training import TRAINING, usual_k, usual_steps, with_training

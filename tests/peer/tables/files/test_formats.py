@@ -16,9 +16,10 @@ import pyarrow.parquet as pq
 import pytest
 
 from peer.data.dataset.dialect import Dialect
+from peer.data.sources.tabular import is_frame
 from peer.errors import UserError
 from peer.tables.files import options
-from peer.tables.files.reading import from_frame, is_frame
+from peer.tables.files.reading import from_frame
 from tests.peer.tables.files.helpers import EXPECTED, GOOD, cells, read, refused
 
 

@@ -8,7 +8,8 @@ import numpy as np
 
 from peer.base.logs import warn_once
 from peer.base.names import printable
-from peer.data.dataset.units import SUBJECT, Evidence, count_of, known, words_of
+from peer.data.dataset.units import SUBJECT, count_of, known, words_of
+from peer.data.loading.splitting import warn_of_copies
 from peer.plan.tables.data import TablePlan
 from peer.tables.checks.remedies import column_option
 from peer.tables.sources.sites import Site
@@ -43,25 +44,3 @@ def warn_of_split(source: str, sites: Sequence[Site], roles: TablePlan) -> None:
                 f"{source}: the omitted column {printable(name)!r} is not read; if it "
                 "repeats, " + column_option("subject", name) + " keeps a subject's rows on one side"
             )
-
-
-def warn_of_copies(source: str, found: Sequence[Evidence]) -> None:
-    """Warn of samples that repeat others, in the evidence of all sites that were read together."""
-    parts = [(own.held, own.whole) for own in found if own.whole is not None]
-    if not parts:
-        return
-    held, keys = map(np.concatenate, zip(*parts, strict=True))
-    copies, total = len(keys) - count_of(keys), sum(len(own.held) for own in found)
-    if copies < total / 1000:  # [choice] Most large tables have a few.
-        return
-    least = "" if len(parts) == len(found) else "at least "
-    told = f"{source}: {least}{copies:,} of {total:,} samples repeat another one"
-    if not (shared := known(held, keys)):
-        warn_once(f"{told}; equal samples stay on one side of the split")
-    elif shared >= held.sum() / 100:
-        warn_once(
-            f"{told}, and {shared:,} test samples equal a training sample, so the scores may be "
-            "too good; if they are copies, remove them"
-        )
-    else:
-        warn_once(told)

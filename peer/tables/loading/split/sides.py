@@ -1,0 +1,265 @@
+"""Which of a site's rows are for training, and which for testing."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+
+import numpy as np
+
+from peer.base.names import name_key, printable
+from peer.data.dataset.dataset import Array
+from peer.data.dataset.splits import DEFAULT_TEST, Keys, mixed, shard_indices, some_units
+from peer.data.dataset.units import (
+    Content,
+    Evidence,
+    by_keys,
+    cell_keys,
+    content_of,
+    count_of,
+    known,
+    words_of,
+)
+from peer.data.encoding.cells import is_missing
+from peer.data.encoding.column import Column, Rows, distinct
+from peer.data.loading.by_row.split import held_by_row
+from peer.data.loading.reading import Reading
+from peer.data.loading.splitting import drawn, may_overlap
+from peer.data.sources.spec import shard
+from peer.errors import UserError
+from peer.plan.tables.data import TablePlan
+from peer.tables.encoding.subjects import Subjects, subject_among, tied
+from peer.tables.files.rules import Rule, factor_and_offset, rules_of
+from peer.tables.files.spellings import month_number
+from peer.tables.files.table import Table
+from peer.tables.loading.split.by_row import held_from, units_by_row
+from peer.tables.sources.sites import Site
+from peer.tables.sources.tables import JoinedTable, column_of
+
+SIDES = {"train": 0, "training": 0, "test": 1, "testing": 1}
+_CALENDAR = ("year", "quarter", "month", "week", "day", "hour")
+_TIME = re.compile(rf"\b({'|'.join(_CALENDAR)}|yr|date|time|timestamp|period|wave)\b")
+
+
+def split_site(
+    site: Site,
+    groups: dict[str, Rows],
+    roles: TablePlan,
+    reading: Reading,
+    input_keys: Callable[[Site, Rows], Keys],
+) -> Site:
+    """Return the site with the rows of its `groups` as training and test rows, its units, and its
+    order in time. `site.unit`, if given, is filled in: the sites of a table can share it.
+
+    `input_keys` returns a key [m] of the inputs of some rows, for a split under noise. With
+    `#version`, rows are drawn as by earlier releases. Raises UserError.
+    """
+    table, is_former = site.table, "version" in reading.request.options
+    group = np.full(len(table), -1)
+    for place, name in enumerate(sorted(groups)):
+        group[groups[name]] = place
+    rows = np.flatnonzero(group >= 0)
+    group, content = group[rows], _content(site, rows, roles)
+    column, subjects = _subjects(site, rows, roles, content)
+    unit, share = tied(content, subjects), roles.test or DEFAULT_TEST
+    if reading.splits_by_row:
+        unit = units_by_row(site, rows, input_keys(site, rows), subjects if roles.subject else None)
+    has_ties = unit is not None and count_of(unit) < len(unit)
+    if roles.split_column is not None:
+        held = _marked(table, roles.split_column, rows).astype(bool)
+    elif roles.test_from:
+        held = held_from(table, roles, rows)
+    elif roles.split_by_time:
+        latest = [_latest(table, roles.split_by_time, own, share) for own in groups.values()]
+        held = np.isin(rows, np.concatenate(latest))
+    elif reading.splits_by_row:
+        assert unit is not None
+        held = held_by_row(unit, share, reading.plan.seed)
+    elif len(rows) == 1:
+        held = np.zeros(1, dtype=bool)
+    else:
+        held = drawn(unit, site.labels.strata[rows], group, share, reading)
+        held &= (has_ties and not is_former) or np.bincount(group)[group] > 1
+        # Numbers stay a feature: a user's model may be written for exactly these columns.
+        if column is not None and column.kind == "text" and not is_former:
+            site = site._replace(identifiers=site.identifiers | {column.name})
+    train = _thinned(unit if has_ties and not is_former else None, held, group, roles, reading)
+    test = np.flatnonzero(held)
+    if (times := None if is_former else _times(site, rows, held, roles)) is not None:
+        train, test = (own[np.lexsort(times[::-1, own])] for own in (train, test))
+        is_free = not reading.plan.epsilon
+        if is_free and unit is not None and subjects is not None and known(held, subjects):
+            # The test rows ask for the future of known subjects, and so must the validation rows.
+            unit = np.where(held, unit, mixed(rows) if content.key is None else content.key)
+    units = None
+    is_drawn = roles.split_column is None and not roles.split_by_time
+    is_needed = has_ties or (is_drawn and may_overlap(len(rows), reading))
+    if unit is not None and is_needed and not (is_former and reading.dealt):
+        units = np.zeros(len(table), dtype=np.int64) if site.unit is None else site.unit
+        units[rows] = unit.view(np.int64)
+    evidence = Evidence(held, content.whole, subjects, "" if column is None else column.name)
+    return site._replace(
+        train=rows[train], test=rows[test], unit=units, in_time=times is not None, evidence=evidence
+    )
+
+
+def _thinned(
+    unit: Keys | None, held: Array, group: Rows, roles: TablePlan, reading: Reading
+) -> Rows:
+    """Return the places of the training rows that `train_rows` and a shard leave."""
+    train, seed, request = np.flatnonzero(~held), reading.plan.seed, reading.request
+    if (most := roles.train_rows) is not None:
+        # A generator for each group: a site draws the same rows alone and among others.
+        parts = (train[group[train] == place] for place in range(group.max() + 1))
+        kept = [own[some_units(_of(unit, own), len(own), most, seed)] for own in parts]
+        train = np.sort(np.concatenate(kept))
+    if (part := shard(request.options.get("shard"))) is not None:
+        train = train[shard_indices(len(train), part, seed, request.text, _of(unit, train))]
+    return train
+
+
+def _of(unit: Keys | None, chosen: Rows) -> Keys | None:
+    return None if unit is None else unit[chosen]
+
+
+def _content(site: Site, rows: Rows, roles: TablePlan) -> Content:
+    """Return the content of some rows [m]: their features, or what a pretrained model reads."""
+    table, label = site.table, np.zeros(len(rows), dtype=np.uint64)
+    for name in roles.labels:
+        label = mixed(label + cell_keys(column_of(table, name), rows))
+    if site.features:
+        features = [column for column in site.features if column.name not in site.identifiers]
+        rules = {name_key(r.column): r for r in rules_of(table.dialect) if r.key == "convert"}
+        features = [_rounded(column, rules.get(name_key(column.name))) for column in features]
+        return content_of(features, label, rows)
+    texts = [column_of(table, name) for name in roles.text]
+    if table.unit == "image":
+        from peer.data.sources.images import picture_keys
+
+        return by_keys(picture_keys([texts[0].levels[at] for at in texts[0].values[rows]]), label)
+    others = [c for c in table.columns if c.name not in (*roles.labels, roles.subject)]
+    texts = texts or [max(others, key=lambda c: max(map(len, c.levels), default=0))]
+    return by_keys(np.sum([cell_keys(column, rows) for column in texts], axis=0), label)
+
+
+def _rounded(column: Column, rule: Rule | None) -> Column:
+    """Return a column that a `rule` has converted with no more digits than its file had, so that
+    99.3 Fahrenheit equal the 37.4 Celsius of a copy at another site."""
+    if rule is None or column.kind != "number":
+        return column
+    factor, offset = factor_and_offset(rule)
+    written = (column.values[~np.isnan(column.values)][:1000] - offset) / factor
+    for digits in range(7):
+        if np.allclose(written, written.round(digits), rtol=1e-12, atol=1e-9):
+            kept = int(np.floor(digits - np.log10(0.99 * abs(factor))))
+            return column._replace(values=column.values.round(kept))
+    return column
+
+
+def _subjects(site: Site, rows: Rows, roles: TablePlan, content: Content) -> Subjects:
+    """Return the subjects by the column that the roles name, else by one that looks so."""
+    if roles.subject is not None:
+        named = column_of(site.table, roles.subject)
+        return named, cell_keys(named, rows)
+    taken = {
+        name_key(name) for name in (*roles.labels, *roles.keep, *roles.text, roles.group or "")
+    }
+    free = [column for column in site.table.columns if name_key(column.name) not in taken]
+    return subject_among(free, site.identifiers, rows, content)
+
+
+def _times(site: Site, rows: Rows, held: Array, roles: TablePlan) -> Array | None:
+    """Return what orders the rows in time [columns, m], if the `held` [m] ones are the last.
+
+    [choice] A split column marks the last rows if a date or the columns of a calendar say so of
+    all but 2 % of them. In a table without either, the order of the file may say so.
+    """
+    table = site.table
+    if roles.split_by_time:
+        return _moments(table, roles.split_by_time, rows)
+    if roles.split_column is None or not 2 <= held.sum() <= len(held) - 8:
+        return None
+    named = {words_of(c.name): c for c in table.columns if c.name not in roles.labels}
+    timed = {n: c for n, c in named.items() if c.kind == "date" or _TIME.search(n)}
+    timed = {name: c for name, c in timed.items() if _numbered_months(c).kind != "text"}
+    dates = [[c.name] for c in timed.values() if c.kind == "date"]
+    calendar = [timed[name].name for name in _CALENDAR if name in timed]
+    sides = [np.flatnonzero(side) for side in (~held, held)]
+    train, test = (side[:: 1 + len(side) // 5000] for side in sides)
+    for names in filter(None, (*dates, calendar, *([c.name] for c in timed.values()))):
+        moments = _moments(table, names, rows[np.concatenate([train, test])])
+        past, future = np.split(
+            np.unique(moments, axis=1, return_inverse=True)[1].ravel(), [len(train)]
+        )
+        begin = np.quantile(future, 0.02, method="higher")
+        if np.mean(past > begin) <= 0.02 and np.mean(past < begin) > 0.5:
+            return _moments(table, names, rows)
+    is_last = sides[0][-1] < sides[1][0] and not dates and "year" not in timed
+    return rows[None] if is_last and _has_own_order(site, rows, sides[0]) else None
+
+
+def _has_own_order(site: Site, rows: Rows, train: Rows) -> bool:
+    """Tell whether the order of a site's rows [m] may be that of time: it is not that of several
+    files or folders, or that of the labels of the places `train`."""
+    table, labels = site.table, site.labels
+    if table.unit == "image" or (isinstance(table, JoinedTable) and np.ptp(table.owners[rows])):
+        return False
+    y = labels.values[rows[train]].reshape(len(train), -1)[:, 0]
+    steps = np.diff(y)
+    return bool(np.count_nonzero(steps) >= count_of(y) if labels.names else (steps < 0).any())
+
+
+def _marked(table: Table, name: str, rows: Rows) -> Rows:
+    """Return 1 for each of the rows [m] that a column marks as test, 0 for train."""
+    cells, places = distinct(column_of(table, name), rows)
+    sides: Rows = np.array([SIDES.get(cell.lower(), -1) for cell in cells])[places]
+    if (sides < 0).any():
+        at = int(sides.argmin())
+        raise UserError(
+            f"{table.where(rows[at])}: {printable(cells[places[at]])!r} in column "
+            f"{printable(name)!r} is neither train nor test",
+            "a split column holds one of these two words in every row",
+        )
+    return sides
+
+
+def _in_time(values: Array) -> Array:
+    """Return what orders values [m] in time: months written 01.2024 were read as numbers."""
+    month, year = np.divmod(np.rint(values * 10_000), 10_000)
+    dated = (month >= 1) & (month <= 12) & (year >= 1900) & (year <= 2100)
+    return 12 * year + month if (dated | np.isnan(values)).all() else values
+
+
+def _numbered_months(column: Column) -> Column:
+    """Return a column of months' names as numbers, and any other as it is."""
+    named = (month_number(cell) > 0 or is_missing(cell) for cell in column.levels)
+    if column.kind != "text" or not all(named):
+        return column
+    months = np.array([month_number(cell) for cell in column.levels], dtype=np.float64)
+    return Column(column.name, "number", months[column.values])
+
+
+def _moments(table: Table, names: Sequence[str], rows: Rows) -> Array:
+    """Return what orders rows in time [names, m]; those without a time come first."""
+    columns = [_numbered_months(column_of(table, name)) for name in names]
+    for column in columns:
+        if column.kind == "text":
+            raise UserError(
+                f"{table.source}: the column {printable(column.name)!r} holds no dates or numbers",
+                "a split by time takes a date, a number, or several such as year, month, day",
+            )
+    times = np.stack([_in_time(column.values[rows]) for column in columns])
+    times[:, np.isnan(times).any(axis=0)] = -np.inf
+    return times
+
+
+def _latest(table: Table, names: Sequence[str], rows: Rows, share: float) -> Rows:
+    """Return the last share of the rows in time. Rows of one moment stay together, and rows
+    without a time are for training."""
+    times = _moments(table, names, rows)
+    order = np.lexsort(times[::-1])
+    times = times[:, order]
+    cuts = 1 + np.flatnonzero((times[:, 1:] != times[:, :-1]).any(axis=0))
+    if not len(cuts):
+        return rows[:0]
+    return rows[order[cuts[np.abs(cuts - (1 - share) * len(rows)).argmin()] :]]
