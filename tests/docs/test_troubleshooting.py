@@ -108,7 +108,7 @@ def test_the_page_has_every_state_with_its_word_and_every_ending():
 def test_the_page_says_which_notices_are_faults_at_once():
     notices = tuple(ToldNotice(cause=cause, since=0) for cause in Cause)
     faults = stuck_causes(None, ToldCondition(notices=notices), 0, has_begun=True)
-    documented = {row[0].strip("`") for row in rows_under("`cause`") if row[2] == "yes"}
+    documented = {row[0].strip("`") for row in rows_under("`cause`") if row[1] == "yes"}
     assert documented & {*Cause} == {*faults}
 
 
