@@ -2,5 +2,5 @@
 
 Pure: numbers in, numbers out; a coordinator and the laboratory follow the same functions. May
 import numpy, SciPy and the small modules of `peer`; no sockets, no clock, no torch. Only
-`tree_store` and `tensor_store` touch the disk, and only `tree_picture` draws.
+`cfl.tree_store` and `tensor_store` touch the disk, and only `cfl.tree_picture` draws.
 """

@@ -11,14 +11,8 @@ import numpy as np
 import pytest
 
 from bootstrap.methods.cfl.bipartition import Cut, contrast, cosines, gram
-from bootstrap.methods.cfl.server import (
-    Attempt,
-    ClusteredServer,
-    SplitEvidence,
-    _confirm,
-    thresholds,
-    why_not_split,
-)
+from bootstrap.methods.cfl.server import Attempt, ClusteredServer
+from bootstrap.methods.cfl.split import SplitEvidence, best_cut, confirm, thresholds, why_not_split
 from bootstrap.methods.cfl.tree import Node, ParameterTree
 from bootstrap.methods.cfl.tree_store import TreeStore
 from peer.aggregation.defence import pool
@@ -327,9 +321,9 @@ def test_cuts_that_take_turns_agree_but_not_those_that_misplace_a_member() -> No
     for name, halves in others.items():
         node = Node(np.zeros(1, dtype=np.float32))
         settings = CflPlan()
-        assert _confirm(node, (tuple(a), (*b, *c)), settings) == 1
-        agreeing[name] = _confirm(node, (tuple(halves[0]), tuple(halves[1])), settings)
-        assert _confirm(node, None, settings) == 0
+        assert confirm(node, (tuple(a), (*b, *c)), settings) == 1
+        agreeing[name] = confirm(node, (tuple(halves[0]), tuple(halves[1])), settings)
+        assert confirm(node, None, settings) == 0
         assert node.proposals == []
     assert agreeing == {
         "turns": 2, "same": 2, "misplaced": 1, "without most": 2, "of others": 1,
@@ -340,7 +334,7 @@ def test_cuts_that_take_turns_agree_but_not_those_that_misplace_a_member() -> No
 def test_no_more_cuts_are_kept_than_are_needed(patience: int) -> None:
     node = Node(np.zeros(1, dtype=np.float32))
     settings = CflPlan(patience=patience)
-    found = [_confirm(node, ((0, 1), (2, 3)), settings) for _ in range(6)]
+    found = [confirm(node, ((0, 1), (2, 3)), settings) for _ in range(6)]
     assert found == [min(i + 1, patience) for i in range(6)]
     assert len(node.proposals) == patience - 1
 
@@ -391,7 +385,7 @@ def judged(
 ) -> tuple[set[frozenset[int]], str | None]:
     """Return the halves of the optimal cut, and what is said against it."""
     cfl = server(len(updates), **settings)
-    evidence = cfl._evidence(tuple(range(len(updates))), updates)
+    evidence = best_cut(cfl.settings, tuple(range(len(updates))), updates, None, defended=False)
     return {frozenset(half) for half in evidence.halves}, why_not_split(cfl.settings, evidence)
 
 
