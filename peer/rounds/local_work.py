@@ -10,7 +10,7 @@ from typing import Any
 from peer.aggregation import defence
 from peer.aggregation.mean import average, with_own_statistics
 from peer.learning.learner import Learner, Vector, local_state, proximal, restore
-from peer.matching.auto.by_gain import ByGain
+from peer.matching.abilities import Networks, seeks_groups
 from peer.matching.base import Choice, Matcher, PulledModels
 from peer.network.wire.vectors import is_sound
 from peer.plan import Plan
@@ -57,10 +57,8 @@ class LocalWork:
         self._outer_step: Vector | None = None
         self._models: dict[int, Vector] = {}
         self._samples: Mapping[int, int] = {}
-        if isinstance(matcher, ByGain):
-            matcher.trainable = self._trainable
-            # A robust rule judges whole models, so it gets no mixture of two means.
-            matcher.mixer = None if plan.defence.is_robust else self._mean_of
+        # A robust rule judges whole models, so it gets no mixture of two means.
+        self._shares_bodies = seeks_groups(matcher) and not plan.defence.is_robust
 
     def saved(self) -> PeerState:
         """Return the state between two rounds, with those of matcher and learner."""
@@ -124,7 +122,7 @@ class LocalWork:
         losses = partial(self._train_losses, t)
         chosen = rules.choose_catch_up_model(self.plan, self.index, t, found, losses)
         self.state.model, self.state.previous = found[chosen], None
-        if isinstance(self.matcher, ByGain):
+        if seeks_groups(self.matcher):
             self.matcher.search_next()
         return chosen
 
@@ -160,7 +158,10 @@ class LocalWork:
         can_validate = self.finisher.validates(self.learner)
         validates = can_validate and self.plan.validation(self.learner.samples)
         held = self.learner.held_losses if self._holds_out or validates else losses
-        return PulledModels([*models], [], self._models.__getitem__, losses, held)
+        model: Callable[[int], Vector] = self._models.__getitem__
+        if seeks_groups(self.matcher):
+            model = Networks(model, self._trainable, self._mean_of if self._shares_bodies else None)
+        return PulledModels([*models], [], model, losses, held)
 
     def consulted(self, summaries: Mapping[int, Experience]) -> list[Experience]:
         """Return the answer to `Consult`, of the others' summaries."""
@@ -195,7 +196,7 @@ class LocalWork:
         chosen = [self._models[j] for j in neighbours]
         if take_over:
             mixed, state.previous = chosen[0], None
-        elif isinstance(self.matcher, ByGain) and self.matcher.mixer is not None:
+        elif self._shares_bodies:
             mixed = self._mean_of([self.index, *neighbours], {self.index, *self.matcher.bag})
         else:
             mixed = defence.aggregate(plan.defence, state.own, state.model, chosen, shares)

@@ -14,8 +14,8 @@ from typing import Any, NamedTuple
 
 from peer.base.rng import Purpose, generator
 from peer.learning.learner import Vector
+from peer.matching.abilities import SummingMatcher, needs_nobody, takes_sums
 from peer.matching.base import Choice, Matcher
-from peer.matching.rivals.baselines import Local, Summed
 from peer.matching.selection import draw
 from peer.metrics.difference import Overall
 from peer.plan import Plan
@@ -37,7 +37,7 @@ def round_of(
     finisher: Finisher = PLAIN,
 ) -> Program:
     """Round t of peer i among the peers `known`: Algorithm 1 of PANM (Z. Li et al., 2022)."""
-    if isinstance(matcher, Summed):
+    if takes_sums(matcher):
         return (yield from _round_by_sums(plan, matcher, t, finisher))
     rng = partial(generator, plan.seed, index=i, t=t)
     candidates = matcher.candidates(t, known, rng(Purpose.CANDIDATES))
@@ -65,14 +65,14 @@ def round_of(
     return Evaluate(t, [*similarities], arrived, choice.neighbours, training.diverged, notes)
 
 
-def _round_by_sums(plan: Plan, matcher: Summed, t: int, finisher: Finisher) -> Program:
+def _round_by_sums(plan: Plan, matcher: SummingMatcher, t: int, finisher: Finisher) -> Program:
     """Round t where only masked sums leave a peer: federated averaging without a server (H. B.
     McMahan et al., 2017). Errors and verdicts have no noise, so a plan with noise sums neither."""
     training = yield Train(t)
     yield Publish(t)
     mean = (yield AddUp(t, Of.NETWORKS)) if plan.averages else None
     if (yield Take(t, mean)) and mean is not None:
-        matcher.note(t, mean.members)
+        matcher.note_mean(t, mean.members)
     pooled = overall = None
     if pools(plan, t):
         errors, folds = (yield AddUp(t, Of.ERRORS)), (yield AddUp(t, Of.FOLDS))
@@ -112,12 +112,12 @@ def keep_up(plan: Plan, i: int, matcher: Matcher, t: int, rumour: int) -> Progra
 
 def is_unbound(plan: Plan, matcher: Matcher) -> bool:
     """Tell whether a peer's rounds need nothing of the others' rounds."""
-    return isinstance(matcher, Local) or bool(plan.epsilon)
+    return needs_nobody(matcher) or bool(plan.epsilon)
 
 
 def is_followed_at_once(request: object, matcher: Matcher) -> bool:
     """Tell whether a round computes nothing between the answer to a request and its next one."""
-    return isinstance(request, Train if isinstance(matcher, Summed) else Train | Publish)
+    return isinstance(request, Train if takes_sums(matcher) else Train | Publish)
 
 
 def resume(program: Program, answer: object = None) -> Any:

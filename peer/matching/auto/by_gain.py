@@ -10,11 +10,12 @@ layer, is averaged within the bag.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar
 
 import numpy as np
 
+from peer.matching.abilities import Networks
 from peer.matching.auto.bisection import Bisection
 from peer.matching.base import Choice, MatcherSettings, PulledModels, Vector
 from peer.matching.common import BaseMatcher, Round
@@ -50,24 +51,18 @@ HARMFUL_BODY = 0.8
 DONORS = 2
 """[choice] The least number of peers outside the bag whose bodies a round takes, if they help."""
 
-Mixer = Callable[[Sequence[int], Collection[int]], Vector]
-"""Returns the mean [e] of some pulled networks, whose head is the mean of those in a bag."""
-
 
 class ByGain(BaseMatcher):
     """Averages with k peers a round. A search hears l more, and renews the bag.
 
-    The round sets `mixer`, by which it will average; without one, only whole networks are shared.
-    It also sets `trainable`, the number of a vector's first values that are weights.
-    The notes have the `stage`, and `alone` where the peer conflicts with all that it has heard.
+    It is a `GroupingMatcher`. The notes have the `stage`, and `alone` where the peer conflicts with
+    all that it has heard.
     """
 
     merges_bag: ClassVar[bool] = True
 
     def __init__(self, settings: MatcherSettings) -> None:
         super().__init__(settings)
-        self.mixer: Mixer | None = None
-        self.trainable: int | None = None
         self._nat = 1.0 if settings.classifies else OTHER_LOSSES
         self._bag: set[int] = set()
         self._apart: set[int] = set()  # those that a search has left out of the bag
@@ -128,7 +123,8 @@ class ByGain(BaseMatcher):
         """Sort the peers that were heard into the bag, the donors of a body, and the rest."""
         me = self._settings.index
         heard = pulled.accepted
-        bisection = Bisection({j: pulled.model(j) for j in (me, *heard)}, me, self.trainable)
+        networks = Networks.of(pulled)
+        bisection = Bisection({j: networks(j) for j in (me, *heard)}, me, networks.trainable)
         bag = heard
         while bag:
             peers = sorted([me, *bag])
@@ -169,9 +165,10 @@ class ByGain(BaseMatcher):
         gone its own way since, and stays out."""
         refused = self._apart - self._donors
         others = [j for j in pulled.accepted if j not in bag and j not in refused]
-        if self.mixer is None or not (others and self._shares_bodies):
+        mixer = Networks.of(pulled).mixer
+        if mixer is None or not (others and self._shares_bodies):
             return []
-        excess = self._excess(pulled, self.mixer([*bag, *others], bag), bag)
+        excess = self._excess(pulled, mixer([*bag, *others], bag), bag)
         return others if excess < HARMFUL_BODY * self._nat else []
 
     @property
@@ -193,8 +190,8 @@ class ByGain(BaseMatcher):
         return min(theirs, *pulled.train_losses([model])) - ours
 
     def _mean(self, pulled: PulledModels, peers: Sequence[int], bag: Sequence[int]) -> Vector:
-        if self.mixer is not None:
-            return self.mixer(peers, bag)
+        if (mixer := Networks.of(pulled).mixer) is not None:
+            return mixer(peers, bag)
         return np.asarray(sum(map(pulled.model, peers)) / np.float32(len(peers)))
 
     def _sort(self, heard: Sequence[int], *, bag: Sequence[int], donors: Sequence[int]) -> None:

@@ -19,6 +19,8 @@ from peer.matching.selection import check_keys, draw, read_peers
 class Local(BaseMatcher):
     """Every peer trains alone, with no neighbours and no bag: what learning together must beat."""
 
+    never_exchanges = True
+
     def choose(self, now: Round) -> list[int]:  # noqa: ARG002
         """Return nobody."""
         return []
@@ -121,12 +123,11 @@ class Random(Uniform):
 
 
 class Summed(Random):
-    """Chooses nobody, under `share = "sums"`. The bag is the other members of the last mean of all
-    networks, which was taken in round `averaged`."""
+    """The `SummingMatcher` of `share = "sums"`."""
 
     averaged = 0
 
-    def note(self, t: int, members: Sequence[int]) -> None:
+    def note_mean(self, t: int, members: Sequence[int]) -> None:
         """Note the members of the mean of round t."""
         self.averaged, self._neighbours = t, [j for j in members if j != self._settings.index]
 
@@ -137,4 +138,4 @@ class Summed(Random):
     def restore(self, state: Mapping[str, Any]) -> None:
         """Take back what `state` returned. Raises ValueError when it is not of this method."""
         check_keys(state, "neighbours", "averaged")
-        self.note(int(state["averaged"]), read_peers(state["neighbours"], self._settings))
+        self.note_mean(int(state["averaged"]), read_peers(state["neighbours"], self._settings))

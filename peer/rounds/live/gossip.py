@@ -23,7 +23,7 @@ from peer.base.quorum import Quorum
 from peer.base.tasks import background
 from peer.errors import StateError, UserError
 from peer.learning.learner import Vector, enter_round
-from peer.matching.auto.by_gain import ByGain
+from peer.matching.abilities import seeks_groups
 from peer.matching.base import Evidence, MatcherSettings, PulledModels
 from peer.matching.panm.similarity import GradientEvidence
 from peer.matching.registry import create_matcher
@@ -438,7 +438,7 @@ class GossipRounds(LiveRounds):
 
     def _show_tests(self) -> None:
         """Tell whom this peer has left on purpose, since a bag also lacks those who are absent."""
-        if isinstance(self._matcher, ByGain):
+        if seeks_groups(self._matcher):
             self.state.condition.apart = tuple(sorted(self._matcher.apart))
 
     def _bag_in(self, t: int) -> frozenset[int]:

@@ -5,10 +5,10 @@ from __future__ import annotations
 import numpy as np
 import pytest
 
+from peer.matching.abilities import needs_nobody, seeks_groups, takes_sums
 from peer.matching.base import Evidence, MatcherSettings
 from peer.matching.common import BaseMatcher, Round
 from peer.matching.registry import create_matcher, method_names
-from peer.matching.rivals.baselines import Local
 
 SETTINGS = MatcherSettings(index=0, n=4, seed=0, l=2, k=1, t1=1, tau=1, clusters=(0, 0, 1, 1))
 
@@ -43,7 +43,8 @@ def test_notes_are_of_one_round() -> None:
 
 def test_no_method_inherits_what_rounds_tell_methods_apart_by() -> None:
     made = {name: create_matcher(name, SETTINGS) for name in method_names()}
-    assert [name for name in made if isinstance(made[name], Local)] == ["local"]
+    assert [name for name in made if needs_nobody(made[name])] == ["local"]
+    assert [name for name in made if takes_sums(made[name]) or seeks_groups(made[name])] == []
     weighing = [name for name in made if hasattr(made[name], "weigh")]
     assert weighing == ["auto", "dpfl", "fedfomo", "kith"]
     weighted = [name for name in made if hasattr(made[name], "weights")]

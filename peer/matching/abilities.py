@@ -1,0 +1,76 @@
+"""What a round asks of some built-in matchers beyond `Matcher`, so that it need name none of them.
+
+A matcher shows an ability by having its attributes. A method of one's own needs none of them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from typing import NamedTuple, Protocol, TypeGuard
+
+from peer.matching.base import Matcher, PulledModels, Vector
+
+Mixer = Callable[[Sequence[int], Collection[int]], Vector]
+"""Returns the mean [e] of some pulled networks, whose head is the mean of those in a bag."""
+
+
+class Networks(NamedTuple):
+    """`PulledModels.model` with what the round knows of these networks. It is no further field of
+    `PulledModels`, since users' methods may unpack its five.
+
+    `trainable` is the number of a vector's first values that are weights; None for all. The round
+    will average by `mixer`; without one, only whole networks are shared.
+    """
+
+    model: Callable[[int], Vector]
+    trainable: int | None = None
+    mixer: Mixer | None = None
+
+    def __call__(self, j: int) -> Vector:
+        """Return the model [e] of peer j."""
+        return self.model(j)
+
+    @staticmethod
+    def of(pulled: PulledModels) -> Networks:
+        """Return the networks that were pulled, of which the round may have told nothing more."""
+        return pulled.model if isinstance(pulled.model, Networks) else Networks(pulled.model)
+
+
+class GroupingMatcher(Matcher, Protocol):
+    """Tests which peers it pays to leave. Its `weigh` gets `Networks`, and may choose peers outside
+    its bag: the round takes the bodies of their networks, but not the heads."""
+
+    @property
+    def apart(self) -> frozenset[int]:
+        """The peers that a search has tested, and left out of the bag."""
+        ...
+
+    def search_next(self) -> None:
+        """Search in the next round. The round calls this when the peer has missed rounds."""
+        ...
+
+
+class SummingMatcher(Matcher, Protocol):
+    """Chooses nobody, since only masked sums leave its peer. Its bag is the other members of the
+    last mean of all networks, which was taken in round `averaged`; that is 0 before the first."""
+
+    averaged: int
+
+    def note_mean(self, t: int, members: Sequence[int]) -> None:
+        """Note the members of the mean of round t."""
+        ...
+
+
+def seeks_groups(matcher: Matcher) -> TypeGuard[GroupingMatcher]:
+    """Tell whether a matcher is a `GroupingMatcher`."""
+    return hasattr(matcher, "search_next") and hasattr(matcher, "apart")
+
+
+def takes_sums(matcher: Matcher) -> TypeGuard[SummingMatcher]:
+    """Tell whether a matcher is a `SummingMatcher`."""
+    return hasattr(matcher, "note_mean")
+
+
+def needs_nobody(matcher: Matcher) -> bool:
+    """Tell whether a matcher never names another peer, so that its peer need not keep pace."""
+    return getattr(matcher, "never_exchanges", False)
