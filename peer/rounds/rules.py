@@ -16,10 +16,10 @@ from peer.aggregation.defence import admitted, refusals
 from peer.base.rng import Purpose, generator
 from peer.errors import UserError
 from peer.learning.learner import Learner, Manifest, Vector, app_in
+from peer.matching.auto.direction import direction_similarities
 from peer.matching.base import Choice, Evidence, Losses, Matcher, PulledModels, choice_of
 from peer.matching.panm.similarity import (
     GradientEvidence,
-    direction_similarities,
     gradient_similarities,
     gradient_similarity,
     loss_similarity,

@@ -10,13 +10,9 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
+from peer.matching.auto.direction import direction_similarities
 from peer.matching.base import Evidence
-from peer.matching.panm.similarity import (
-    GradientEvidence,
-    direction_similarities,
-    faded,
-    loss_similarity,
-)
+from peer.matching.panm.similarity import GradientEvidence, faded, loss_similarity
 from peer.network.wire.vectors import is_sound
 from peer.plan import Plan
 from peer.rounds import rules

@@ -1,8 +1,8 @@
 """`kith`: a method of panmesh's own. The bag is everybody who learns in the same direction.
 
 Peer i reads the directory of sketches, and corrects the cosines of all h for each peer's noise
-(`peer.matching.panm.similarity.corrected_cosines`). A peer that is similar enough joins the bag
-B_i, of which i averages with k random members. It needs no stages, and no number of clusters.
+(`peer.matching.auto.direction`). A peer that is similar enough joins the bag B_i.
+Peer i averages with k random members. There are no stages, and no number of clusters is needed.
 
 h remembers the whole past, so it cannot show that a peer's data have changed. Losses show it: the
 members' models suddenly fit badly. The peer then tries the models of strangers, and takes over one

@@ -1,16 +1,28 @@
-"""The hard EM of NAEM: split similarities into the own cluster and other clusters.
+"""NAEM, neighbour augmentation by expectation maximisation: stage 2 of PANM (section IV-C).
 
-PANM's neighbour augmentation (NAEM) fits two Gaussians to the similarities y_j of the peers heard
-from, component 0 (the own cluster) with the higher mean, and assigns every peer wholly to one.
+NSMC leaves a bag B that is pure but small. Every tau rounds, NAEM looks for the rest of a cluster:
+
+1. `candidates` draws C from outside the bag, and S from the bag.
+2. `fit_two_gaussians` takes the similarities y_j = s_ij of M = C united with S for a mixture of two
+   Gaussians (assumption 1). Component 0, with the higher mean, is the own cluster. A hard EM
+   assigns each peer wholly to one: gamma_j0 is `same[j]` here. H is those of component 0.
+3. `update_bag` returns (B without S) united with H.
+
+The paper calls the estimate of mu, sigma and beta its E step, and the assignment its M step. Most
+texts name them the other way round; here they are `_fit` and `_Mixture.assign`.
 """
 
 from __future__ import annotations
 
 import math
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 import numpy as np
 import numpy.typing as npt
+
+from peer.matching.indices import Without, among
+from peer.matching.selection import draw
 
 Values = npt.NDArray[np.float64]
 Mask = npt.NDArray[np.bool_]
@@ -43,30 +55,31 @@ class Separation(NamedTuple):
     separated: bool
 
 
-class _Mixture(NamedTuple):
-    """mu_r, sigma_r and beta_r of components 0 and 1, each [2]."""
+def candidates(
+    known: Sequence[int],
+    bag: frozenset[int],
+    l: int,  # noqa: E741 - the paper's symbol
+    rng: np.random.Generator,
+) -> list[int]:
+    """Return M, sorted: l of the `known` peers outside the bag (C), and l of those in it (S)."""
+    outside = draw(Without(known, bag), l, rng)
+    selected = draw(among(bag, known), l, rng)
+    return sorted(outside + selected)
 
-    means: Values
-    sigmas: Values
-    weights: Values
 
-    def log_joint(self, y: Values) -> Values:
-        """Return log beta_r + log phi(y_j | mu_r, sigma_r), shape [2, m]."""
-        # [choice] log densities: far from both means the densities themselves underflow to a tie.
-        z = (y - self.means[:, None]) / self.sigmas[:, None]
-        scale = np.log(self.weights) - np.log(self.sigmas) - 0.5 * math.log(2 * math.pi)
-        joint: Values = scale[:, None] - 0.5 * z**2
-        return joint
+def update_bag(
+    bag: frozenset[int], similarities: Mapping[int, float], *, guarded: bool
+) -> tuple[frozenset[int], Separation]:
+    """Return (B without S) united with H, and the fit that found H.
 
-    def assign(self, y: Values, *, guarded: bool) -> Mask:
-        """Return for each y_j [m] whether beta_0 phi_0 > beta_1 phi_1: the E step."""
-        joint = self.log_joint(y)
-        same: Mask = joint[0] > joint[1]
-        if guarded:
-            # [choice] unequal sigmas would send the *most* similar peer to the wide component.
-            same[y >= self.means[0]] = True
-            same[y <= self.means[1]] = False
-        return same
+    `similarities` has y_j of those of M that were heard from, at least one. When nothing separates
+    S from C, H is S, and so the bag stays as it is. `guarded` is as in `fit_two_gaussians`.
+    """
+    heard = sorted(similarities)
+    y = [similarities[j] for j in heard]
+    found = fit_two_gaussians(y, initial=[j in bag for j in heard], guarded=guarded)
+    own_cluster = {j for j, same in zip(heard, found.same, strict=True) if same}
+    return bag.difference(heard) | own_cluster, found
 
 
 def fit_two_gaussians(
@@ -93,7 +106,34 @@ def fit_two_gaussians(
     return result._replace(same=same)
 
 
+class _Mixture(NamedTuple):
+    """mu_r, sigma_r and beta_r of components 0 and 1, each [2]."""
+
+    means: Values
+    sigmas: Values
+    weights: Values
+
+    def log_joint(self, y: Values) -> Values:
+        """Return log beta_r + log phi(y_j | mu_r, sigma_r), shape [2, m]."""
+        # [choice] log densities: far from both means the densities themselves underflow to a tie.
+        z = (y - self.means[:, None]) / self.sigmas[:, None]
+        scale = np.log(self.weights) - np.log(self.sigmas) - 0.5 * math.log(2 * math.pi)
+        joint: Values = scale[:, None] - 0.5 * z**2
+        return joint
+
+    def assign(self, y: Values, *, guarded: bool) -> Mask:
+        """Return for each y_j [m] whether beta_0 phi_0 > beta_1 phi_1: the new gamma_j0."""
+        joint = self.log_joint(y)
+        same: Mask = joint[0] > joint[1]
+        if guarded:
+            # [choice] unequal sigmas would send the *most* similar peer to the wide component.
+            same[y >= self.means[0]] = True
+            same[y <= self.means[1]] = False
+        return same
+
+
 def _separate_sorted(y: Values, initial: Mask, *, guarded: bool) -> Separation:
+    """Run the EM on rising y [m], until no gamma_j changes."""
     mean, spread = float(y.mean()), float(y.std())
     # [choice] Values that differ by rounding alone, or no more of them than parameters (five), say
     # nothing: with l <= 2 there are never more, and no bag changes.
@@ -122,7 +162,7 @@ def _separate_sorted(y: Values, initial: Mask, *, guarded: bool) -> Separation:
 
 
 def _fit(y: Values, same: Mask, floor: float) -> _Mixture:
-    """Return the components' parameters from an assignment that uses both: the M step."""
+    """Return mu_r, sigma_r and beta_r from an assignment that uses both components."""
     parts = [y[same], y[~same]]
     # [choice] the component of the higher mean is 0: an impure bag may have turned them round.
     if parts[0].mean() < parts[1].mean():

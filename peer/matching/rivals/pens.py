@@ -10,21 +10,23 @@ has one threshold for all, about k T1 / n (docs/reference/methods/plans.md).
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from typing import Any, ClassVar
 
-import numpy as np
-
 from peer.matching.base import Evidence, MatcherSettings
-from peer.matching.indices import Without
-from peer.matching.panm.two_stage import TwoStages
+from peer.matching.common import Round
+from peer.matching.panm import nsmc
+from peer.matching.panm.matcher import Panm
 from peer.matching.registry import method
-from peer.matching.selection import check_keys, draw, read_count, read_peers
+from peer.matching.selection import check_keys, read_count, read_peers
 
 
 @method("pens")
-class Pens(TwoStages):
-    """Stage 1: the k best of l fresh candidates. Stage 2: those chosen more often than expected."""
+class Pens(Panm):
+    """Stage 1: the k best of l fresh candidates. Stage 2: those chosen more often than expected.
+
+    It is PANM without the memory of NSMC, with another first bag, and without NAEM.
+    """
 
     evidence: ClassVar[Evidence] = Evidence.LOSS
 
@@ -33,13 +35,15 @@ class Pens(TwoStages):
         self._met: Counter[int] = Counter()
         self._chosen: Counter[int] = Counter()
 
-    def _search(self, known: Sequence[int], rng: np.random.Generator) -> list[int]:
-        """Return l fresh candidates; there is no memory."""
-        return draw(Without(known, ()), self._settings.l, rng)
+    def hear(self, now: Round) -> list[int]:
+        """Return l fresh candidates in stage 1, and nobody later."""
+        if self._bag_in(now.t) is None:
+            return nsmc.candidates(now.known, [], self._settings.l, now.rng)
+        return []
 
-    def _settle_search(self, t: int, similarities: Mapping[int, float]) -> list[int]:
+    def _search(self, t: int, similarities: Mapping[int, float]) -> list[int]:
         """Return the k best, and count who was met and who chosen."""
-        neighbours = super()._settle_search(t, similarities)
+        neighbours = super()._search(t, similarities)
         self._met.update(similarities.keys())
         self._chosen.update(neighbours)
         return neighbours

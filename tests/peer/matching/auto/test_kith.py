@@ -10,9 +10,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from peer.matching.auto.direction import corrected_cosines, direction_similarities
 from peer.matching.auto.kith import ENTER, ENTER_SMALL, HEARD, Kith
 from peer.matching.base import Choice, MatcherSettings
-from peer.matching.panm.similarity import corrected_cosines, cosine, direction_similarities
+from peer.matching.panm.similarity import cosine
 from peer.matching.panm.sketch import expand, shorten
 from peer.matching.registry import create_matcher
 from tests.support.pulled import pulled
