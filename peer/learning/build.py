@@ -21,6 +21,7 @@ from peer.data.pretrained.base import Base, check_base, uses_base
 from peer.errors import UserError
 from peer.learning.blend.access import with_verdict
 from peer.learning.blend.finishing import Finishing
+from peer.learning.blend.registry import tell_of_limits
 from peer.learning.learner import FINAL, MAKING, Learner, LocalState
 from peer.learning.personal import with_personal
 from peer.learning.task_check import check_without_base
@@ -31,7 +32,6 @@ from peer.learning.training.tasks import task_for as task_for  # noqa: PLC0414
 from peer.learning.trial import try_learner
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM, LANGUAGE_MODEL, model_of
-from peer.tables.common.site.limits import warn_of_limits
 from peer.wording import either, flag
 
 if TYPE_CHECKING:
@@ -112,14 +112,6 @@ def prepare(
     if plan.blends or plan.has_verdict:
         learner = Finishing(whole, plan, index, share, task=task_of(card.sources.task), make=make)
     return with_personal(learner, plan), card
-
-
-def tell_of_limits(plan: Plan, dataset: Dataset, rows: int, task: str) -> None:
-    """Warn of the limits that cost a table some models, at a site of so many training `rows`."""
-    is_table = bool(dataset.features) or (dataset.base is not None and not dataset.is_coded)
-    if is_table and task in ("classification", "regression"):
-        outputs = output_count(task_of(task), dataset.classes)
-        warn_of_limits(plan, dataset.shape[0], outputs, rows, pretrained=dataset.base is not None)
 
 
 def tell_of_batch(plan: Plan, dataset: Dataset) -> None:

@@ -28,7 +28,7 @@ _TICK, _MARK = 2.0**-10, 2.0**-40
 
 def marked_wait(plan: Plan, wait: float) -> float:
     """Return the `wait` [s] for a `Consult` or a `Report`, marked if the sender needs names."""
-    names = {*summarised(plan, is_table=True), *summarised(plan, is_table=False)}
+    names = set(summarised(plan))
     return wait - wait % _TICK + _MARK if plan.blends and names.difference(UNNAMED) else wait
 
 

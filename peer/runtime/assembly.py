@@ -7,7 +7,16 @@ is the interface that the part implements.
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from peer.base.parts import offer
+
+if TYPE_CHECKING:
+    from peer.learning.blend.estimator import StoredEstimators
+    from peer.learning.blend.progress import CommonModels
+    from peer.learning.blend.weighing.site_candidates import SiteCandidates
+    from peer.runtime.start.drivers import MakeFits, MakeMeans
+    from peer.runtime.start.preparation import MakeAgreement
 
 # A kind of data: it is read, summarised and encoded.
 
@@ -18,7 +27,49 @@ from peer.base.parts import offer
 # Candidates of the blend.
 
 
+def _candidates_with_estimators() -> type[SiteCandidates]:
+    from peer.tables.models.candidates import TableCandidates
+
+    return TableCandidates
+
+
+def _candidates_from_sums() -> type[SiteCandidates]:
+    from peer.tables.common.site.candidates import SummedCandidates
+
+    return SummedCandidates
+
+
+def _stored_estimators() -> StoredEstimators:
+    from peer.tables.models import stored
+
+    return stored
+
+
+def _common_models() -> type[CommonModels]:
+    from peer.tables.common.common import Common
+
+    return Common
+
+
 # Services beside the rounds.
+
+
+def _service_of_fits() -> MakeFits:
+    from peer.tables.common.live.service import LiveSums
+
+    return LiveSums
+
+
+def _service_of_means() -> MakeMeans:
+    from peer.masking.live.service import MaskedMeans
+
+    return MaskedMeans
+
+
+def _masked_agreement() -> MakeAgreement:
+    from peer.masking.live.scales import MaskedAgreement
+
+    return MaskedAgreement
 
 
 def offer_parts() -> None:
@@ -28,6 +79,13 @@ def offer_parts() -> None:
             # A kind of data.
             # Its inputs to predict.
             # Candidates of the blend.
+            "candidates with estimators": _candidates_with_estimators,
+            "candidates from sums": _candidates_from_sums,
+            "stored estimators": _stored_estimators,
+            "common models": _common_models,
             # Services.
+            "service of fits": _service_of_fits,
+            "service of means": _service_of_means,
+            "masked agreement": _masked_agreement,
         }
     )

@@ -18,8 +18,9 @@ from peer.data.dataset.partition import PeerData, Ties, blank_inputs, to_inputs
 from peer.errors import UserError
 from peer.learning.blend.blend import encoding_of
 from peer.learning.blend.candidates import NETWORK
-from peer.learning.blend.finishing import Finishing, is_table
-from peer.learning.blend.progress import Progress, tracks
+from peer.learning.blend.finishing import Finishing
+from peer.learning.blend.progress import Progress
+from peer.learning.blend.registry import candidates_for
 from peer.learning.build import module_of
 from peer.learning.learner import (
     Learner,
@@ -216,8 +217,9 @@ class Worker(Distances, Mixer):
         stacked = [i for i in own if not encoding_of(NETWORK, self._job.own[self._job.first + i])]
         progress = {self._job.first + i: self._progress[i] for i in stacked}
         rows = {self._job.first + i: self._rows[i] for i in own}
-        table = is_table(self._job.card.schema.shape, self._task, text=self._job.card.is_coded)
-        for name, (plan, until) in tracks(self._plan, is_table=table).items():
+        card = self._job.card
+        candidates = candidates_for(self._plan, card.schema.shape, self._task, coded=card.is_coded)
+        for name, (plan, until) in candidates.own_models.tracks_of(self._plan).items():
             alone = self._stack_trainer.following(plan)
             train_alone(alone, self._initial[0], progress, rows, track=name, t=min(t, until))
         for i in own:

@@ -24,8 +24,6 @@ from peer.learning.learner import (
 )
 from peer.learning.training.budget import spent_by
 from peer.learning.trial import check_same_model
-from peer.masking.means import mean_of
-from peer.masking.requests import in_one_place
 from peer.matching.base import PulledModels
 from peer.plan import Plan
 from peer.rounds.blending import BLENDING
@@ -154,6 +152,9 @@ class ReferencePopulation(Lockstep):
                 self._honest = self._sent = []
                 return pulled
             case AddUp(_, of):
+                from peer.masking.means import mean_of
+                from peer.masking.requests import in_one_place
+
                 parts = {peer.index: peer.part(of) for peer in self.peers}
                 for i, sent in enumerate(self._sent):
                     if sent is not self._honest[i]:

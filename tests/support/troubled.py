@@ -14,7 +14,7 @@ import pandas as pd
 
 from panmesh import load_model
 from peer.base.logs import collected_warnings, warn_once
-from peer.learning.build import tell_of_limits
+from peer.learning.blend.registry import tell_of_limits
 from peer.plan.tables.data import TablePlan
 from peer.tables.export.rows import any_rows
 from simulations.experiments.sites import jobs

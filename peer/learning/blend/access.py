@@ -8,13 +8,13 @@ from operator import attrgetter, methodcaller
 from typing import Any, Protocol, TypeVar, runtime_checkable
 
 from peer.learning.blend.finishing import Finishing
+from peer.learning.blend.progress import CommonModels
 from peer.learning.blend.summary import ErrorSummary
 from peer.learning.blend.weighing.weights import Advice
 from peer.learning.learner import Learner, Vector
 from peer.learning.personal import PartlyPersonal
 from peer.plan import Plan
 from peer.plan.catalog import HEAD
-from peer.tables.common.common import Common
 
 Item = TypeVar("Item")
 
@@ -62,9 +62,14 @@ def head_of(learner: Learner) -> list[slice]:
     return [slice(end - entry.size, end) for entry, end in ends if entry.name in names]
 
 
-def common_of(learner: Learner) -> Common | None:
+def common_of(learner: Learner) -> CommonModels | None:
     """Return the models from sums that a learner's peer has, if any."""
     return at_finishing(learner, attrgetter("progress.common"))
+
+
+def gives_rows(learner: Learner) -> bool:
+    """Tell whether a learner's peer takes part in fits from sums."""
+    return bool(at_finishing(learner, attrgetter("candidates.gives_rows")))
 
 
 def concluded(learner: Learner, model: Vector, advice: Advice, t: int | None = None) -> Vector:

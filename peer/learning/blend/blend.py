@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from inspect import signature
 from typing import NamedTuple, Self
 
 import numpy as np
@@ -14,22 +13,20 @@ from peer.data.dataset.dataset import Array
 from peer.data.encoding.own import WIDEST, OwnEncoding
 from peer.learning.blend.bounds import Bounds
 from peer.learning.blend.candidates import CANDIDATES, NETWORK, NetworkCandidate
-from peer.learning.blend.estimator import Estimator, scores_of
+from peer.learning.blend.estimator import Estimator, scores_of, stored_estimators
 from peer.learning.blend.margins import Margins
 from peer.learning.blend.network_cost import SingleNetwork
 from peer.learning.blend.networks import Network, Networks
 from peer.learning.learner import FINAL, LocalState
 from peer.learning.training.tasks import CLASSIFICATION
 from peer.metrics.groups import Grouping, Place
-from peer.tables.models.estimators import Bent, Linear
-from peer.tables.models.logarithm import LINK, Exponential
 
 PREFIX = f"{FINAL}blend/"
 _SHARE = "share"
 _OWN = f"{PREFIX}own.encoding"
 _GROUPING = f"{PREFIX}groups.grouping"
 _PLACE = f"{PREFIX}groups.place"
-_COMMON = f"{PREFIX}common."
+COMMON = f"{PREFIX}common."
 SINGLE = f"{PREFIX}single.network"
 LEAST = f"{PREFIX}least.score"
 MOST = f"{PREFIX}most.score"
@@ -75,7 +72,7 @@ class Blend:
     most: float | None = None
     margins: Margins | None = None
     groups: tuple[Grouping, Place] | None = None
-    common_linear: Linear | None = None
+    common_linear: Estimator | None = None
     single: SingleNetwork | None = None
 
     @property
@@ -118,7 +115,7 @@ class Blend:
         if self.groups is not None:
             found |= zip((_GROUPING, _PLACE), map(as_tensor, self.groups), strict=True)
         if self.common_linear is not None:
-            found |= under(_COMMON, self.common_linear._asdict())
+            found |= under(COMMON, self.common_linear._asdict())
         for name, part in self.parts.items():
             tensors: LocalState = {}
             if isinstance(part, Network):
@@ -158,10 +155,12 @@ class Blend:
                 continue
             if len(shape) != 1:
                 raise ValueError(f"the tensors of the part {name} are not those of one")
-            parts[name] = estimator = estimator_in(name, arrays)
+            parts[name] = estimator = stored_estimators().estimator_in(name, arrays)
             estimator.check(shape[0] if apart is None else apart.width, k)
         margins = Margins.of(within(INTERVAL, tensors), shape)
-        linear = common_linear_in(tensors, shape[0], k)
+        linear = None
+        if within(COMMON, tensors):
+            linear = stored_estimators().common_linear_in(tensors, shape[0], k)
         groups = groups_in(tensors)
         return cls(weights, parts, own, *bounds_in(tensors), margins, groups, linear, single)
 
@@ -171,19 +170,6 @@ def single_in(tensors: LocalState) -> SingleNetwork | None:
     if SINGLE not in tensors:
         return None
     return SingleNetwork.model_validate_json(tensors[SINGLE].tobytes())
-
-
-def estimator_in(name: str, tensors: LocalState) -> Estimator:
-    """Return the estimator of a candidate, of its stored tensors. Raises ValueError."""
-    entry = CANDIDATES[name]
-    assert not isinstance(entry, NetworkCandidate)
-    arrays = dict(tensors)
-    link = arrays.pop(LINK, None)
-    kind = Bent if entry.model is Linear and "knot" in arrays else entry.model
-    if arrays.keys() != signature(kind).parameters.keys():
-        raise ValueError(f"the tensors of the part {name} are not those of one")
-    estimator: Estimator = kind(**arrays)
-    return estimator if link is None else Exponential(estimator, link)
 
 
 def groups_in(tensors: LocalState) -> tuple[Grouping, Place] | None:
@@ -197,18 +183,6 @@ def groups_in(tensors: LocalState) -> tuple[Grouping, Place] | None:
     if len(place.errors) != count or (place.group is not None and place.group >= count):
         raise ValueError("a place among other groups")
     return grouping, place
-
-
-def common_linear_in(tensors: LocalState, inputs: int, k: int) -> Linear | None:
-    """Return the common linear model that the blend among a model's tensors keeps, if any. Raises
-    ValueError unless it is of so many inputs and outputs."""
-    if not (arrays := within(_COMMON, tensors)):
-        return None
-    if arrays.keys() != set(Linear._fields):
-        raise ValueError("the tensors of the common linear model are not those of one")
-    linear = Linear(**arrays)
-    linear.check(inputs, k)
-    return linear
 
 
 def bounds_in(tensors: LocalState) -> Bounds:

@@ -6,7 +6,9 @@ from typing import Any, Protocol
 
 import numpy as np
 
+from peer.base.parts import part
 from peer.data.dataset.dataset import Array
+from peer.learning.learner import LocalState
 
 
 class Estimator(Protocol):
@@ -27,6 +29,24 @@ class Estimator(Protocol):
     def check(self, inputs: int, k: int) -> None:
         """Raise ValueError unless arrays from a file are a model of so many inputs and outputs."""
         ...
+
+
+class StoredEstimators(Protocol):
+    """Reads the estimators of a stored blend. Each method raises ValueError for false tensors."""
+
+    def estimator_in(self, name: str, tensors: LocalState) -> Estimator:
+        """Return the estimator of a candidate, of its own tensors."""
+        ...
+
+    def common_linear_in(self, tensors: LocalState, inputs: int, k: int) -> Estimator | None:
+        """Return the common linear model of so many inputs and outputs among a model's tensors."""
+        ...
+
+
+def stored_estimators() -> StoredEstimators:
+    """Return the reader, which only a blend with an estimator needs."""
+    reader: StoredEstimators = part("stored estimators")
+    return reader
 
 
 def with_arrays(estimator: Estimator, arrays: dict[str, Any]) -> Estimator:

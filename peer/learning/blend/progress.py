@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 import numpy as np
 
+from peer.base.parts import part
 from peer.data.dataset.dataset import Array
 from peer.data.encoding.own import OwnEncoding
 from peer.learning.blend.blend import Blend, NetworksOf, as_tensor, under, within
@@ -17,16 +18,12 @@ from peer.metrics.groups import Place
 from peer.metrics.verdict import Verdict
 from peer.plan import FinalPlan, Plan, PrivacyPlan
 from peer.plan.methods import ALONE
-from peer.tables.common.common import Common
 
 OWN = "own"
 TRIAL = "trial"
 """The networks that a peer trains alone beside the rounds. The own one learns from all samples, as
 the method `local` does. So the trial one, which never sees the validation samples, is measured in
 its place."""
-SHORT_TRIAL = 4
-"""[choice] Beyond tables training is costly, so `auto` divides the trial's rounds by this. That
-underrates the own network; but its matcher already keeps a peer from models that are worse."""
 
 
 class Track(NamedTuple):
@@ -50,23 +47,23 @@ def plan_of_track(plan: Plan, track: str) -> Plan:
     return alone.model_copy(update={"final": FinalPlan(blend=track == TRIAL)})
 
 
-def tracks(plan: Plan, *, is_table: bool) -> dict[str, Track]:
-    """Return the networks that a peer of a plan with a blend or a verdict trains alone.
+def own_track(plan: Plan) -> Track:
+    """Return the track `OWN` of a plan with a blend or a verdict.
 
-    They go by the founding values. Otherwise a bad edit would also ruin the model that a blend
+    Tracks go by the founding values. Otherwise a bad edit would also ruin the model that a blend
     falls back on, and that a verdict compares with.
     """
     plan = plan.founding
-    alone = plan_of_track(plan, OWN)
     # A rolling model holds T rounds of learning, so its rivals get T rounds, too.
     later = 0 if plan.rolls else plan.last - plan.rounds
-    found = {OWN: Track(alone, plan.rounds + plan.training.fine_tune + later)}
-    if plan.blends or is_table or plan.tailored:
-        trial = plan_of_track(plan, TRIAL)
-        is_short = plan.traits.blend and not (is_table or plan.tailored)
-        until = -(-min(trial.validated_until, plan.rounds) // (SHORT_TRIAL if is_short else 1))
-        found[TRIAL] = Track(trial, until)
-    return found
+    return Track(plan_of_track(plan, OWN), plan.rounds + plan.training.fine_tune + later)
+
+
+def trial_track(plan: Plan, shortened_by: int = 1) -> Track:
+    """Return the track `TRIAL` of such a plan, with its rounds divided by a number."""
+    plan = plan.founding
+    trial = plan_of_track(plan, TRIAL)
+    return Track(trial, -(-min(trial.validated_until, plan.rounds) // shortened_by))
 
 
 def stopped_early(track: Track, best: int) -> Track:
@@ -82,9 +79,27 @@ def without_own_networks(state: LocalState) -> LocalState:
     return {name: tensor for name, tensor in state.items() if not name.startswith(of_tracks)}
 
 
+class CommonModels(Protocol):
+    """The models that a federation has fitted from sums, as a checkpoint keeps them."""
+
+    def tensors(self) -> LocalState:
+        """Return all of it as arrays by name."""
+        ...
+
+    @classmethod
+    def of(cls, tensors: LocalState, inputs: int, classes: int) -> CommonModels:
+        """Return the models among `tensors`. Raises ValueError unless they are of this size."""
+        ...
+
+
+def _common_in(tensors: LocalState, inputs: int, k: int) -> CommonModels:
+    kind: type[CommonModels] = part("common models")
+    return kind.of(tensors, inputs, k)
+
+
 @dataclass
 class Progress:
-    """The `networks` of the `tracks` and their numbers of `rounds` so far, the `summary` of the
+    """The `networks` of the tracks and their numbers of `rounds` so far, the `summary` of the
     candidates' errors, and after the last round `blend` and `verdict`. `common` has the models from
     sums, and `checksum` is that of the rows which the peer had when it got them. Of a
     regression, `validated` has the errors [m, 1] that the summary is of; they never leave. `place`
@@ -96,7 +111,7 @@ class Progress:
     summary: ErrorSummary | None = None
     blend: Blend | None = None
     verdict: Verdict | None = None
-    common: Common | None = None
+    common: CommonModels | None = None
     checksum: int = 0
     validated: dict[str, Array] = field(default_factory=dict)
     place: Place | None = None
@@ -167,7 +182,7 @@ class Progress:
             self.summary = self.summary.with_folds(making["folds"])
         self.validated = within("validated/", making)
         common = within("common/", making)
-        self.common = Common.of(common, shape[0], k) if common else None
+        self.common = _common_in(common, shape[0], k) if common else None
         self.checksum = int(making["checksum"].item()) if common else 0
         place = making.get("place")
         self.place = None if place is None else Place.model_validate_json(place.tobytes())

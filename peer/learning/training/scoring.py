@@ -121,3 +121,9 @@ def class_weights(plan: Plan, data: PeerData) -> npt.NDArray[np.float32] | None:
     if not plan.privacy.enabled:
         weights /= weights[data.train_y].mean()
     return weights.astype(np.float32)
+
+
+def row_weights(plan: Plan, data: PeerData) -> Array | None:
+    """Return the plan's class weight of each training row [m]; None if all rows count alike."""
+    weights = class_weights(plan, data)
+    return None if weights is None else weights[data.train_y]

@@ -1,6 +1,6 @@
 """The seam for work that a live peer does with the others beside its rounds.
 
-The papers' methods have none. `peer.tables.common.live.service` has the service of masked sums.
+The papers' methods have none. `peer.runtime.start.drivers` chooses that of masked sums.
 """
 
 # ruff: noqa: ARG002 - this form does nothing with its arguments

@@ -5,23 +5,30 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from peer.learning.blend.access import can_finish
-from peer.masking.live.means import LiveMeans
+from peer.base.parts import part
+from peer.learning.blend.access import can_finish, gives_rows
+from peer.learning.learner import Learner
 from peer.network.wire.address import dial_address
 from peer.plan.history import former_digests
 from peer.rounds.blending import BLENDING
 from peer.rounds.finisher import PLAIN, Finisher
 from peer.rounds.hooks import Hooks
+from peer.rounds.live.bystander import Bystander
 from peer.rounds.live.context import PeerContext
 from peer.rounds.live.coordinated import Coordinated
 from peer.rounds.live.gossip import GossipRounds
+from peer.rounds.live.pace import Pace
 from peer.rounds.live.paced import PacedRounds
+from peer.rounds.live.service import Service
 from peer.rounds.permutation import Permutation
 from peer.rounds.waiting import has_exchanges
 from peer.settings import PeerSettings
-from peer.tables.common.live.service import LiveSums
 
 Rounds = GossipRounds | Coordinated
+MakeMeans = Callable[[PeerContext, Pace | None], Service]
+"""Returns the service that takes a peer's masked means. Under a coordinator there is no pace."""
+MakeFits = Callable[[PeerContext, Pace | None, Callable[[], Learner]], Service]
+"""Returns the service that also fits common models, for the learner that a function returns."""
 
 
 def rounds_for(context: PeerContext, settings: PeerSettings, hooks: Hooks | None) -> Rounds:
@@ -32,17 +39,24 @@ def rounds_for(context: PeerContext, settings: PeerSettings, hooks: Hooks | None
     finisher = BLENDING if has_sums or plan.blends or can_finish(context.learner) else PLAIN
     if plan.traits.is_central:
         led = _coordinated(context, finisher, settings)
-        if has_sums:
-            led.service = LiveSums(led.service_context, lambda: led.learner)
+        led.service = _service(led, None)
         return led
     driver = PacedRounds if plan.pace and has_exchanges(plan) else GossipRounds
     rounds = driver(context, finisher, hooks)
-    if has_sums:
-        means = LiveMeans(context, rounds.pace.asked_for)
-        rounds.service = LiveSums(
-            rounds.service_context, lambda: rounds.learner, means, rounds.pace.hurry_to_renewal
-        )
+    rounds.service = _service(rounds, rounds.pace)
     return rounds
+
+
+def _service(rounds: Rounds, pace: Pace | None) -> Service:
+    """Return what runs beside the rounds: no more than this peer can have a use for."""
+    context = rounds.service_context
+    if gives_rows(rounds.learner):
+        fits: MakeFits = part("service of fits")
+        return fits(context, pace, lambda: rounds.learner)
+    if context.plan.by_sums:
+        means: MakeMeans = part("service of means")
+        return means(context, pace)
+    return Bystander(context) if context.plan.has_sums else Service()
 
 
 def _coordinated(context: PeerContext, finisher: Finisher, settings: PeerSettings) -> Coordinated:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from peer.base.condition import Cause
 from peer.base.logs import collected_warnings, warn_once
+from peer.base.parts import part
 from peer.base.tasks import Start
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Dataset
@@ -27,7 +28,6 @@ from peer.learning.learner import Learner
 from peer.learning.personal import PartlyPersonal, with_personal
 from peer.learning.training.budget import Budget, SharedBudget
 from peer.learning.trial import try_learner
-from peer.masking.live.scales import MaskedAgreement
 from peer.network.wire.fields import PeerRecord, Stage
 from peer.network.wire.messages import Guess
 from peer.plan import Plan
@@ -52,6 +52,8 @@ if TYPE_CHECKING:
 
 LearnerFactory = Callable[[Plan, int], Learner]
 Item = TypeVar("Item")
+MakeAgreement = Callable[[Contacts, tuple[str, ...]], Agreement]
+"""Returns the agreement by masked sums, of a peer whose floor lists some members or none."""
 
 
 class Preparation(OfflinePreparation):
@@ -187,7 +189,8 @@ class Preparation(OfflinePreparation):
             summary = source.classes.summary()
             agreement = ClassAgreement(self.contacts, partial(source.classes.merged, former=former))
         elif self._plan.by_sums:
-            agreement = MaskedAgreement(self.contacts, self.members)
+            masked: MakeAgreement = part("masked agreement")
+            agreement = masked(self.contacts, self.members)
         else:
             agreement = Agreement(self.contacts)
         if summary is not None:

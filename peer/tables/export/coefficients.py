@@ -13,7 +13,7 @@ from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Array
 from peer.data.encoding.layout import PERIODS, Layout
 from peer.errors import UserError, pip_install
-from peer.learning.blend.blend import common_linear_in, groups_in, within
+from peer.learning.blend.blend import groups_in, within
 from peer.learning.learner import MAKING, LocalState
 from peer.plan.tables.data import ColumnEncoding, Encoding, Scale
 from peer.tables.common.common import Common
@@ -23,6 +23,7 @@ from peer.tables.export.estimator import class_labels
 from peer.tables.export.stored_rules import conversions
 from peer.tables.files.rules import options_text
 from peer.tables.models.estimators import Linear
+from peer.tables.models.stored import common_linear_in
 
 NO_WEIGHT = 1e-9
 """An input that the fit has left out has the weight 0, but for rounding."""

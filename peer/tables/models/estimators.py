@@ -6,7 +6,7 @@ So they are stored without pickle, and one definition predicts with numpy and in
 from __future__ import annotations
 
 import warnings
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, NamedTuple
 
@@ -15,8 +15,9 @@ import numpy as np
 from peer.base.rng import Purpose, integer_seed
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.partition import PeerData
+from peer.learning.blend.candidates import MEAN
 from peer.learning.blend.estimator import Estimator, scores_of
-from peer.learning.training.scoring import class_weights
+from peer.learning.training.scoring import row_weights
 from peer.plan import Plan
 from peer.tables.models.extra_trees import grow_trees
 from peer.tables.models.forward_ridge import FEWEST_ROWS, Ridge, forward_ridge
@@ -176,12 +177,6 @@ def _quietly() -> Iterator[None]:
         yield
 
 
-def row_weights(plan: Plan, data: PeerData) -> Array | None:
-    """Return the plan's class weight of each training row [m]; None if all rows count alike."""
-    weights = class_weights(plan, data)
-    return None if weights is None else weights[data.train_y]
-
-
 def fit_mean(plan: Plan, _index: int, data: PeerData) -> Linear:
     """Return the model that answers every row with the labels' mean, or the classes' shares."""
     y = data.train_y
@@ -314,3 +309,21 @@ def try_forest(plan: Plan, index: int, data: PeerData) -> Forest:
     """Return trees that are only weighed. [choice] A quarter of them tells nearly as much; plans
     without sums keep all, and so their results."""
     return fit_forest(plan, index, data, 25 if plan.final.sums else 100)
+
+
+class Recipe(NamedTuple):
+    """How a site makes an `EstimatorCandidate`. `fit(plan, index, data)` fits it to the training
+    rows of peer `index`, and returns a `model`, whose class says how it is scored, stored and
+    exported. `trial` fits a quicker one, which is only weighed."""
+
+    model: type[Estimator]
+    fit: Callable[[Plan, int, PeerData], Estimator]
+    trial: Callable[[Plan, int, PeerData], Estimator] | None = None
+
+
+RECIPES = {
+    "linear": Recipe(Linear, fit_linear),
+    "trees": Recipe(Forest, fit_forest, trial=try_forest),
+    MEAN: Recipe(Linear, fit_mean),
+}
+"""By the names in `peer.learning.blend.candidates`."""

@@ -17,7 +17,7 @@ from peer.base.sources import Sources, is_object
 from peer.base.user_code import HELD
 from peer.data.pretrained.base import uses_base
 from peer.data.sources.objects import has_folders
-from peer.learning.build import tell_of_limits
+from peer.learning.blend.registry import tell_of_limits
 from peer.plan.catalog import CUSTOM, ESTIMATORS
 from peer.plan.methods import ALONE
 from peer.plan.tables.data import TablePlan

@@ -19,9 +19,9 @@ from peer.base.rng import Purpose, generator, integer_seed
 from peer.data.dataset.dataset import Array, Dataset
 from peer.data.dataset.partition import PeerData
 from peer.learning.blend.estimator import scores_of
+from peer.learning.training.scoring import row_weights
 from peer.learning.training.tasks import unscaled
 from peer.plan import Plan
-from peer.tables.models.estimators import fit_linear, row_weights
 
 BOOSTING = "pooled-boosting"
 LINEAR = "pooled-linear"
@@ -162,6 +162,8 @@ def _as_scores(y: Array, classes: int) -> Array:
 
 
 def _linear(plan: Plan, factor: float, data: PeerData, x: Array) -> Array:
+    from peer.tables.models.estimators import fit_linear
+
     model = fit_linear(plan, 0, replace(data, train_x=data.train_x * factor))
     return scores_of(model, x * factor)
 

@@ -373,7 +373,7 @@ class CoordinatedFederation(VirtualFederation[CoordinatedPeer]):
         needed = () if task.work is Work.DRAW else models_of(task, self.plan)
         missing = next((number for number in needed if number not in peer.held), None)
         if missing is None:
-            self.sums.before(peer.index, peer.finished, task.round, partial(self._do, peer, task))
+            self._after_fit(peer.index, peer.finished, task.round, partial(self._do, peer, task))
         else:
             self._send(peer, self._serve, task, missing, up=True)
 

@@ -8,10 +8,12 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Generic, NamedTuple, TypeVar
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
+from peer.learning.blend.access import gives_rows
 from peer.learning.learner import Vector, columns_of, restore
 from peer.learning.training.schedule import samples_per_round
 from peer.metrics.rows import MetricRow, Seconds, TopologyRow, precision_and_recall
@@ -22,8 +24,11 @@ from simulations.scenarios.spec.scenario import Scenario
 from simulations.scenarios.virtual.consensus import Consensus
 from simulations.scenarios.virtual.deferred_training import Backlog, DeferredTraining, Judgement
 from simulations.scenarios.virtual.link_model import LinkModel
-from simulations.scenarios.virtual.masked_sums import VirtualSums
 from simulations.scenarios.virtual.network_view import NetworkView
+
+if TYPE_CHECKING:
+    from simulations.scenarios.virtual.common_fits import VirtualFits
+    from simulations.scenarios.virtual.masked_sums import VirtualSums
 
 
 @dataclass(eq=False, kw_only=True)
@@ -98,7 +103,6 @@ class VirtualFederation(ABC, Generic[Peer]):
         self.clock = world.clock
         self.wire = LinkModel(self.clock, self.conditions, world.n, self.plan.seed)
         self.backlog = Backlog(learning)
-        self.sums = VirtualSums(self.plan, world, self.wire, self.backlog, peers)
         self.lost = 0
         self.consensus = Consensus()
         self._churned = {away.peer for away in scenario.absences}
@@ -115,6 +119,27 @@ class VirtualFederation(ABC, Generic[Peer]):
     def models(self) -> list[Vector]:
         """The exported model of every peer, each [e]."""
         return [peer.model for peer in self.peers]
+
+    @cached_property
+    def sums(self) -> VirtualSums:
+        """The masked sums, which few plans have."""
+        from simulations.scenarios.virtual.masked_sums import VirtualSums
+
+        return VirtualSums(self.world, self.wire, self.peers)
+
+    @cached_property
+    def _fits(self) -> VirtualFits:
+        from simulations.scenarios.virtual.common_fits import VirtualFits
+
+        return VirtualFits(self.plan, self.world, self.sums, self.backlog, self.peers)
+
+    def _after_fit(self, i: int, after: int, t: int, then: Callable[[], None]) -> None:
+        """Call `then` once peer i has the common models that are due in round t, unless it ends.
+        Its last round was `after`."""
+        if self.plan.renews_sums(after, t) and gives_rows(self.learning.learners[i]):
+            self._fits.renew(i, then)
+        else:
+            then()
 
     def run(self) -> Iterator[tuple[MetricRow, TopologyRow]]:
         """Yield the rows of every round that a peer finishes, in the order of their ends."""

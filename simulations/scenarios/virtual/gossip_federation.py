@@ -178,7 +178,7 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
         if not self._script.meet(peer.index, t):
             return
         peer.t, peer.began, peer.missing = t, self.clock.now, 0
-        self.sums.before(peer.index, peer.work.state.t, t, partial(self._run_round, peer, t))
+        self._after_fit(peer.index, peer.work.state.t, t, partial(self._run_round, peer, t))
 
     def _run_round(self, peer: VirtualPeer, t: int) -> None:
         known = self.world.known(peer.index, t)

@@ -4,9 +4,9 @@ import numpy as np
 import pandas as pd
 import pytest
 
-from peer.learning.blend.alone.own_models import OwnModels
 from peer.learning.blend.weighing import weights
 from peer.plan import Plan
+from peer.tables.models.own_models import OwnTableModels
 from tests.peer.export.asking import peer
 from tests.peer.learning.blend.test_blend import OWN_SHARES
 from tests.support.bootstrapped import federate
@@ -72,7 +72,7 @@ def learn(kind, folder, source):
     with pytest.MonkeyPatch.context() as patch:
         shrink_forests(patch, 8)
         # Every candidate gets weight, so that several networks share one module.
-        patch.setattr(OwnModels, "shares", OWN_SHARES)
+        patch.setattr(OwnTableModels, "shares", OWN_SHARES)
         patch.setattr(weights, "blend_weights", _equal_weights)
         return federate(Plan.model_validate(plan), folder, str(folder / "{}.csv"))[0].state
 

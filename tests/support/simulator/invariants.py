@@ -10,6 +10,7 @@ from peer.storage.checkpoint import usable_checkpoint
 from peer.storage.generations import model_directory
 from peer.tables.common.live.holding import Holding
 from peer.tables.common.paid import Paid
+from peer.tables.common.site.candidates import SummedCandidates
 from tests.support.grouped import GroupSums
 from tests.support.simulator.code_of_models import CodeOfModels
 from tests.support.simulator.loop import PROCESS
@@ -38,7 +39,7 @@ class Invariants:
         self._before(Masks, "masked", self._sum_has_three)
         self._before(Holding, "take", self._no_worse_models)
         self._before(Finishing, "fit", self._no_stump)
-        self._before(Finishing, "site", self._no_stump)
+        self._before(SummedCandidates, "site", self._no_stump)
         self._after(SharedBudget, "__init__", self._spent_stays)
         self._after(SharedBudget, "pay", self._spent_stays)
         self._after(Paid, "add", self._count_opened)
@@ -112,10 +113,10 @@ class Invariants:
         is_worse = not has_revoked and rows_after < 0.8 * rows_before
         return is_worse and f"replaces the models of {sorted(before)} by those of {sorted(after)}"
 
-    def _no_stump(self, site, finishing, *_):
+    def _no_stump(self, site, holder, *_):
         if site.rounds is not None:
             self._indices[site.rounds.index] = site.name
-        rows = len(finishing._data.train_y) + len(finishing._data.test_y)
+        rows = len(holder._data.train_y) + len(holder._data.test_y)
         return 2 * rows < self._events.least_rows[site.name] and f"learns from {rows} rows"
 
     def _spent_stays(self, site, budget):

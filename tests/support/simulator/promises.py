@@ -7,7 +7,7 @@ from peer.base.condition import Cause
 from peer.base.tasks import background
 from peer.learning.blend.access import finishing_in
 from peer.storage.admission import Admission
-from peer.tables.common.live.service import Phase
+from peer.tables.common.live.service import LiveSums, Phase
 from peer.tables.common.paid import MOST_SUMS
 from tests.support.simulator.events import NEW_WIDTH, Events
 from tests.support.simulator.invariants import Invariants
@@ -193,7 +193,8 @@ class Promises:
         assert len(set(held.values())) <= 1, f"the common models differ: {held}"
         assert all(site.rounds for site in sites), "a site has not come to its rounds"
         for site in sites:
-            edition = site.rounds.service.holding.edition
+            service = site.rounds.service
+            edition = service.holding.edition if isinstance(service, LiveSums) else None
             opened = self._invariants.opened[self._invariants.life_of(site), self._plan.digest]
             used = 0 if edition is None else MOST_SUMS - edition.lacking
             assert used >= opened, f"{site} uses {used} of the {opened} sums that it has paid for"

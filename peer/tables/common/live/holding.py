@@ -13,9 +13,7 @@ from typing import NamedTuple, Self
 import numpy as np
 
 from peer.base.condition import HeldFit
-from peer.learning.blend.access import at_finishing
 from peer.learning.blend.blend import under, within
-from peer.learning.blend.finishing import Finishing
 from peer.learning.learner import Learner
 from peer.masking.requests import MOST_MEMBERS, Numbers
 from peer.metrics import group_text
@@ -28,6 +26,7 @@ from peer.tables.common.editions import Edition, Succession
 from peer.tables.common.paid import Paid
 from peer.tables.common.private import models_so_far, sums_of
 from peer.tables.common.rows import Site
+from peer.tables.common.site.candidates import SummedCandidates, summed_in
 
 log = logging.getLogger(__name__)
 
@@ -93,8 +92,8 @@ class Holding:
 
     async def site(self) -> Site | None:
         """Return this peer's present rows; None if its data get no common models."""
-        finishing = self._finishing
-        return None if finishing is None else await asyncio.to_thread(finishing.site)
+        candidates = self._candidates
+        return None if candidates is None else await asyncio.to_thread(candidates.site)
 
     async def load(self, site: Site) -> None:
         """Take up what the state has, also the sums of a private fit that a crash broke off."""
@@ -105,11 +104,11 @@ class Holding:
             self.models = Models.of(stored, site)
             self.given = Given(*stored["given"].tolist())
             since = stored["since"].item()
-        finishing = self._finishing
-        if self.models is None and finishing and (common := finishing.progress.common):
+        candidates = self._candidates
+        if self.models is None and candidates and (common := candidates.common):
             # Release 0.4.0 kept them in the checkpoints alone.
             self.models = self.described(common)
-            self.given = self.given._replace(checksum=finishing.progress.checksum)
+            self.given = self.given._replace(checksum=candidates.progress.checksum)
         self._show(since)
         await self.hand_to_learner()
         stored = await asyncio.to_thread(stored_sums, self._folder / PAID, self._plan.digest)
@@ -200,17 +199,17 @@ class Holding:
 
     async def hand_to_learner(self) -> None:
         """Let the learner's next blend use the models. New rows bring another learner."""
-        finishing = self._finishing
-        if self.models is None or finishing is None:
+        candidates = self._candidates
+        if self.models is None or candidates is None:
             return
-        in_use = finishing.progress.common
+        in_use = candidates.common
         if in_use is None or in_use.digest != self.models.common.digest:
-            await self._context.in_worker(finishing.take, self.models.common, self.given.checksum)
-        self._show_place(finishing)
+            await self._context.in_worker(candidates.take, self.models.common, self.given.checksum)
+        self._show_place(candidates)
 
     @property
-    def _finishing(self) -> Finishing | None:
-        return at_finishing(self._learner(), lambda finishing: finishing)
+    def _candidates(self) -> SummedCandidates | None:
+        return summed_in(self._learner())
 
     def _show(self, since: float | None) -> None:
         condition = self._context.state.condition
@@ -228,14 +227,14 @@ class Holding:
             grouping=None if grouping is None else grouping.model_dump_json(),
         )
 
-    def _show_place(self, finishing: Finishing) -> None:
+    def _show_place(self, candidates: SummedCandidates) -> None:
         """Put the site's place among the groups into its condition, and any news into the log."""
         context = self._context
         fit = context.state.condition.fit
-        common = finishing.progress.common
+        common = candidates.common
         if fit is None or common is None or common.grouping is None:
             return
-        place = finishing.progress.place
+        place = candidates.progress.place
         if place is None or common.serial != fit.serial:  # newer models have come meanwhile
             return
         context.state.condition.fit = replace(fit, place=place.model_dump_json())

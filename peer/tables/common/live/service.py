@@ -11,7 +11,7 @@ import asyncio
 import logging
 import math
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 from enum import Enum, auto
 from typing import NamedTuple
@@ -21,25 +21,24 @@ from peer.base.logs import warn_once
 from peer.base.quorum import Quorum
 from peer.base.tasks import background, wait_and_clear, wait_at_most
 from peer.errors import RefusedError, UnreachableError
-from peer.learning.learner import Learner, Manifest, Vector
+from peer.learning.learner import Learner
 from peer.masking.live.board import Board
-from peer.masking.live.company import lacks_listed, note_listed
-from peer.masking.live.means import LiveMeans
+from peer.masking.live.company import lacks_listed
+from peer.masking.live.service import MaskedMeans
 from peer.masking.session import LIST, OFFER, Post
 from peer.metrics.formatting import peer_names
 from peer.network.security.limits import TokenBucket
 from peer.network.wire.fields import Reason
 from peer.network.wire.messages import Collect, Response
 from peer.plan.tables.common import LEAST_MEMBERS
-from peer.rounds.addends import Mean, Part
+from peer.rounds.live.bystander import EDITION, WAITS_FOR_FIT
 from peer.rounds.live.context import LOOK, PeerContext
-from peer.rounds.live.service import Service
-from peer.rounds.program import AddUp
+from peer.rounds.live.pace import Pace
 from peer.tables.common.editions import GROWN
 from peer.tables.common.live.fitting import Fitting, Outcome
 from peer.tables.common.live.holding import Holding
 from peer.tables.common.live.retries import Retries
-from peer.tables.common.live.spreading import COMMON, EDITION, HELD, Position, Spreading
+from peer.tables.common.live.spreading import COMMON, HELD, Position, Spreading
 from peer.tables.common.rows import Site
 from peer.wording import flag
 
@@ -53,7 +52,6 @@ _JOINS = 6
 _JOIN_EVERY = 30.0
 """[choice] A member joins so many fits in a row, and then one in so many seconds and one in each
 round, so that nobody makes it fit forever."""
-_WAITS = (Cause.AWAITS_THREE, Cause.AWAITS_CONTRIBUTORS, Cause.BUDGET_SPENT)
 
 
 class Phase(Enum):
@@ -85,29 +83,22 @@ class _Origin(NamedTuple):
         return self != later and not (only_adds and keeps_all)
 
 
-class LiveSums(Service):
+class LiveSums(MaskedMeans):
     """The common models of the peer of a `context`, whose current learner `learner()` returns.
 
-    `means` answers for the sums of the rounds, where the plan has any. `on_outdated` is called when
-    the peer gets models that its usable model must take up soon. It gets the first round that has
-    not begun.
+    When the peer gets models that its usable model must take up soon, it hurries the `pace`.
     """
 
     def __init__(
-        self,
-        context: PeerContext,
-        learner: Callable[[], Learner],
-        means: LiveMeans | None = None,
-        on_outdated: Callable[[int], None] = lambda _: None,
+        self, context: PeerContext, pace: Pace | None, learner: Callable[[], Learner]
     ) -> None:
+        super().__init__(context, pace)
         self.phase = Phase.STARTING
         self.holding = Holding(context, learner)
-        self._context = context
         self._plan = context.plan
         self._swarm = context.swarm
         self._condition = context.state.condition
-        self._means = means
-        self._on_outdated = on_outdated
+        self._pace = pace
         self._board = Board(context.plan, context.swarm, self._lookup)
         self._spreading = Spreading(context, self.holding)
         self._retries = Retries()
@@ -123,43 +114,11 @@ class LiveSums(Service):
         self._news = asyncio.Event()  # for `run`
         self._moved = asyncio.Event()  # for `before`
 
-    def serve(self) -> None:
-        """Answer the other members from now on."""
-        self._context.transport.router.add(Collect, self._answer)
-
     def resume(self, t: int) -> None:
         """Note, before `run`, that round t was finished before a restart."""
         self.round = self._renewed_in = t
         self._had_finished = t >= self._plan.last
         self._may_call = t >= self._plan.rounds or t > self._plan.validated_until
-
-    def skip_to(self, t: int) -> None:
-        """Tell those who wait that this peer takes part in no mean before round t."""
-        if self._means is not None:
-            self._means.skip_to(t)
-
-    def step_aside(self, *, is_aside: bool) -> None:
-        """Let nobody wait for this peer's part of a mean, or end that. Fits go on with it."""
-        if self._means is not None:
-            self._means.step_aside(is_aside=is_aside)
-
-    def waiters(self) -> frozenset[int]:
-        """Return the peers that wait for this one to come to a mean."""
-        return frozenset() if self._means is None else self._means.waiters()
-
-    def note_attendance(self) -> None:
-        """Note whether the members of this peer's floor are present."""
-        note_listed(self._context)
-
-    async def add_up(self, request: AddUp, part: Part) -> Mean | None:
-        """Return the mean that this peer takes with the others, or None."""
-        assert self._means is not None
-        return await self._means.add_up(request, part)
-
-    async def newest(self, sources: Sequence[int], manifest: Manifest) -> dict[int, Vector]:
-        """Return the last mean of the networks [e] as some peers have it, by peer."""
-        assert self._means is not None
-        return await self._means.newest(sources, manifest)
 
     async def before(self, after: int, t: int) -> None:
         """Bring the common models up to date if they are due in round t; see `Plan.renews_sums`."""
@@ -219,7 +178,7 @@ class LiveSums(Service):
 
     async def run(self) -> None:
         """Keep the common models up to date until the last round has begun."""
-        if self._plan.has_sums and (site := await self.holding.site()) is not None:
+        if (site := await self.holding.site()) is not None:
             await self.holding.load(site)
             if self._may_call and not self._is_renewal_due:
                 self._blended = self._origin
@@ -230,7 +189,7 @@ class LiveSums(Service):
                 while self.phase is not Phase.ENDED:
                     site = await self._step(site)
         self._enter(Phase.ENDED)
-        self._condition.clear(*_WAITS, Cause.FIT_FAILED)
+        await super().run()
 
     async def _watch_members(self) -> None:
         while True:
@@ -244,7 +203,8 @@ class LiveSums(Service):
         self._news.clear()
         if self._blended is not None and self._blended.is_outdated_by(self._origin):
             self._blended = None
-            self._on_outdated(self.round + 1)
+            if self._pace is not None:
+                self._pace.hurry_to_renewal(self.round + 1)
         if self._fitting is not None:
             return await self._fit(self._fitting, await self.holding.site() or site)
         if self._is_renewal_due:
@@ -280,13 +240,13 @@ class LiveSums(Service):
         has_new_rows = site.secret != self.holding.given.checksum
         if not (self._may_call and rules.needs_fit(held, site.member, has_new_rows=has_new_rows)):
             self._retries.forget_losses()
-            self._condition.clear(*_WAITS, Cause.FIT_FAILED)
+            self._condition.clear(*WAITS_FOR_FIT, Cause.FIT_FAILED)
             return Phase.RESTING
         present = self._present()
         self._retries.see(present, time.monotonic())
         if (waiting := self._wait_for_members(site, present)) is not None:
             return waiting
-        self._condition.clear(*_WAITS)
+        self._condition.clear(*WAITS_FOR_FIT)
         if time.monotonic() < self._retries.due_at:
             return Phase.PAUSING
         return Phase.FOLLOWING if self._spreading.others_fit else Phase.FITTING
@@ -297,7 +257,7 @@ class LiveSums(Service):
         if not Quorum(LEAST_MEMBERS).is_met(len(present)):
             return self._await_three()
         if lacks_listed(self._context):
-            self._condition.clear(*_WAITS, Cause.FIT_FAILED)
+            self._condition.clear(*WAITS_FOR_FIT, Cause.FIT_FAILED)
             warn_once(
                 "this device joins no fit while fewer than two of its "
                 + flag("members")
@@ -339,7 +299,9 @@ class LiveSums(Service):
     def _await(
         self, cause: Cause, text: str, *, members: tuple[int, ...] = (), level: int = logging.INFO
     ) -> Phase:
-        self._condition.clear(Cause.FIT_FAILED, *(other for other in _WAITS if other is not cause))
+        self._condition.clear(
+            Cause.FIT_FAILED, *(other for other in WAITS_FOR_FIT if other is not cause)
+        )
         if self._condition.note(cause, text, members=members):
             log.log(level, "%s", text)
         return Phase.WAITING
@@ -369,7 +331,7 @@ class LiveSums(Service):
             self._news.set()
 
     async def _fit(self, fitting: Fitting, site: Site) -> Site:
-        self._condition.clear(*_WAITS)
+        self._condition.clear(*WAITS_FOR_FIT)
         self._condition.note(Cause.FITTING, "the common models are being fitted")
         await self._hear_of_quorum()
         if self._plan.epsilon:  # all must go on from the same sums

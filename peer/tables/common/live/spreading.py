@@ -21,13 +21,13 @@ from peer.errors import ProtocolError, RefusedError, UnreachableError
 from peer.network.security.offences import Offence
 from peer.network.wire.fields import PeerRecord, Reason
 from peer.network.wire.messages import Collect
+from peer.rounds.live.bystander import EDITION
 from peer.rounds.live.context import PeerContext
 from peer.tables.common.common import LARGEST, Common
 from peer.tables.common.editions import Edition
 from peer.tables.common.live.holding import Holding, Models
 from peer.tables.common.rows import Site
 
-EDITION = "edition"
 HELD = "held"
 COMMON = "common"
 """The topic by which release 0.4.0 asks for the models of a later fit than its own."""

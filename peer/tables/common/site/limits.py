@@ -1,12 +1,12 @@
-"""Notes on the limits of size that leave a table without some of its models."""
+"""Notes on the limits of size that leave a table without some models from sums."""
 
 from __future__ import annotations
 
 from peer.base.logs import warn_once
-from peer.data.encoding.own import WIDEST
 from peer.plan import Plan
 from peer.tables.common.common import MOST_CLASSES, MOST_CLASSES_ADAPTED, MOST_WEIGHTS, can_fit
 from peer.tables.common.rows import FOLDS
+from peer.tables.models.candidates import fewer_columns
 from peer.wording import option
 
 _MOST_ROWS, _MOST_CELLS = 200_000, 20_000_000
@@ -19,30 +19,15 @@ def most_rows(inputs: int, outputs: int) -> int:
 
 
 def warn_of_limits(plan: Plan, inputs: int, outputs: int, rows: int, *, pretrained: bool) -> None:
-    """Warn of a limit that switches off a model of the plan's blend, for a table of so many inputs,
-    outputs (classes, or 1) and training rows at a site."""
-    if not plan.blends:
-        return
-    fewer = "leave out columns, first those with many categories (" + option("omit", "COLUMN") + ")"
-    if inputs > WIDEST:
-        models = (
-            "linear model, trees or models from sums" if plan.has_sums else "linear model or trees"
-        )
-        remedy = "take a pretrained model with fewer features" if pretrained else fewer
-        warn_once(
-            f"the data have {inputs:,} inputs, over the limit of {WIDEST:,}, so the blend "
-            f"has no {models}, only networks; " + remedy
-        )
-        return
-    if not plan.has_sums:
-        return
+    """Warn of a limit that switches off a model from sums, for a table of so many inputs, outputs
+    (classes, or 1) and training rows at a site."""
     if not can_fit(inputs, outputs):
         warn_once(
             f"{inputs:,} inputs times {outputs:,} classes are over the limit of "
             f"{MOST_WEIGHTS:,}, so there are no models from sums; merge classes ("
             + option("recode")
             + "), or "
-            + fewer
+            + fewer_columns()
         )
         return
     most_classes = MOST_CLASSES_ADAPTED if plan.adaptive and not plan.epsilon else MOST_CLASSES

@@ -16,6 +16,7 @@ from peer.learning.blend.estimator import Estimator, scores_of
 from peer.learning.training.budget import SharedBudget
 from peer.learning.training.folds import fold_of_each
 from peer.learning.training.schedule import Indices
+from peer.learning.training.scoring import row_weights
 from peer.masking.requests import Meeting, Program
 from peer.metrics.groups import Place
 from peer.plan import Plan
@@ -27,7 +28,7 @@ from peer.tables.common.rows import FOLDS, Rows, Site
 from peer.tables.common.site.limits import most_rows
 from peer.tables.common.site.place import place_among
 from peer.tables.common.trees import DEPTH, LEAVES, Trees
-from peer.tables.models.estimators import Boosted, Linear, row_weights
+from peer.tables.models.estimators import Boosted, Linear
 from peer.tables.models.logarithm import Exponential, LogLabels
 
 _HEAVIEST = 100.0

@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from peer.learning.blend.candidates import CANDIDATES, EstimatorCandidate
+from peer.tables.models.estimators import RECIPES, Recipe
 
 
 class Squares(NamedTuple):
@@ -31,8 +32,10 @@ def fit_squares(_plan, _index, data):
     return Squares(np.linalg.solve(terms.T @ terms + np.eye(terms.shape[1]), terms.T @ targets))
 
 
-SQUARES = EstimatorCandidate(model=Squares, fit=fit_squares)
+SQUARES = EstimatorCandidate()
+RECIPE = Recipe(Squares, fit_squares)
 
 if __name__ == "__main__":
     CANDIDATES["squares"] = SQUARES
+    RECIPES["squares"] = RECIPE
     runpy.run_module(sys.argv.pop(1), run_name="__main__")

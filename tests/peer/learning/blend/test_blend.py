@@ -12,7 +12,6 @@ from safetensors.numpy import load_file, save_file
 from peer import Plan, load_model
 from peer.errors import UserError
 from peer.learning.blend.access import concluded, summary_of
-from peer.learning.blend.alone.own_models import OwnModels
 from peer.learning.blend.candidates import CANDIDATES, FROM_SUMS
 from peer.learning.blend.summary import UNNAMED, ErrorSummary
 from peer.learning.blend.weighing import weights
@@ -21,6 +20,7 @@ from peer.learning.learner import local_state
 from peer.learning.training.schedule import epoch_orders, validation
 from peer.runtime.start.plan_check import check_own_learner, check_plan
 from peer.storage.runs.rows import read_metrics
+from peer.tables.models.own_models import OwnTableModels
 from simulations.running.run import changed
 from tests.peer.learning.blend.made_up import rows
 from tests.support.bootstrapped import federate
@@ -33,7 +33,7 @@ OWN_SHARES = {"network": 0.125, "linear": 0.25, "trees": 0.5, "mean": 0.125}
 
 def weigh(patch, shares, own_shares):
     patch.setattr(weights, "blend_weights", lambda *_, **__: np.array(shares))
-    patch.setattr(OwnModels, "shares", own_shares)
+    patch.setattr(OwnTableModels, "shares", own_shares)
 
 
 def frame(seed, count, classes):

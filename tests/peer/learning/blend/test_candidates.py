@@ -1,4 +1,4 @@
-"""One more line in the table of candidates is all that a new one needs."""
+"""A name and a recipe are all that a new candidate needs."""
 
 from dataclasses import replace
 
@@ -20,7 +20,8 @@ from peer.network.wire.coding import decode, encode
 from peer.network.wire.messages import Assignment, Consult, Summary
 from peer.rounds.summary_messages import from_wire, marked_wait, to_wire
 from peer.storage.runs.rows import read_metrics
-from tests.peer.learning.blend.seventh import SQUARES
+from peer.tables.models.estimators import RECIPES
+from tests.peer.learning.blend.seventh import RECIPE, SQUARES
 from tests.support.bootstrapped import federate, power_cut
 
 SEVEN = (*UNNAMED, "squares")
@@ -61,6 +62,7 @@ def test_a_further_one_is_pooled_resumed_named_and_exported(
     method, ending, is_own, tmp_path, monkeypatch
 ):
     monkeypatch.setitem(CANDIDATES, "squares", replace(SQUARES, is_own=is_own))
+    monkeypatch.setitem(RECIPES, "squares", RECIPE)
     for i in range(2):
         parabola(i, 70).to_csv(tmp_path / f"{i}.csv", index=False)
     plan = Plan(

@@ -7,7 +7,8 @@ from peer.base.logs import collected_warnings
 from peer.learning.blend.bounds import bounds_of
 from peer.learning.blend.margins import Margins
 from peer.plan.tables.data import Scale
-from peer.tables.common.site.limits import warn_of_limits
+from peer.tables.common.site.candidates import SummedCandidates
+from peer.tables.models.intervals import fitted_margins
 from tests.support.summed import summed_plan
 
 AT_90 = 40
@@ -30,7 +31,7 @@ def rows(rng, count, kind):
 def test_the_hardest_and_the_easiest_rows_are_both_covered(kind):
     shares = []
     for rng in map(np.random.default_rng, range(30)):
-        margins = Margins.fitted(*rows(rng, 240, kind)[:3])
+        margins = fitted_margins(*rows(rng, 240, kind)[:3])
         margins = Margins.of(margins.tensors(), (4,))
         errors, predicted, x, spread = rows(rng, 1000, kind)
         covered = (np.abs(errors) <= margins.at(AT_90, predicted, x))[spread.argsort()]
@@ -75,5 +76,5 @@ def test_a_rating_ends_at_both_ends_of_its_scale_and_a_loss_at_0():
 )
 def test_a_limit_that_switches_a_model_off_gets_one_note(inputs, classes, keys, told):
     with collected_warnings() as notes:
-        warn_of_limits(summed_plan(**keys), inputs, classes, 100, pretrained=False)
+        SummedCandidates.warn_of_limits(summed_plan(**keys), inputs, classes, 100, pretrained=False)
     assert [told in note for note in notes] == ([True] if told else [])

@@ -1,0 +1,216 @@
+"""The candidates that a site has: how each is made, and which weights they get in its blend."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+
+import numpy as np
+
+from peer.data.dataset.dataset import Array
+from peer.data.dataset.partition import PeerData
+from peer.learning.blend.alone.own_models import MakeLearner, OwnModels
+from peer.learning.blend.blend import Blend
+from peer.learning.blend.bounds import Bounds
+from peer.learning.blend.candidates import (
+    CANDIDATES,
+    FEDERATED,
+    NETWORK,
+    TUNED_HEAVILY,
+    NetworkCandidate,
+    summarised,
+)
+from peer.learning.blend.margins import Margins, blended
+from peer.learning.blend.networks import Network, Networks
+from peer.learning.blend.progress import Progress, plan_of_track
+from peer.learning.blend.summary import LEAST_SHARED, UNNAMED, ErrorSummary
+from peer.learning.blend.weighing import weights
+from peer.learning.blend.weighing.tuning import tuned, tuned_heavily
+from peer.learning.training.schedule import Indices
+from peer.learning.training.scoring import Scorer
+from peer.learning.training.tasks import REGRESSION
+from peer.plan import Plan
+
+Made = Callable[[str], Blend]
+"""Returns the candidate of a name, which has learned from all training rows."""
+
+
+class SiteCandidates:
+    """The candidates of peer `index`, which has the `data`. This form has the networks only.
+
+    A subclass adds others from `CANDIDATES`, and `peer.learning.blend.registry` chooses the class.
+    `Finishing` first measures them: it makes those that are `measured`, and adds `further_errors`
+    and `folds` to its summary in `progress`. When a period ends, it asks for the `shares` by that
+    summary, and then for their `blend`. What must outlast a restart belongs into `progress`.
+
+    Args:
+        scorer: has the site's plan and task.
+        networks: applies and trains the networks of the federation's inputs.
+        make: makes the learner of a network with other inputs.
+        skips_blend: whether a single network gets all the weight.
+    """
+
+    own_models: type[OwnModels] = OwnModels
+    is_wary = False
+    """Whether the weights lean towards the own models: see `weights.blend_weights`."""
+    spent = 0.0
+    """The epsilon that the models from sums have cost this peer in a simulation."""
+
+    def __init__(
+        self,
+        scorer: Scorer,
+        index: int,
+        data: PeerData,
+        networks: Networks,
+        *,
+        make: MakeLearner,
+        progress: Progress,
+        skips_blend: bool,
+    ) -> None:
+        self.progress = progress
+        self.alone = self.own_models(
+            scorer.plan, index, data, networks, make=make, progress=progress, scorer=scorer
+        )
+        self._plan = scorer.plan
+        self._task = scorer.task
+        self._index = index
+        self._data = data
+        self._networks = networks
+        self._skips_blend = skips_blend
+
+    @classmethod
+    def warn_of_limits(
+        cls, plan: Plan, inputs: int, outputs: int, rows: int, *, pretrained: bool
+    ) -> None:
+        """Warn of a limit that switches off a candidate, for so many inputs, outputs (classes, or
+        1) and training rows at a site. Networks have none."""
+
+    @property
+    def gives_rows(self) -> bool:
+        """Whether this site takes part in fits from sums."""
+        return False
+
+    # Before the validation rows are trained on
+
+    @property
+    def names(self) -> list[str]:
+        """The candidates that get a weight by their validation errors, in their order."""
+        names = [n for n in summarised(self._plan) if isinstance(CANDIDATES[n], NetworkCandidate)]
+        if not self._plan.tailors_blend:  # that tuning is costly
+            names.remove(TUNED_HEAVILY)
+        return names
+
+    @property
+    def measured(self) -> list[str]:
+        """The candidates that are made to measure their validation errors, in their order."""
+        return self.names
+
+    def make(self, name: str, federated: Network, track: str) -> Blend:
+        """Return a candidate that has learned from the samples of the `track`."""
+        if name == NETWORK:
+            shares = {NETWORK: 1.0} if self._skips_blend else self.alone.shares
+            return self.alone.blend(shares, track)
+        entry = CANDIDATES[name]
+        if not isinstance(entry, NetworkCandidate):
+            return self.alone.blend({name: 1.0}, track)
+        plan = plan_of_track(self._plan, track)
+        if self._plan.tailors_blend and name == TUNED_HEAVILY:
+            federated = tuned_heavily(self._networks, federated, plan)
+        elif entry.tuning:
+            federated = tuned(self._networks, federated, plan, entry.tuning)
+        return Blend({name: 1.0}, {name: federated})
+
+    def further_errors(self, _rows: Indices, /) -> dict[str, Array]:
+        """Return the residuals [m, k] of the other candidates on some training rows [m]."""
+        return {}
+
+    def folds(self) -> ErrorSummary | None:
+        """Return the summary of the candidates `ON_FOLDS`, if there are common models."""
+        return None
+
+    # When a period ends
+
+    def shares(self, made: Made, advice: weights.Advice) -> dict[str, float]:
+        """Return the positive weights of the candidates, by name."""
+        assert self.progress.summary is not None
+        return self._stacked(self.names, self.progress.summary, made, advice)
+
+    def _stacked(
+        self, names: Sequence[str], own: ErrorSummary, made: Made, advice: weights.Advice
+    ) -> dict[str, float]:
+        """Return the positive weights of some candidates, by their errors in the site's summary."""
+        # A checkpoint of another release may have measured other candidates.
+        names = [name for name in names if name in own.names]
+        if own.names[:6] == UNNAMED and not self._plan.has_sums:
+            # 4d309dc measured errors in the federation's scale.
+            own = ErrorSummary.of(own.names, own.rows, own.products / self.alone.unit**2)
+        own = own.only(names)
+        pooled = advice.pooled
+        if pooled is not None and self._plan.has_sums:
+            pooled = pooled.only([name for name in names if name in pooled.names])
+        allowed = [names.index(name) for name in self.allowed(made, advice, own)]
+        if self._skips_blend:
+            networks = [at for at in allowed if isinstance(CANDIDATES[names[at]], NetworkCandidate)]
+            return {names[weights.best_of(own, pooled, networks)]: 1.0}
+        while True:
+            found = weights.blend_weights(
+                own,
+                pooled,
+                allowed or [names.index(NETWORK)],
+                wary=self.is_wary,
+                tailored=self._plan.tailors_blend,
+            )
+            shares = {names[at]: float(found[at]) for at in np.flatnonzero(found)}
+            doubted = [name for name in shares if name not in (NETWORK, weights.SUMS)]
+            unfit = [name for name in doubted if self._is_unfit(made(name))]
+            if not unfit:
+                return shares
+            allowed = [at for at in allowed if names[at] not in unfit]
+
+    def allowed(self, made: Made, advice: weights.Advice, own: ErrorSummary) -> list[str]:
+        """Return the candidates of the site's `own` summary that may get weight."""
+        if advice.own_only or self._is_spoiled(made(FEDERATED), own):
+            return [name for name in own.names if name in (NETWORK, weights.SUMS)]
+        if own.rows < LEAST_SHARED:
+            # The others' own models have had more rows: their errors tell nothing of this peer's.
+            return [name for name in own.names if name != NETWORK]
+        return [*own.names]
+
+    def _is_spoiled(self, federated: Blend, summary: ErrorSummary) -> bool:
+        """Tell whether the federated model has become far worse on the validation rows, although it
+        has since been trained on them."""
+        rows = self.alone.validation
+        before = summary.only([FEDERATED]).products[0, 0]
+        errors = self.alone.errors(federated, rows)
+        return weights.is_far_worse(np.square(errors).sum(), len(rows) * before)
+
+    def _is_unfit(self, _candidate: Blend, /) -> bool:
+        """Tell whether a finished candidate has to give up the weight that it has got."""
+        return False
+
+    def blend(self, made: Made, shares: Mapping[str, float]) -> Blend:
+        """Return the blend of the candidates that have a share."""
+        found = {name: made(name) for name in shares}
+        weighed: dict[str, float] = defaultdict(float)
+        for name, share in shares.items():
+            for part, weight in found[name].weights.items():
+                weighed[part] += share * weight
+        parts = {n: part for name in shares for n, part in found[name].parts.items()}
+        # In the order in which a stored blend is read, so that it adds up to the same bits.
+        names = [name for name in CANDIDATES if name in parts]
+        blend = Blend(
+            {name: weighed[name] for name in names},
+            {name: parts[name] for name in names},
+            next((own.own for own in found.values() if own.own is not None), None),
+            *(Bounds() if self._skips_blend else self.alone.bounds),
+        )
+        if self._task is not REGRESSION or self._skips_blend:
+            return blend
+        validated = self.progress.validated
+        errors = blended(validated if shares.keys() <= validated.keys() else {}, shares)
+        return replace(blend, margins=self._margins(blend, errors))
+
+    def _margins(self, _blend: Blend, validated: Array, /) -> Margins | None:
+        """Return the margins of a regression's blend, which has these validation errors [m]."""
+        return Margins.alike(validated)
