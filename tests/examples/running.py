@@ -1,0 +1,59 @@
+"""Runs the examples by the very commands of examples/README.md."""
+
+import os
+import re
+import shutil
+import signal
+import subprocess
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+from simulations.running.launcher import free_port
+
+ROOT = Path(__file__).parents[2]
+EXAMPLES = ROOT / "examples"
+COMMANDS = dict(
+    re.findall(
+        r"^\| \[(.*?)\]\(.*?\) \| `(.*?)` \|",
+        (EXAMPLES / "README.md").read_text(encoding="utf-8"),
+        flags=re.M,
+    )
+)
+"""The command of each example, by its name in the table, such as "a fleet"."""
+
+
+def copy_examples(folder):
+    """Copy the files of examples/ into `folder`."""
+    without = shutil.ignore_patterns("__pycache__", "runs")
+    shutil.copytree(EXAMPLES, folder, ignore=without, dirs_exist_ok=True)
+
+
+def run_example(name, folder, product=ROOT):
+    """Run an example in `folder`, as in a checkout, and return all that it prints.
+
+    `product` is the folder from which panmesh's packages are imported.
+    """
+    copy_examples(folder / "examples")
+    variables = os.environ | {
+        "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}",
+        "PYTHONPATH": str(product),
+        "PORT": str(free_port()),
+    }
+    with subprocess.Popen(
+        ["bash", "-c", COMMANDS[name]],
+        cwd=folder,
+        env=variables,
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        start_new_session=True,
+    ) as process:
+        try:
+            printed, _ = process.communicate()
+        finally:
+            with suppress(ProcessLookupError):  # a failed fleet would leave its devices behind
+                os.killpg(process.pid, signal.SIGKILL)
+    assert process.returncode == 0, printed
+    return printed

@@ -1,0 +1,45 @@
+"""Each example runs by its one command. That of the containers is in tests/docker."""
+
+import json
+import re
+
+import pytest
+
+from tests.examples.running import run_example
+
+pytestmark = [pytest.mark.system, pytest.mark.timeout(600)]
+
+
+def groups_in(printed):
+    groups = re.findall(r"^Group \d: (.*)\.$", printed, flags=re.M)
+    return sorted(sorted(group.split(", ")) for group in groups)
+
+
+def test_the_simulation_gains_and_finds_the_groups_without_a_warning(tmp_path):
+    printed = run_example("a simulation", tmp_path)
+    assert "Verdict of the federation: gain" in printed
+    assert groups_in(printed) == [["east", "north"], ["south", "west"]]
+    assert "fedavg did worse than training alone" in printed
+    assert "Warning" not in printed
+
+
+def test_the_fleet_finishes_and_finds_the_groups(tmp_path):
+    printed = run_example("a fleet", tmp_path)
+    assert "4 of 4 peers have finished 15 rounds" in printed
+    assert "Verdict of the federation" in printed
+    assert groups_in(printed) == [["east", "north"], ["south", "west"]]
+
+
+def test_matching_pays_only_on_the_graph_that_has_like_peers(tmp_path):
+    printed = run_example("a topology study", tmp_path)
+    rows = re.findall(r"^(ring|complete) +(\S+) +([\d.]+) ", printed, flags=re.M)
+    accuracies = {(graph, method): float(accuracy) for graph, method, accuracy in rows}
+    assert accuracies.pop(("complete", "panm-grad")) > 70
+    assert len(accuracies) == 3
+    assert max(accuracies.values()) < 50
+
+
+def test_the_flower_app_learns(tmp_path):
+    run_example("a Flower app", tmp_path)
+    (summary,) = tmp_path.glob("runs/*/summary.json")
+    assert json.loads(summary.read_bytes())["score_mean"] > 0.8
