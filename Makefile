@@ -13,7 +13,7 @@
 #                 NEWEST_PYTHON=/path/to/python3
 #   make installs lowest and newest, side by side
 #   make docker   the image and the tests in containers
-#   make docker-short   the README's compose command, from no image to the results, and an own module
+#   make docker-short   the example in containers, from no image to the results, and the demo in them
 #   make docs     the documentation as a site, in site/
 #   make dist     wheel and source archive
 #   make dev      only install what tests and checks need
@@ -100,7 +100,7 @@ docker: $(DEV)
 	$(BIN)/python -m pytest -m docker --timeout 1800
 
 docker-short: $(DEV)
-	$(BIN)/python -m pytest tests/docker/test_compose.py -m docker -k 'readme or contained or own_module'
+	$(BIN)/python -m pytest tests/docker/test_compose.py -m docker -k 'readme or demo or contained'
 
 docs: $(DEV)
 	$(BIN)/python docs/reference/generate.py

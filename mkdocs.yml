@@ -37,6 +37,8 @@ markdown_extensions:
   - admonition
   - attr_list
   - pymdownx.highlight
+  # Pages include the files of examples/, by their paths from the root of the checkout.
+  - pymdownx.snippets: { check_paths: true }
   - pymdownx.superfences
   - toc:
       permalink: true
@@ -47,6 +49,7 @@ nav:
   - Home: README.md
   - Guides:
       - Tutorial: guides/tutorial.md
+      - How it works: guides/how-it-works.md
       - One peer per site: guides/sites.md
       - From Python: guides/python.md
       - Your PyTorch code: guides/own-code.md
@@ -60,6 +63,7 @@ nav:
       - Behind a web proxy: guides/proxy.md
       - Running as a service: guides/service.md
       - Deployment: guides/deployment.md
+      - When something fails: guides/troubleshooting.md
       - Extending: guides/extending.md
   - Reference:
       - Glossary: reference/glossary.md

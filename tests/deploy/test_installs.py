@@ -10,6 +10,7 @@ import csv
 import json
 import os
 import re
+import shlex
 import shutil
 import subprocess
 import sys
@@ -32,10 +33,10 @@ from simulations.running.launcher import free_port
 from simulations.scenarios.real.namespaces import Namespaces
 from tests.flower.apps import APIS, by_flower, write_app
 from tests.simulations.scenarios.real.test_namespaces import needs_root
-from tests.support.tables import clinic
 
 PYPROJECT = Path(__file__).parents[2] / "pyproject.toml"
 README = PYPROJECT.with_name("README.md")
+PEERS_PAGE = PYPROJECT.parent / "docs/reference/running/peers.md"
 PROJECT = tomllib.loads(PYPROJECT.read_text(encoding="utf-8"))["project"]
 UV = [sys.executable, "-m", "uv", "--quiet"]
 SITES = ("north.csv", "south.parquet", "west.xlsx")
@@ -69,6 +70,13 @@ else:
     call = lambda x: session.run(None, {session.input_names[0]: x})[0]
 cells = peer.load_model("state-0").cells("north.csv")
 print(json.dumps([call(x).ravel().tolist() for x in (cells, cells[:7])]))
+"""
+ACCURACY_OF_NORTH = """
+import panmesh
+from net import Net, loaders
+network = panmesh.load_model("north", model=Net).network()
+x, y = loaders(0)[1].dataset.tensors
+print(float((network(x).argmax(1) == y).float().mean()))
 """
 
 pytestmark = [pytest.mark.install, pytest.mark.timeout(900)]
@@ -235,31 +243,25 @@ def test_the_laboratory_writes_its_reports(install: Install, prices: pd.Series) 
 
 
 @needs_root
-def test_the_readme_s_trial_on_one_machine_runs_as_written(
-    install: Install, tmp_path: Path
-) -> None:
-    section = README.read_text(encoding="utf-8").partition("## On devices")[2]
+def test_eight_peers_on_one_machine_run_as_written(install: Install, tmp_path: Path) -> None:
+    section = PEERS_PAGE.read_text(encoding="utf-8").partition("## Without tickets")[2]
     script = re.findall(r"```console\n(.*?)```", section, flags=re.DOTALL)[0].replace("$ ", "")
     variables = {key: value for key, value in os.environ.items() if not key.startswith("PYTHON")}
     variables["PATH"] = f"{install.home / 'bin'}{os.pathsep}{variables['PATH']}"
     with Namespaces(2) as made:
         command = made.command(None, ["bash", "-ec", f"{script}wait $!"])
         subprocess.run(command, cwd=tmp_path, env=variables, timeout=300, check=True)
-    assert read_metrics(tmp_path / "trial" / "replica-7")[-1].accuracy > 0.85
+    assert read_metrics(tmp_path / "eight" / "replica-7")[-1].accuracy > 0.85
 
 
 @needs_root
 def test_the_readme_s_device_commands_run_as_written(install: Install, tmp_path: Path) -> None:
     """The node and two devices behind routers, each in a namespace and a folder of its own."""
-    section = (
-        README.read_text(encoding="utf-8").partition("**Between machines,")[2].partition("## In")[0]
-    )
-    founding, joining, operating = (
-        [line.removeprefix("$ ") for line in block.strip().splitlines()]
-        for block in re.findall(r"```console\n(.*?)```", section, flags=re.DOTALL)
-    )
-    assert joining[1].partition("#")[0].count("--") <= 3
-    folders = {None: tmp_path, 0: tmp_path / "north", 1: tmp_path / "south"}
+    readme = README.read_text(encoding="utf-8")
+    module = re.findall(r"```python\n(.*?)```", readme, flags=re.DOTALL)[0]
+    section = readme.partition("## On devices")[2].partition("## In")[0]
+    *founding, north, east = re.findall(r"^\$ (.*)", section, flags=re.M)
+    folders = {None: tmp_path, 0: tmp_path / "first", 1: tmp_path / "second"}
     variables = {key: value for key, value in os.environ.items() if not key.startswith("PYTHON")}
     variables["PATH"] = f"{install.home / 'bin'}{os.pathsep}{variables['PATH']}"
     with Namespaces(2, ["port-restricted", "symmetric"]) as made, ExitStack() as stack:
@@ -289,26 +291,28 @@ def test_the_readme_s_device_commands_run_as_written(install: Install, tmp_path:
             assert time.monotonic() < deadline
             assert running[None].poll() is None
             time.sleep(0.1)
+        doctor = north.replace("peer", "peer doctor").partition("#")[0]
         for i in (0, 1):
             folders[i].mkdir()
-            shutil.move(tmp_path / f"{folders[i].name}.ticket", folders[i])
-            table = clinic(i, 200).rename(columns={"state": "diagnosis"}).drop(columns="cost")
-            table[:150].to_csv(folders[i] / "mine.csv", index=False)
-            table[150:].drop(columns="diagnosis").to_csv(folders[i] / "new.csv", index=False)
-            checked, _ = (shell(line.replace("north", folders[i].name), i) for line in joining[:2])
-            assert "training and" in checked
+            shutil.copy(tmp_path / "fleet.ticket", folders[i])
+            (folders[i] / "net.py").write_text(module, encoding="utf-8")
+        assert "training and" in shell(doctor, 0)
+        shell(north, 0)
+        shell(east, 1)
         deadline = time.monotonic() + 300
-        while not all((folders[i] / "peer-state" / "usable.safetensors").exists() for i in (0, 1)):
+        states = (folders[0] / "north", folders[1] / "east")
+        while not all((state / "usable.safetensors").exists() for state in states):
             assert time.monotonic() < deadline
             assert [process.poll() for process in running.values()] == [None] * 3
             time.sleep(0.2)
-        doctor, _, predictions, _, audit = (shell(line, 0) for line in (joining[0], *joining[2:]))
+        assert "relays carry its bytes" in shell(doctor, 0)
+        assert float(shell(f"python -c {shlex.quote(ACCURACY_OF_NORTH)}", 0)) > 0.8
+        shell("peer report --state north --out report.html", 0)
         assert "north" in (folders[0] / "report.html").read_text(encoding="utf-8")
-        assert "south" in audit
-        assert "relays carry its bytes" in doctor
-        assert (clinic(0, 200)["state"][150:] == predictions.split()).mean() > 0.8
-        status, _ = (shell(line, None) for line in operating)
-        assert all(word in status for word in ("north", "south", "2 running", "alone"))
+        assert "east" in shell("peer audit --state north", 0)
+        status = shell("bootstrap status", None)
+        assert all(word in status for word in ("north", "east", "2 running", "alone"))
+        shell("bootstrap revoke east", None)
         assert running[1].wait(30) == 2
 
 

@@ -51,14 +51,28 @@ def shares(summary: dict[str, float], *keys: str) -> list[str]:
     return [f"{100 * summary[key]:.1f}" for key in keys]
 
 
-def test_the_command_of_the_readme_from_no_image_to_results(
+def test_the_example_of_the_readme_from_no_image_to_results(
     project: Project, tmp_path: Path
 ) -> None:
     # By force: containers of a run that was cut off may still name the image.
     subprocess.run(["docker", "rmi", "--force", "panmesh"], capture_output=True, check=False)
     assert not subprocess.check_output(["docker", "images", "--quiet", "panmesh"])
-    up = documented("README.md", "compose up --build")
+    up = documented("README.md", "--env-file")
     output = project.shell(up, timeout=BUILD_SECONDS + RUN_SECONDS)
+    assert [state["ExitCode"] for state in project.states("peer")] == [0] * 4, output[-5000:]
+    assert "4 of 4 peers have finished 30 rounds" in output
+    mean = next(row for row in table(output) if row[0] == "mean")
+    assert float(mean[1]) > 80
+    assert "2 groups" in output
+    project.shell(documented("docs/guides/deployment.md", "{}:/state/models"), folder=tmp_path)
+    for index in range(4):
+        tensors = load_file(tmp_path / f"models/peer-{index:03}.safetensors")
+        assert tensors["0.weight"].shape == (8, 1, 3, 3)
+
+
+def test_the_demo_finds_its_clusters(image: None, project: Project, tmp_path: Path) -> None:
+    up = documented("docs/guides/deployment.md", "# the demo")
+    output = project.shell(up, timeout=RUN_SECONDS)
     for service in ("bootstrap", "peer"):
         codes = [state["ExitCode"] for state in project.states(service)]
         assert codes == [0] * (PEERS if service == "peer" else 1), output[-5000:]
@@ -83,7 +97,7 @@ def test_the_command_of_the_readme_from_no_image_to_results(
         pytest.approx(float(row[2]) / 100, abs=6e-4) for row in rows
     ]
 
-    project.shell(documented("README.md", "docker cp"), folder=tmp_path)
+    project.shell(documented("docs/guides/deployment.md", "{}:/state/models"), folder=tmp_path)
     models = sorted(path.name for path in (tmp_path / "models").iterdir())
     assert models == [f"peer-{i:03}.safetensors" for i in range(PEERS)]
 
@@ -243,8 +257,8 @@ def documented_override() -> str:
 
 
 def test_the_page_of_a_federation_of_containers(image: None, project: Project) -> None:
-    up = documented("README.md", "--profile web up").replace("--build", "--detach")
-    project.shell(up, timeout=RUN_SECONDS)
+    up = documented("docs/guides/deployment.md", "--profile web up")
+    project.shell(up.replace("--build", "--detach"), timeout=RUN_SECONDS)
 
     def shows_the_plan() -> bool:
         with suppress(OSError), urllib.request.urlopen("http://localhost:7780/", timeout=5) as page:

@@ -12,16 +12,16 @@ from peer.storage.checkpoint import usable_checkpoint
 from peer.storage.generations import directory_in_use
 from peer.storage.kept_models import kept_models
 from simulations.running.launcher import free_port
+from tests.examples.running import copy_examples
 from tests.support.shell import Shell
 
 PAGE = (Path(__file__).parents[2] / "docs/guides/fleet.md").read_text(encoding="utf-8")
-SCRIPT = re.findall(r"^```python\n(.*?)^```$", PAGE, flags=re.M | re.S)[0]
 
 
 @pytest.mark.system
 @pytest.mark.timeout(900)
 def test_the_guide_takes_a_fleet_from_its_first_device_to_a_rollback(tmp_path):
-    (tmp_path / "pump.py").write_text(SCRIPT, encoding="utf-8")
+    copy_examples(tmp_path)
     port = free_port()
     page = PAGE.replace(":7700", f":{free_port()}").replace(":7701", f":{port}")
     lines = re.findall(r"^\$ (.*)", page, flags=re.M)
@@ -50,13 +50,13 @@ def test_the_guide_takes_a_fleet_from_its_first_device_to_a_rollback(tmp_path):
         assert "48" in go_on_to("bootstrap status")
         go_on_to("peer serve")
         shell.wait_for("serve", str(port))
-        assert served_classes() == 3
+        assert served_classes() == 9
 
-        go_on_to("north.npz 4")
+        go_on_to("--classes 10")
         shell.until(lambda: "would bring it in" in shell.run("bootstrap status"))
         go_on_to("bootstrap change")
-        shell.wait_for("north", "keeping 4 of 6 tensors.*verdict of north")
-        assert served_classes() == 4
+        shell.wait_for("north", "keeping 2 of 4 tensors.*verdict of north")
+        assert served_classes() == 10
 
         go_on_to("plan.toml")
         shell.wait_for("north", "weight_decay.*resuming after round")
@@ -67,7 +67,7 @@ def test_the_guide_takes_a_fleet_from_its_first_device_to_a_rollback(tmp_path):
         assert "south" in go_on_to("--module-of")
         shell.wait_for("south", "waits for the same module")
         go_on_to("peer --state south")
-        shell.wait_for("north", "keeping 3 of 6 tensors.*verdict of north")
+        shell.wait_for("north", "keeping 1 of 4 tensors.*verdict of north")
 
         go_on_to("peer rollback")
         of_old_code = kept_models(north)[0].name
@@ -80,4 +80,4 @@ def test_the_guide_takes_a_fleet_from_its_first_device_to_a_rollback(tmp_path):
         go_on_to("--lift")
         assert directory_in_use(north) == north
     assert not lines
-    assert len((tmp_path / "predictions.csv").read_text().splitlines()) == 400
+    assert len((tmp_path / "predictions.csv").read_text().splitlines()) == 225

@@ -13,25 +13,26 @@ from pathlib import Path
 import pytest
 
 from simulations.running.launcher import free_port
+from tests.examples.running import copy_examples
 from tests.support.warm.client import words_of
 
 ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs" / "guides/tutorial.md").read_text(encoding="utf-8")
-FILES = {
-    block.splitlines()[0].removeprefix("# "): block
-    for block in re.findall(r"^```(?:toml|python)\n(.*?)^```$", PAGE, flags=re.M | re.S)
-}
+(PLAN,) = re.findall(r"^```toml\n(.*?)^```$", PAGE, flags=re.M | re.S)
 COMMANDS = [
     line.removeprefix("$ ")
     for block in re.findall(r"^```console\n(.*?)^```$", PAGE, flags=re.M | re.S)
     for line in block.splitlines()
 ]
+RUN_ELSEWHERE = ("make demo", "python compare.py")
+"""What the short form leaves to other tests."""
 
 
 def prepare(folder: Path) -> None:
-    """Write the files of the page, and what a checkout has for make."""
-    for name, text in FILES.items():
-        (folder / name).write_text(text, encoding="utf-8")
+    """Write what a checkout has, and the page's plan among the examples that the reader copies."""
+    copy_examples(folder / "examples")
+    (folder / "examples" / "plan.toml").write_text(PLAN, encoding="utf-8")
+    (folder / "runs").mkdir()
     for name in ("Makefile", "pyproject.toml", "constraints.txt"):
         shutil.copy2(ROOT / name, folder)
     # This environment has all that make would install: only its mark may be missing.
@@ -45,8 +46,8 @@ def prepare(folder: Path) -> None:
 def shortened(command: str) -> str:
     """Return a command whose runs have two rounds."""
     if command.startswith("bootstrap init"):
-        return command.replace("--rounds 40", "--rounds 2")
-    if command.startswith(("simulate run", "simulate sites")):
+        return command.replace("--rounds 15", "--rounds 2")
+    if command.startswith("simulate run"):
         return f"{command} --rounds 2"
     return f"{command} --set rounds=2" if command.startswith("simulate compare") else command
 
@@ -68,18 +69,18 @@ def without_shell(command: str, folder: Path) -> list[str]:
     ],
 )
 def test_every_command_of_the_tutorial_runs(tmp_path: Path, whole: bool) -> None:
-    commands = COMMANDS if whole else [shortened(c) for c in COMMANDS if c != "make demo"]
+    commands = COMMANDS if whole else [shortened(c) for c in COMMANDS if c not in RUN_ELSEWHERE]
     prepare(tmp_path)
     port = free_port()
     path = f"{tmp_path / '.venv' / 'bin'}{os.pathsep}{os.environ['PATH']}"
     terminals: list[tuple[str, subprocess.Popen[str]]] = []
-    ran = 0
+    ran, folder = 0, tmp_path
     try:
         for line in commands:
             command = line.replace(":7700", f":{port}")
             process = subprocess.Popen(
-                ["bash", "-c", command] if whole else without_shell(command, tmp_path),
-                cwd=tmp_path,
+                ["bash", "-c", command] if whole else without_shell(command, folder),
+                cwd=folder,
                 env=os.environ | {"PATH": path},
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.PIPE,
@@ -94,16 +95,17 @@ def test_every_command_of_the_tutorial_runs(tmp_path: Path, whole: bool) -> None
                 assert own.returncode == 0, f"{told}\n{output}"
                 ran += 1
             terminals.clear()
+            if line.startswith("cd "):
+                folder /= line.removeprefix("cd ")
     finally:
         for _, process in terminals:
             process.kill()
     assert ran == len(commands)
     assert (tmp_path / "runs" / "demo" / "report.html").is_file() == whole
-    for made in ("compare/comparison.csv", "houses/predictions.csv"):
-        assert (tmp_path / "runs" / made).is_file()
-    assert "Gilbert" in (tmp_path / "gilbert.html").read_text(encoding="utf-8")
-    assert (tmp_path / "prices.csv").read_text().startswith("row,prediction")
+    assert (folder / "runs" / "compare" / "comparison.csv").is_file()
+    assert "north" in (folder / "north.html").read_text(encoding="utf-8")
+    assert len((folder / "digits.csv").read_text().splitlines()) == 225
     # The README's picture is of such a run.
     draw = runpy.run_path(str(ROOT / "docs" / "images" / "partners.py"))["main"]
-    draw(tmp_path / "runs" / "tutorial", tmp_path / "partners.png")
+    draw(folder / "runs" / "tutorial", tmp_path / "partners.png")
     assert (tmp_path / "partners.png").is_file()

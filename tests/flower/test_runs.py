@@ -28,6 +28,7 @@ from simulations.running.maker import ComputeOptions, PopulationMaker
 from simulations.running.run import run_population
 from simulations.scenarios.run_scenario import run_scenario
 from simulations.scenarios.spec.scenario import Scenario
+from tests.examples.running import copy_examples
 from tests.flower.apps import by_flower, calls, write_app
 from tests.support import hosted
 from tests.support.bootstrapped import federate, power_cut
@@ -240,13 +241,12 @@ def test_the_benchmark_ends_with_the_weights_of_flower_s_simulation():
 
 def test_the_app_of_the_guide_runs_by_its_commands():
     guide = (Path(__file__).parents[2] / "docs/guides/flower.md").read_text(encoding="utf-8")
-    blocks = dict(reversed(re.findall(r"```(\w+)\n(.*?)```", guide, flags=re.DOTALL)))
-    Path("my-app").mkdir()
-    Path("my-app/pyproject.toml").write_text(blocks["toml"], encoding="utf-8")
-    Path("my-app/digits_app.py").write_text(blocks["python"], encoding="utf-8")
-    for line in blocks["console"].splitlines():
-        simulate(*shlex.split(line)[2:])
-    assert json.loads(Path("runs/my-app-panm-grad/summary.json").read_bytes())["score_mean"] > 0.8
+    copy_examples(Path("examples"))
+    # tests/examples runs the guide's other command.
+    (line,) = re.findall(r"^\$ simulate (compare .*)", guide, flags=re.M)
+    simulate(*shlex.split(line))
+    (table,) = Path("runs").glob("*/comparison.csv")
+    assert "panm-grad" in table.read_text(encoding="utf-8")
 
 
 def test_layers_in_the_state_leave_no_common_score(tmp_path):
