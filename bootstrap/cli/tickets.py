@@ -115,7 +115,7 @@ def init(
 ) -> None:
     """Found a federation: write a commented plan and the node's key into DIR."""
     from bootstrap.tickets.directory import Addresses, FederationDirectory
-    from bootstrap.tickets.first_plan import Wishes, check_labels, example_of
+    from bootstrap.tickets.first_plan import Wishes, check_labels
 
     if task not in (None, "classification", "regression"):
         raise UserError(f"there is no task {task!r}", "write classification or regression")
@@ -140,6 +140,8 @@ def init(
         raise UserError("the model to start from has its ranges already", "leave out --example")
     encoding = None
     if example is not None:
+        from bootstrap.tickets.example_table import example_of
+
         with table.in_terms_of_flags():
             encoding, task = example_of(example, roles, task, has_columns=model is None)
     elif epsilon and not (start or plan):

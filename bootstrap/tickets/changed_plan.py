@@ -10,7 +10,6 @@ from typing import Any, NamedTuple
 
 import tomlkit
 
-from bootstrap.tickets.first_plan import example_of
 from peer.base.names import name_key
 from peer.errors import UserError
 from peer.learning.task_check import task_kind
@@ -112,6 +111,8 @@ def next_text(text: str, served: Plan | None, change: Change) -> str:
 
 def _with_example(text: str, example: Path) -> str:
     """Return the plan with the encoding of an example table. Raises UserError."""
+    from bootstrap.tickets.example_table import example_of
+
     text = edited(text, {"encoding": None})
     plan = Plan.from_toml(text)
     task = None if plan.task.infer else plan.task.kind

@@ -184,7 +184,6 @@ def _without_plan(spec: str, *, is_invited: bool) -> Finding:
     """Check that a table can be read; its label is the plan's to name. Raises UserError."""
     from peer.data.dataset.classes import ClassPlan
     from peer.data.sources.registry import parse_spec
-    from peer.tables.files.reading import named_files, read_table
 
     request = parse_spec(spec, ClassPlan())[1]
     unchecked = "not checked yet: label, columns and classes, since the plan is not known"
@@ -193,6 +192,8 @@ def _without_plan(spec: str, *, is_invited: bool) -> Finding:
         hint = "the node shows the plan once it accepts the ticket, unless its release is older"
     if not request.text.startswith(("table:", "csv:")) or request.options:
         return Finding("data", Level.WARNING, unchecked, hint)
+    from peer.tables.files.reading import named_files, read_table
+
     tables = [read_table(path) for path in named_files(request.parts)]
     size = f"{sum(len(own.places) for own in tables):,} rows of {len(tables[0].columns)} columns"
     return Finding("data", Level.WARNING, f"{size}; {unchecked}", hint)

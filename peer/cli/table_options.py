@@ -149,9 +149,12 @@ def table_spec(
     from peer.base.names import name_key
     from peer.data.dataset.dialect import FORMS
     from peer.data.sources.spec import SPLITTING, encoded, named_by
-    from peer.tables.files.rules import rules_of, with_rules
 
-    written = vars(with_rules(dialect, rules_of(dialect))).items()
+    if any(getattr(dialect, key) for key in FORMS):
+        from peer.tables.files.rules import rules_of, with_rules
+
+        dialect = with_rules(dialect, rules_of(dialect))
+    written = vars(dialect).items()
     options = {key: own if key in FORMS else encoded(own) for key, own in written if own}
     for key in ("omit", "keep", "categorical"):
         if names := getattr(roles, key, ()):
@@ -175,7 +178,6 @@ def images_spec(folders: Sequence[Path]) -> str:
 def _as_flag(named: Option) -> str:
     """Return an option of a spec as a flag, and its rules as flags that a shell takes."""
     from peer.data.dataset.dialect import FORMS
-    from peer.tables.files.rules import NONE_STORED, parsed
 
     if named.value is None or named.command.startswith("--"):
         return named.command
@@ -183,6 +185,8 @@ def _as_flag(named: Option) -> str:
     follows = named.command.startswith("&")
     if named.name not in FORMS:
         return named.command if follows else f"--{named.name.replace('_', '-')} {written}"
+    from peer.tables.files.rules import NONE_STORED, parsed
+
     flags = []
     for text in written.split("|"):
         value = text

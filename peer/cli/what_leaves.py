@@ -8,14 +8,12 @@ from collections.abc import Iterator, Mapping
 
 from peer.base.names import printable, shown
 from peer.data.dataset.units import words_of
-from peer.data.loading.array_data import ArrayData
 from peer.data.loading.local_data import LocalData
 from peer.data.sources.spec import encoded
 from peer.network.wire.contents import contents_of
 from peer.plan import Plan
 from peer.plan.safety import GROUPS_REVEAL
 from peer.runtime.owner.floors import Floors
-from peer.tables.loading.table_data import TableData
 
 _PERSONAL = re.compile(r"name\b|\b(e ?mail|phone|address)\b|^(patient|doctor|nurse|customer)$")
 WIDTH = 100
@@ -37,26 +35,15 @@ def content_lines(plan: Plan) -> Iterator[str]:
 
 def name_lines(data: LocalData | None) -> Iterator[str]:
     """Yield the words of a site's data that would leave in readable form."""
-    if isinstance(data, ArrayData) and data.class_names and data.plan.class_names is None:
-        yield "These names leave in readable form:"
-        yield from _item(f"classes: {shown(data.class_names, MOST_NAMES)}")
-    if not isinstance(data, TableData) or not data.summaries:
+    found = None if data is None else data.disclosure.readable_names()
+    if found is None:
         return
-    plan = data.plan
-    if plan.has_noise or plan.encoding.columns or plan.start:
-        yield "No category or class name leaves this table: the plan has them all."
-        return
-    summary = data.summaries[0]
-    when = " after a change of the plan" * data.reading.request.resumed
-    yield f"These names leave in readable form when the members agree on their columns{when}:"
-    lists = {"columns": tuple(column.name for column in summary.columns)}
-    lists[f"classes of {shown(data.roles.labels)}"] = summary.classes
-    for column in summary.columns:
-        lists[f"categories of {printable(column.name)}"] = tuple(sorted(column.categories))
-    for title, names in lists.items():
+    yield found.heading
+    for title, names in found.lists.items():
         if names:
             yield from _item(f"{title}: {shown(names, MOST_NAMES)}")
-    yield "To keep a column out, add #omit=COLUMN to --data."
+    if found.advice:
+        yield found.advice
 
 
 def personal_notes(data: LocalData | None) -> Iterator[str]:

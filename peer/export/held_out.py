@@ -14,14 +14,12 @@ import numpy as np
 from peer.base.files.user_files import user_path
 from peer.base.logs import warn_once
 from peer.data.dataset.card import ModelCard
-from peer.data.dataset.classes import ClassPlan
 from peer.data.dataset.dataset import Array, Dataset
 from peer.data.dataset.dialect import DIALECT, FORMS
 from peer.data.dataset.labels import Classes
 from peer.data.dataset.splits import hashes, keep_sides
 from peer.data.encoding.column import Column
 from peer.data.loading.loading import read_data
-from peer.data.sources.registry import parse_spec
 from peer.errors import UserError
 from peer.export.model import LearnedModel, load_model
 from peer.learning.training.tasks import task_of
@@ -35,8 +33,9 @@ from peer.tables.export.estimator import class_labels
 from peer.tables.files.rules import rules_of
 from peer.tables.files.table import Table
 from peer.tables.loading.table_data import TableData
+from peer.tables.sources.forms import tables_again
 from peer.tables.sources.sites import Site
-from peer.tables.sources.tables import Tables, categorical, joined, read_tables
+from peer.tables.sources.tables import categorical, joined
 from peer.wording import flag
 
 
@@ -175,10 +174,7 @@ def _raw_columns(local: TableData, site: Site, card: ModelCard) -> dict[str, Arr
             options={k: v for k, v in request.options.items() if k in DIALECT and k not in FORMS},
             labelled=False,
         )  # fmt: skip
-        read = parse_spec(local.reading.spec, ClassPlan())[0]
-        found = read_tables(request, quiet=True) if read is read_tables else read(request)
-        assert isinstance(found, Tables)
-        table = joined(found.tables)
+        table = joined(tables_again(local.reading.spec, request).tables)
         rows = np.searchsorted(_lines(table), _lines(site.table)[rows])
     ordered = names if card.base else table_columns(card)
     return {name: _cells(table.find(name), rows) for name in ordered} or None

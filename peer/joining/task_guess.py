@@ -50,27 +50,24 @@ def guess_task(data: Sources | str | None, plan: Plan) -> Guess:
 
     Raises UserError for a table that cannot be read.
     """
+    from peer.data.loading.kinds import read_raw
     from peer.data.sources.functions import read_import
     from peer.data.sources.objects import read_object
     from peer.data.sources.registry import reader_of
-    from peer.tables.sources.labels import task_of_labels
-    from peer.tables.sources.tables import Tables, column_of, read_tables
+    from peer.data.sources.tabular import table_files
 
     sources = as_sources(data)
-    read, request = reader_of(sources) if sources.texts.data else (None, None)
-    if read is None or request is None or read not in (read_tables, read_import, read_object):
+    if not sources.texts.data:
+        return Guess()
+    read, request = reader_of(sources)
+    if read not in (table_files, read_import, read_object):  # the others have no label column
         return Guess()
     request = replace(request, roles=plan.table, targets="number", pretrained=True)
-    found = read_tables(request, quiet=True) if read is read_tables else read(request)
-    if not isinstance(found, Tables):
+    hints = read_raw(read, request, quiet=True).label_hints()
+    if hints is None:
         return Guess()
-    labels = [column_of(table, found.roles.labels[0]) for table in found.tables]
-    is_quantity = task_of_labels(labels)[0] == "regression"
-    return Guess(
-        is_quantity=is_quantity,
-        has_names=not is_quantity and any(own.kind == "text" or own.padded for own in labels),
-        rows=1 if plan.by_sums else sum(map(len, found.tables)),  # then every device counts once
-    )
+    rows = 1 if plan.by_sums else hints.rows  # then every device counts once
+    return Guess(is_quantity=hints.is_quantity, has_names=hints.has_names, rows=rows)
 
 
 def decided_task(guesses: Collection[Guess]) -> str:

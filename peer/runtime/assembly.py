@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from peer.base.parts import offer
 
 if TYPE_CHECKING:
+    from peer.data.loading.kinds import TableReader
     from peer.learning.blend.estimator import StoredEstimators
     from peer.learning.blend.progress import CommonModels
     from peer.learning.blend.weighing.site_candidates import SiteCandidates
@@ -19,6 +20,12 @@ if TYPE_CHECKING:
     from peer.runtime.start.preparation import MakeAgreement
 
 # A kind of data: it is read, summarised and encoded.
+
+
+def _tables() -> TableReader:
+    from peer.tables.loading.kind import RawTables
+
+    return RawTables
 
 
 # Its inputs to predict, and what a model offers for them.
@@ -77,6 +84,7 @@ def offer_parts() -> None:
     offer(
         {
             # A kind of data.
+            "tables": _tables,
             # Its inputs to predict.
             # Candidates of the blend.
             "candidates with estimators": _candidates_with_estimators,

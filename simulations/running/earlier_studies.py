@@ -14,10 +14,9 @@ from pathlib import Path
 from peer.base.files.formats import RUN
 from peer.base.logs import warn_once
 from peer.data.loading.loading import read_data
-from peer.data.sources.spec import encoded, split_spec
+from peer.data.sources.spec import split_spec
 from peer.learning.build import load_data
 from peer.storage.run_directory import SUMMARY, read_json, read_plan
-from peer.tables.loading.table_data import TableData
 
 
 def with_earlier_inputs(
@@ -82,10 +81,4 @@ def _options_of_version_2(spec: str, run: Path) -> list[str]:
     data = read_data(spec, plan, dealt=True)
     is_drawn = len(data.dataset(quiet=True).test_y) > plan.partition.test_per_peer
     options = ["version=2"] if is_drawn else []
-    if not isinstance(data, TableData):
-        return options
-    if identifiers := sorted(data.sites[0].identifiers):
-        options.append(f"keep={'|'.join(map(encoded, identifiers))}")
-    if data.standardise is None and (identifiers or data.summaries[0].far):
-        options.append("standardise=no")
-    return options
+    return options + data.options_of_version_2()

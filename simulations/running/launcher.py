@@ -279,7 +279,7 @@ class FederationProcesses:
         plan_file = directory / PLAN
         plan_file.write_text(plan.to_toml(), encoding="utf-8")
         # Other modules measure or emulate a device, and start as on one.
-        self.forks = forks or ForkServer("peer", preloaded(plan), directory)
+        self.forks = forks or ForkServer("peer", preloaded(plan, data), directory)
         self.bootstrap = self._worker(
             "bootstrap",
             ["bootstrap", "--plan", str(plan_file), "--listen", self.address, *bootstrap_flags],
@@ -493,18 +493,20 @@ def _variables() -> dict[str, str]:
     return children.environment() | children.ONE_THREAD | {"PYTHONUNBUFFERED": "1"}
 
 
-def started_forks(plan: Plan, directory: Path) -> ForkServer:
+def started_forks(plan: Plan, directory: Path, data: str | None) -> ForkServer:
     """Return the fork server of a federation, which imports while the caller goes on. Close it."""
-    forks = ForkServer("peer", preloaded(plan), directory)
+    forks = ForkServer("peer", preloaded(plan, data), directory)
     forks.start(_variables())
     return forks
 
 
-def preloaded(plan: Plan) -> list[str]:
-    """Return the modules that every peer of a plan imports, sooner or later."""
+def preloaded(plan: Plan, data: str | None = None) -> list[str]:
+    """Return the modules that every peer of a plan with these `data` imports, sooner or later."""
     modules = ["peer.cli.main", "peer.cli.last_lines", "peer.runtime.runner", "peer.learning.build"]
     modules += ["peer.views.tracking.tracker", "numpy.ma", "numpy.random", "zmq.utils.garbage"]
-    modules += ["peer.tables.loading.mended_sides", "simulations.running.warm_peer"]
+    modules += ["peer.data.loading.loading", "simulations.running.warm_peer"]
+    if plan.table.label or "label=" in (data or "").partition("#")[2]:
+        modules += ["peer.tables.loading.kind"]
     if plan.traits.matcher:
         modules += [f"peer.matching.{plan.traits.matcher}"]
     if plan.model == FLOWER:

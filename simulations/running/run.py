@@ -191,7 +191,7 @@ def run_processes(
         if on_row is not None:
             on_row(row)
 
-    with closing(started_forks(plan, out / PROCESSES)) as forks:
+    with closing(started_forks(plan, out / PROCESSES, inputs.data)) as forks:
         inputs.check(plan, peers=peers)
         clear_run(out, overwrite=overwrite)
         federation = FederationProcesses(

@@ -248,3 +248,21 @@ def renumbered(
             raise UserError(f"{source}: labels must be whole numbers from 0 to {len(own) - 1}")
     train, test = ((x, numbers[y]) for x, y in parts)
     return train, test, (*plan.names, *missing)
+
+
+def task_of_numbers(name: str, values: Array, code: str = "") -> tuple[str, str]:
+    """Return classification or regression for the values [m] of a label, and the reason in words.
+
+    [choice] Numbers are a quantity if some are fractions, or if there are over `MANY_CLASSES`
+    different ones, or if most occur once. If one was written with a leading zero, as `code`, they
+    are codes if they repeat.
+    """
+    values = values[~np.isnan(values)]
+    different = np.unique(values)
+    if code and 5 * len(different) <= len(values):
+        return "classification", f"{name} holds codes such as {code}"
+    if len(different) > 2 and (different % 1).any():
+        return "regression", f"{name} holds fractions"
+    many = are_too_many(len(different), len(values))
+    kind = "regression" if many else "classification"
+    return kind, f"{name} holds {len(different):,} different numbers"

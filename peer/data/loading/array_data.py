@@ -21,7 +21,14 @@ from peer.data.encoding.summary import ColumnSummary, Summary
 from peer.data.loading.array_classes import ArrayClasses
 from peer.data.loading.by_row.classes import check_classes
 from peer.data.loading.by_row.split import held_by_row, sample_units
-from peer.data.loading.local_data import LocalData, scaled_target, standardised, statistics_of
+from peer.data.loading.disclosure import Disclosure
+from peer.data.loading.local_data import (
+    LocalData,
+    UnknownClasses,
+    scaled_target,
+    standardised,
+    statistics_of,
+)
 from peer.data.loading.reading import Reading
 from peer.data.loading.splitting import drawn, may_overlap, warn_of_copies
 from peer.data.sources.spec import fraction, shard
@@ -65,13 +72,12 @@ class ArrayData(LocalData):
             )
         if self.standardise and (samples.base or samples.fields):
             raise UserError(f"{name}: these inputs cannot be scaled", "leave out standardise=")
-        self.counts_classes = False
-        """Whether the labels decide on the number of classes, although the plan has noise."""
+        self._counts_classes = False
         if reading.is_private and self.targets == "classes" and not request.resumed:
-            self.counts_classes = not check_classes(samples, reading)
+            self._counts_classes = not check_classes(samples, reading)
         share = fraction(request.options.get("test"))
         data = _parted(samples, reading, share)
-        self.rows = len(data.train_y) + len(data.test_y)
+        self._rows = len(data.train_y) + len(data.test_y)
         if self.plan.epsilon:  # a unit's samples share one weight, and copies are no subject
             data = replace(data, train_unit=None, test_unit=None)
         if (part := shard(request.options.get("shard"))) is not None:
@@ -82,14 +88,30 @@ class ArrayData(LocalData):
         elif not reading.dealt and data.base is None:  # its pixels identify an image
             data = replace(data, train_x=_spooled(data.train_x), test_x=_spooled(data.test_x))
         self._data = data
-        self.class_names = data.class_names
-        self.classes: ArrayClasses | None = None
-        """None unless these are a device's own samples, each of one class."""
         if self.targets == "classes" and request.takes_classes and not samples.text:
             self.classes = ArrayClasses(samples, data.classes, reading)
 
+    @property
+    def size(self) -> tuple[int, dict[str, int]]:
+        """See `LocalData`."""
+        return self._rows, {}
+
+    @property
+    def disclosure(self) -> Disclosure:
+        """See `LocalData`. Names that the plan lists tell nothing of a site."""
+        names = self._data.class_names if self.plan.class_names is None else None
+        return Disclosure(names or (), counts_classes=self._counts_classes)
+
+    def unknown_classes(self, dataset: Dataset) -> UnknownClasses | None:
+        """See `LocalData`."""
+        if self.classes is None or not (counts := self.classes.unknown(dataset)):
+            return None
+        needed = self.classes.needed(dataset)
+        needs_outputs = self.classes.room_for(needed) < needed
+        return UnknownClasses(counts, needs_outputs, self.classes.remedy(dataset))
+
     def has_inputs_of(self, schema: Schema) -> bool:
-        """Tell whether the inputs have the shape and the scale of a schema."""
+        """See `LocalData`."""
         return (self._data.shape, self._data.scale) == (schema.shape, schema.scale)
 
     @cached_property

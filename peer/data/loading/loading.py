@@ -22,37 +22,25 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from peer import wording
-from peer.base.logs import warn_once
 from peer.base.sources import Sources
-from peer.data.dataset.card import ModelCard, Reads
+from peer.data.dataset.card import ModelCard
 from peer.data.dataset.classes import ClassPlan
 from peer.data.dataset.dataset import Dataset, Samples
-from peer.data.dataset.lazy_rows import unread
-from peer.data.loading.array_data import ArrayData, check_image_size
 from peer.data.loading.by_row.split import check_draw
+from peer.data.loading.kinds import read_raw
 from peer.data.loading.local_data import LocalData
 from peer.data.loading.reading import Reading, takes_changes
-from peer.data.pretrained.base import Base, uses_base
-from peer.data.pretrained.items import ArrayImages
+from peer.data.pretrained.base import uses_base
 from peer.data.sources.arrays import npz_parts, read_npz
 from peer.data.sources.functions import for_own_module
 from peer.data.sources.registry import parse_spec
 from peer.data.sources.spec import Request, flag, fraction, shard
 from peer.data.sources.version_1 import former_reader
-from peer.errors import UserError
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM, LANGUAGE_MODEL
-from peer.plan.tables.data import Encoding, TablePlan, Targets
-from peer.tables.loading.item_data import ItemData
-from peer.tables.loading.table_data import TableData
-from peer.tables.sources.tables import Tables
+from peer.plan.tables.data import Encoding, Targets
 
 __all__ = ["LocalData", "data_key", "load_dataset", "read_data"]
-
-
-class UnusableBaseError(UserError):
-    """The data could be read, but the pretrained model that takes them cannot be used."""
 
 
 def read_data(
@@ -111,18 +99,10 @@ def read_data(
             has_own_task=plan.task.kind == CUSTOM,
         )
         read = _read_npz_for_module if read is read_npz else read
-    found, reading = read(request), Reading(spec, request, plan, dealt, index, card)
-    check_draw(reading, found.roles if isinstance(found, Tables) else TablePlan())
-    if request.pretrained:
-        return _for_base(found, reading, model, device)
-    if not isinstance(found, Samples):
-        return TableData(found, reading)
-    if (x := unread(found.train[0])) and x.ndim == 4:
-        check_image_size(request.text, x.shape[1:], len(x), plan)
-    if card is not None or not is_new:  # a new peer does not know its federation's rules yet
-        for advice in found.advice:
-            warn_once(advice)
-    return ArrayData(found, reading)
+    raw = read_raw(read, request)
+    reading = Reading(spec, request, plan, dealt, index, card, is_new)
+    check_draw(reading, raw.roles)
+    return raw.local(reading)
 
 
 def _for_growing_data(
@@ -145,38 +125,6 @@ def has_own_module(plan: Plan, sources: Sources) -> bool:
 
 def _read_npz_for_module(request: Request) -> Samples:
     return for_own_module({"": npz_parts(request.argument)}, request)
-
-
-def _for_base(
-    found: Samples | Tables, reading: Reading, model: str | None, device: str
-) -> LocalData:
-    """Return the texts or images that were read as the inputs of a pretrained model."""
-
-    def base_for(reads: Reads) -> Base:
-        stored = reading.card.base if reading.card else None
-        former = "version" in reading.request.options
-        try:
-            return Base.of_plan(reading.plan, model, reads, device, stored=stored, former=former)
-        except UserError as error:
-            raise UnusableBaseError(
-                error.message, error.hint, option=error.option, value=error.value
-            ) from None
-
-    name = reading.request.text
-    if not isinstance(found, Samples):
-        return ItemData(found, reading, base_for("images" if found.images else "text"))
-    if not reading.request.labelled:
-        raise UserError(
-            f"{name}: a language model takes text, not arrays",
-            "give " + wording.flag("data", "text:FILE"),
-        )
-    parts = [(ArrayImages(x, found.scale, name), y) for x, y in filter(None, found[:2])]
-    if (first := unread(found.train[0])) and first.source.draws:
-        warn_once(f"{name}: a pretrained model sees one fixed draw of each sample's random changes")
-    base = base_for("images")
-    train, *test = ((base.inputs(images), y) for images, y in parts)
-    found = found._replace(train=train, test=test[0] if test else None)
-    return ArrayData(found._replace(scale=1.0, colour=None, base=base.card), reading)
 
 
 def data_key(sources: Sources, plan: Plan, targets: Targets) -> tuple[object, ...]:

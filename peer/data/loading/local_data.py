@@ -3,31 +3,52 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from collections.abc import Mapping
 from dataclasses import replace
+from typing import NamedTuple
 
 import numpy as np
 
 from peer import wording
 from peer.data.dataset.calling import Calling
 from peer.data.dataset.dataset import Array, Dataset
-from peer.data.dataset.schema import Statistics
+from peer.data.dataset.schema import Schema, Statistics
+from peer.data.dataset.splits import Sides
 from peer.data.encoding.scales import encoding_of
 from peer.data.encoding.summary import LEAST_ROWS, Summary, merge
 from peer.data.loading.advice import advise
+from peer.data.loading.array_classes import ArrayClasses
+from peer.data.loading.disclosure import Disclosure
 from peer.data.loading.reading import Reading
 from peer.data.sources.spec import flag
 from peer.errors import UserError
-from peer.plan.tables.data import Encoding, Targets
+from peer.plan.tables.data import Encoding, TablePlan, Targets
 
 _IN_THE_PLAN = "give the plan an [encoding]: peer inspect --toml makes one of a public table"
 
 
+class UnknownClasses(NamedTuple):
+    """The `counts` of the samples in each class that a model lacks, whether a module that is built
+    anew still `needs_outputs` for them, and the `remedy` in words, if one is known."""
+
+    counts: Mapping[str, int]
+    needs_outputs: bool
+    remedy: str = ""
+
+
 class LocalData(ABC):
     """Data before their encoding: that of the stored model, else the plan's, else the one that the
-    peers agree on. Under privacy nothing is summarised."""
+    peers agree on. Under privacy nothing is summarised.
+
+    Each kind of data has a subclass; see `peer.data.loading.kinds`.
+    """
 
     advice: tuple[str, ...] = ()
     """See `Samples`."""
+    roles: TablePlan = TablePlan()
+    """See `RawData`."""
+    classes: ArrayClasses | None = None
+    """Set for a device's own samples, each of one class: their classes need no encoding."""
 
     def __init__(self, reading: Reading) -> None:
         """Raises UserError for a scale that the plan's privacy forbids."""
@@ -47,6 +68,32 @@ class LocalData(ABC):
     @abstractmethod
     def summaries(self) -> list[Summary]:
         """The summary of each site; none of data that need no encoding."""
+
+    @property
+    @abstractmethod
+    def size(self) -> tuple[int, dict[str, int]]:
+        """The number of a device's rows, and by the name of a label how many of them have it."""
+
+    @property
+    @abstractmethod
+    def disclosure(self) -> Disclosure:
+        """What leaves the device of these data."""
+
+    @abstractmethod
+    def unknown_classes(self, dataset: Dataset) -> UnknownClasses | None:
+        """Return the classes that the model of a `dataset` of these data lacks, if any."""
+
+    def has_inputs_of(self, schema: Schema) -> bool:  # noqa: ARG002
+        """Tell whether the inputs have the shape and the scale of a schema before any encoding."""
+        return False
+
+    def known_sides(self, stored: Sides | None) -> Sides | None:
+        """Return the `stored` sides of a peer's rows, with the hashes that these have today."""
+        return stored
+
+    def options_of_version_2(self) -> list[str]:
+        """Return the options of a spec by which these data get the inputs of release 5db6c07."""
+        return []
 
     @abstractmethod
     def _encoded(self, encoding: Encoding) -> Dataset:

@@ -26,6 +26,8 @@ class Reading:
     dealt: bool = False
     index: int | None = None
     card: ModelCard | None = None
+    is_new: bool = False
+    """Whether that peer has learned nothing yet, so its card is that of a model to start from."""
 
     @property
     def is_private(self) -> bool:

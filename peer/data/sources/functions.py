@@ -12,15 +12,14 @@ from peer.base.user_code import import_data_function, user_code_errors
 from peer.data.dataset.classes import renumbered
 from peer.data.dataset.dataset import Array, Dataset, Samples, is_text
 from peer.data.dataset.dialect import DIALECT
-from peer.data.sources.arrays import as_array, from_arrays, from_one_hot
+from peer.data.sources.arrays import as_array, from_arrays
 from peer.data.sources.growth import note_glance
 from peer.data.sources.spec import ROLES, Request
-from peer.data.sources.tabular import is_frame
+from peer.data.sources.tabular import Tabular, is_frame
 from peer.errors import UserError
-from peer.tables.sources.tables import Tables, read_frames
 
 
-def read_import(request: Request) -> Samples | Tables:
+def read_import(request: Request) -> Samples | Tabular:
     """Read what a person's function returns: a Dataset, arrays or data frames. Raises UserError."""
     path = request.argument
     function = import_data_function(path)
@@ -44,7 +43,7 @@ def called(function: Callable[[], Any], request: Request, failure: str) -> Any:
     return result
 
 
-def from_result(result: Any, request: Request) -> Samples | Tables:
+def from_result(result: Any, request: Request) -> Samples | Tabular:
     """Return the data in what the request's function has returned. Raises UserError."""
     path = request.argument
     given = result if isinstance(result, tuple | list) and len(result) == 2 else [result]
@@ -55,9 +54,9 @@ def from_result(result: Any, request: Request) -> Samples | Tables:
 
         return read_torch(given, request)
     if is_frame(result) and not isinstance(result, dict):
-        return read_frames(request, [result])
+        return Tabular("frame", result)
     if isinstance(result, tuple) and len(result) in (2, 4) and all(map(is_named, result[::2])):
-        return _from_frames(result, request)
+        return Tabular("labelled frame", result)
     if options := [key for key in request.options if key in (*ROLES, *DIALECT)]:
         raise UserError(f"data: {path} returns no data frame, and takes no option {options[0]!r}")
     if isinstance(result, Dataset):
@@ -111,15 +110,6 @@ def is_named(x: Any) -> bool:
     numbered = all(isinstance(name, int) for name in x.columns)
     plain = all(kind.startswith(("int", "float")) for kind in kinds)
     return kinds != {"uint8"} and not (numbered and plain and np.isfinite(np.asarray(x)).all())
-
-
-def _from_frames(parts: tuple[Any, ...], request: Request) -> Tables:
-    """Return the table of (frame, y) or (training frame, y, test frame, y)."""
-    with user_code_errors(f"data: {request.argument}: the labels are no array"):
-        labels = [as_array(y) for y in parts[1::2]]
-    if request.targets == "classes":
-        labels, _ = from_one_hot(labels)
-    return read_frames(request, parts[::2], [y * 1 if y.dtype == bool else y for y in labels])
 
 
 def as_arrays(parts: Sequence[Any], path: str) -> tuple[Array, ...]:

@@ -28,11 +28,9 @@ from peer.data.dataset.dataset import Samples, SampleSites
 from peer.data.dataset.lazy_rows import Array, Indices, RowSource, lazy, turned
 from peer.data.dataset.schema import Schema
 from peer.data.encoding.cells import canonical
-from peer.data.encoding.column import Column
 from peer.data.sources.spec import Request
+from peer.data.sources.tabular import Tabular
 from peer.errors import UserError
-from peer.tables.files.table import Table
-from peer.tables.sources.tables import Tables, own_roles
 from peer.wording import option
 
 log = logging.getLogger(__name__)
@@ -185,9 +183,11 @@ def _samples(sites: Sequence[_Listing], request: Request) -> Samples:
     )
 
 
-def list_images(request: Request) -> Tables:
-    """Return a table of each folder of the spec, laid out as in `read_images`: the paths of its
-    images, and their classes. Raises UserError."""
+def list_images(request: Request) -> Tabular:
+    """List the images in each folder of the spec, which is laid out as in `read_images`.
+
+    Raises UserError.
+    """
     if own := [key for key in ("size", "colour") if key in request.options]:
         raise UserError(
             f"a pretrained model prepares images itself, so {own[0]}= has no effect",
@@ -195,22 +195,15 @@ def list_images(request: Request) -> Tables:
         )
     if not request.labelled:
         raise UserError(f"{request.text}: a language model takes text, not images")
-    tables, tested = [], {}
+    listed = []
+    tested = {}
     for folder in [request.argument] if Path(request.argument).is_dir() else request.parts:
         train, *others = _files(Path(folder))[1]
         test = others[0] if others else []
         tested[bool(test)] = folder
-        cells = {
-            "file": [*map(str, (*train, *test))],
-            "class": [path.parent.name for path in (*train, *test)],
-            "side": ["train"] * len(train) + ["test"] * len(test),
-        }
-        columns = tuple(_column(name, own) for name, own in cells.items())
-        tables.append(Table(folder, (*cells,), columns, 1 + np.arange(len(cells["file"])), "image"))
+        listed.append((folder, train, test))
     _check_all_tested(tested)
-    side = "side" if True in tested else None
-    roles = own_roles(request, text=("file",), label="class", split_column=side, omit=("side",))
-    return Tables(tuple(tables), roles, images=True)
+    return Tabular("images", listed)
 
 
 def picture_keys(paths: list[str]) -> npt.NDArray[np.uint64]:
@@ -228,11 +221,6 @@ def picture_keys(paths: list[str]) -> npt.NDArray[np.uint64]:
 
     keys = mapped(key, [*map(Path, paths)], "comparing images")
     return np.frombuffer(b"".join(keys), dtype="<u8").astype(np.uint64)
-
-
-def _column(name: str, cells: list[str]) -> Column:
-    places = {cell: place for place, cell in enumerate(dict.fromkeys(cells))}
-    return Column(name, "text", np.array([places[cell] for cell in cells], np.int32), (*places,))
 
 
 def _files(folder: Path) -> tuple[list[str], list[list[Path]]]:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
-from dataclasses import replace
 from enum import Enum
 from typing import Any
 
@@ -26,10 +25,8 @@ from peer.data.sources.functions import (
 )
 from peer.data.sources.growth import note_glance
 from peer.data.sources.spec import Request
-from peer.data.sources.tabular import is_frame
+from peer.data.sources.tabular import Tabular, is_frame
 from peer.errors import UserError
-from peer.plan.catalog import CUSTOM
-from peer.tables.sources.tables import Tables, read_site_frames
 
 IMAGE_OPTIONS = ("size", "colour")
 _FORMS = (
@@ -95,9 +92,8 @@ def _parts(site: Any) -> tuple[Any, ...]:
     return tuple(site) if isinstance(site, tuple | list) else (site,)
 
 
-def read_object(request: Request, *, quiet: bool = False) -> Samples | Tables:
-    """Read the object among the request's sources. Unless `quiet`, warns of what was skipped in
-    its frames. Raises UserError."""
+def read_object(request: Request) -> Samples | Tabular:
+    """Read the object among the request's sources. Raises UserError."""
     data = request.sources.data
     if not is_object(data):
         check_importable(HELD, "data")
@@ -118,20 +114,15 @@ def read_object(request: Request, *, quiet: bool = False) -> Samples | Tables:
     for key in IMAGE_OPTIONS:
         if key in request.options:
             raise UserError(f"{key} is for folders of images", "leave it out")
-    if form is Form.FRAMES:
-        found = read_site_frames(request, parts, quiet=quiet)
-    elif form is Form.FRAMES_AND_LABELS:
-        found = _labelled_frames(parts, request)
-    elif sites is None:
+    if form in (Form.FRAMES, Form.FRAMES_AND_LABELS):
+        return Tabular("sites" if form is Form.FRAMES else "labelled sites", parts)
+    if sites is None:
         return from_result(_parts(data) if form is Form.ARRAYS else data, request)
-    elif form is Form.LOADERS:
+    if form is Form.LOADERS:
         from peer.data.sources.torch_data.reader import read_torch_sites
 
         return (for_own_module if request.as_written else read_torch_sites)(parts, request)
-    else:
-        return _arrays(parts, request)
-    # A frame gives the result of its file. Only a user's model may count on the order of columns.
-    return found._replace(frames=request.model == CUSTOM)
+    return _arrays(parts, request)
 
 
 def common_form(data: Any) -> Form:
@@ -150,16 +141,6 @@ def common_form(data: Any) -> Form:
             "give all sites the same kind of data, and test data to all or to none",
         )
     return next(iter(forms))[0]
-
-
-def _labelled_frames(sites: Mapping[str, tuple[Any, ...]], request: Request) -> Tables:
-    tables = []
-    for name, parts in sites.items():
-        found = from_result(parts, replace(request, text=name))
-        assert isinstance(found, Tables)
-        tables.append(replace(found.tables[0], source=name))
-        roles = found.roles
-    return Tables(tuple(tables), roles, named=True)
 
 
 def _arrays(sites: Mapping[str, tuple[Any, ...]], request: Request) -> Samples:

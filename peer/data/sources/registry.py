@@ -23,11 +23,11 @@ from peer.data.sources.spec import (
     split_list,
     split_spec,
 )
+from peer.data.sources.tabular import Tabular, table_files
 from peer.errors import UserError
 from peer.plan.catalog import DATA_SETS, DataSet
-from peer.tables.sources import tables
 
-Reader = Callable[[Request], Samples | tables.Tables]
+Reader = Callable[[Request], Samples | Tabular]
 
 
 @dataclass(frozen=True)
@@ -38,10 +38,10 @@ class Source:
     options: tuple[str, ...] = ()
 
 
-_TABLE = Source(tables.read_tables, (*ROLES, *DIALECT, "standardise"))
+_TABLE = Source(table_files, (*ROLES, *DIALECT, "standardise"))
 
 
-def _read_images(request: Request) -> Samples | tables.Tables:
+def _read_images(request: Request) -> Samples | Tabular:
     from peer.data.sources import images  # Pillow, only where it is needed
 
     return images.list_images(request) if request.pretrained else images.read_images(request)

@@ -25,10 +25,8 @@ from peer.data.dataset.classes import MAX_CLASSES
 from peer.data.dataset.dataset import Array, Samples
 from peer.data.dataset.schema import Schema
 from peer.data.sources.spec import Request, whole_number
+from peer.data.sources.tabular import Tabular
 from peer.errors import UserError
-from peer.tables.files.reading import from_frame, read_prose
-from peer.tables.sources.tables import Tables, own_roles
-from peer.wording import option
 
 if TYPE_CHECKING:
     from _csv import Reader
@@ -201,12 +199,12 @@ def prompt(text: str, numbers: Mapping[str, int], length: int) -> npt.NDArray[np
     return np.pad(ids, (length - len(ids), 0))
 
 
-def read_text(request: Request) -> Samples | Tables:
+def read_text(request: Request) -> Samples | Tabular:
     """Read items of text, and cut them into windows and the word that follows. A pretrained model
     gets them whole."""
     path, most = Path(request.argument), MAX_CLASSES - 1
     if request.pretrained:
-        return _whole_items(path, request)
+        return Tabular("texts")
     if "words" in request.options and "vocabulary" in request.options:
         raise UserError("words= and vocabulary= exclude each other")
     items = read_items(path, whole_number(request.options, "topic", 1, most))
@@ -225,28 +223,6 @@ def _stored_vocabulary(request: Request, count: int) -> tuple[str, ...] | None:
     """Return the words of the stored model, since new text changes which are the most frequent."""
     schema = request.schema
     return schema.class_names if schema and schema.text and schema.classes <= count + 1 else None
-
-
-def _whole_items(path: Path, request: Request) -> Tables:
-    """Return a table of the items. Their topic is a language model's group, else the label."""
-    if own := [key for key in ("words", "window", "vocabulary") if key in request.options]:
-        raise UserError(f"a pretrained model has its own tokens, so {own[0]}= has no effect")
-    texts, topics = read_texts(
-        path, whole_number(request.options, "topic", 1, MAX_CLASSES), read_prose
-    )
-    if not texts:
-        raise UserError(f"{path} has no text")
-    if topics is None and request.labelled:
-        raise UserError(
-            f"{path} has no labels",
-            "give a table with "
-            + option("label", "COLUMN")
-            + ', or set task.kind = "language-model" in the plan',
-        )
-    columns = {"text": texts} | ({} if topics is None else {"topic": topics})
-    table = from_frame(columns, str(path), text=[*columns])
-    topic = {"label" if request.labelled else "group": topics and "topic"}
-    return Tables((table,), own_roles(request, text=("text",), **topic))
 
 
 def read_prompts(file: Path, schema: Schema) -> Array:

@@ -19,8 +19,8 @@ from peer.data.dataset.dataset import Array, Samples
 from peer.data.sources import arrays, functions
 from peer.data.sources.registry import Reader
 from peer.data.sources.spec import COMMON_OPTIONS, Request
+from peer.data.sources.tabular import Tabular, table_files
 from peer.errors import UserError
-from peer.tables.sources import tables
 from peer.wording import option
 
 _OPTIONS = (*COMMON_OPTIONS, "label", "group", "size", "words", "window", "vocabulary", "topic")
@@ -43,7 +43,7 @@ def former_reader(read: Reader, request: Request) -> Reader:
     if request.text.startswith("images:"):
         return _read_images
     former: dict[Reader, Reader] = {
-        tables.read_tables: _read_csv,
+        table_files: _read_csv,
         arrays.read_npz: _read_npz,
         functions.read_import: _read_import,
     }
@@ -121,7 +121,7 @@ def _read_npz(request: Request) -> Samples:
     return _from_arrays(arrays.npz_parts(request.argument))
 
 
-def _read_import(request: Request) -> Samples | tables.Tables:
+def _read_import(request: Request) -> Samples | Tabular:
     function = import_callable(request.argument, "data")
     with user_code_errors(f"data: {request.argument} failed"):
         result = function()

@@ -16,10 +16,10 @@ from typing import TYPE_CHECKING, Final
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.classes import MAX_CLASSES
 from peer.data.dataset.dataset import Dataset
+from peer.data.dataset.labels import Classes
 from peer.data.dataset.schema import Schema, difference
 from peer.data.dataset.splits import Sides, keep_sides
 from peer.data.encoding.summary import Summary
-from peer.data.sources.spec import split_spec
 from peer.data.sources.unreadable import UnreadableSampleError
 from peer.errors import StateError, UserError
 from peer.learning.learner import Learner, LocalState, local_state
@@ -27,6 +27,13 @@ from peer.learning.training.prior import PRIOR
 from peer.plan import Plan
 from peer.plan.catalog import DATA_SETS
 from peer.plan.tables.data import Encoding
+from peer.runtime.data.former_states import (
+    card_of_version_1,
+    has_former_split,
+    schema_of_version_1,
+    spec_of_state,
+    with_version,
+)
 from peer.runtime.module.new_code import carried_sides
 from peer.runtime.owner.last_data import absolute_spec, has_own_rows
 from peer.settings import PeerSettings
@@ -38,7 +45,6 @@ from peer.storage.state import CARD_COPY, MODEL_CARD, StateDirectory
 from peer.wording import flag
 
 if TYPE_CHECKING:
-    from peer.data.dataset.labels import Classes
     from peer.data.loading.array_classes import ArrayClasses
     from peer.data.loading.local_data import LocalData
     from peer.runtime.owner.guard import Guard
@@ -77,6 +83,12 @@ def check_schema(stored: Schema, schema: Schema, state: Path) -> None:
         raise StateError(
             f"the model in {state} has {parted.theirs}, the data now have {parted.ours}", AS_BEFORE
         )
+
+
+def _binds_data(card: ModelCard) -> bool:
+    """Tell whether a card has a say in how data are read."""
+    has_columns = card.encoding or card.schema.standardised or card.schema.features
+    return bool(has_columns or card.data_version or card.base or card.factory)
 
 
 class DataSource:
@@ -123,26 +135,15 @@ class DataSource:
         """
         from peer.learning.build import check_sources
         from peer.runtime.data.former_classes import within_head
-        from peer.tables.loading.mended_sides import mended_sides
 
         plan, settings = self._plan, self._settings
         check_sources(plan, settings.sources)
-        card = self._card_of_version_1() if checkpoint is None else self._stored_card(checkpoint)
-        card = card or self._start
+        card = self._stored_card(checkpoint) or self._start
         spec = settings.data or plan.data
-        bound = card and (
-            card.encoding or card.schema.standardised or card.schema.features or card.data_version
-            or card.base or card.factory
-        )  # fmt: skip
-        _, source, options = split_spec(spec)
-        is_former = checkpoint is not None and checkpoint.has_former_split
-        is_former = is_former and source not in DATA_SETS and "version" not in options
-        if spec == "own" or not (self.is_own or bound or is_former):
+        is_bound = has_former_split(spec, checkpoint) or (card is not None and _binds_data(card))
+        if spec == "own" or not (self.is_own or is_bound):
             return None  # `prepare` loads them, once for all peers of the process
-        if card is None and checkpoint is not None and checkpoint.is_version_1:
-            spec += "&version=1" if "#" in spec else "#version=1"
-        elif is_former:  # the card keeps this for later starts
-            spec += "&version=3" if "#" in spec else "#version=3"
+        spec = spec_of_state(spec, card, checkpoint)
         local = self._read(spec, index, card, is_new=checkpoint is None)
         self._splits_by_row = local.reading.is_private and local.reading.splits_by_row
         self.advice = local.advice
@@ -156,13 +157,9 @@ class DataSource:
         elif summary is None:
             with blaming_data():
                 self.dataset = local.dataset()
-            if card is not None and checkpoint is not None and checkpoint.is_version_1:
-                # That checkpoint has no schema of its own; its card only guesses the colour mode.
-                schema = self.dataset.schema
-                check_schema(replace(card.schema, colour=schema.colour), schema, self._state.path)
-            elif checkpoint is not None and checkpoint.schema is not None:
-                self._check_inputs(checkpoint.schema, self.dataset.schema)
-            self._sides = None if checkpoint is None else mended_sides(local, self._state.sides())
+            if checkpoint is not None:
+                self._check_inputs(card, checkpoint, self.dataset.schema)
+                self._sides = local.known_sides(self._state.sides())
         elif checkpoint is None:
             self._local = local
             summary = within_head(summary, local.reading, self._state.path)
@@ -177,9 +174,7 @@ class DataSource:
         return summary
 
     def _open_classes(self, local: LocalData) -> ArrayClasses | None:
-        from peer.data.loading.array_data import ArrayData
-
-        if not (isinstance(local, ArrayData) and has_own_rows(self._settings)):
+        if not has_own_rows(self._settings):
             return None
         return local.classes if local.classes and local.classes.summary() else None
 
@@ -194,8 +189,6 @@ class DataSource:
 
     def follow(self, theirs: Schema) -> None:
         """Bring the data to the schema of a federation that is under way, as far as they allow."""
-        from peer.data.dataset.labels import Classes
-
         is_complete = theirs.class_names is None or len(theirs.class_names) == theirs.classes
         is_of_samples = not (theirs.text or theirs.features)
         if self.classes and is_of_samples and is_complete and 2 <= theirs.classes <= MAX_CLASSES:
@@ -205,19 +198,14 @@ class DataSource:
     def _follow_former_rules(self, theirs: Schema) -> None:
         """Read as release 0.5.0 does, if only that gives a module the federation's inputs. It adds
         an axis to arrays of three, and scales all bytes."""
-        from peer.data.loading.array_data import ArrayData
-
-        def fits(local: LocalData) -> bool:
-            return isinstance(local, ArrayData) and local.has_inputs_of(theirs)
-
         assert self._local is not None
         reading = self._local.reading
-        if not reading.request.as_written or theirs.is_ragged or fits(self._local):
+        if not reading.request.as_written or theirs.is_ragged or self._local.has_inputs_of(theirs):
             return
-        spec = reading.spec + ("&version=4" if "#" in reading.spec else "#version=4")
+        spec = with_version(reading.spec, 4)
         with suppress(UnusableDataError):
             local = self._read(spec, reading.index or 0, None, is_new=True)
-            if fits(local) and (classes := self._open_classes(local)):
+            if local.has_inputs_of(theirs) and (classes := self._open_classes(local)):
                 log.info("the module gets inputs of shape %s, as at the other peers", theirs.shape)
                 self.advice = local.advice
                 self._local = local
@@ -244,8 +232,14 @@ class DataSource:
             self._check_size(local)
         return local
 
-    def _check_inputs(self, stored: Schema, schema: Schema) -> None:
-        """Raise OtherInputsError. Other classes are a matter of the module, and not of the data."""
+    def _check_inputs(self, card: ModelCard | None, checkpoint: Checkpoint, schema: Schema) -> None:
+        """Raise OtherInputsError, or StateError, unless the data's `schema` has the inputs of a
+        checkpoint. Other classes are a matter of the module, and not of the data."""
+        if (former := schema_of_version_1(card, checkpoint, schema.colour)) is not None:
+            check_schema(former, schema, self._state.path)
+            return
+        if (stored := checkpoint.schema) is None:
+            return
         inputs = replace(schema, classes=stored.classes, class_names=stored.class_names)
         try:
             check_schema(stored, inputs, self._state.path)
@@ -253,9 +247,10 @@ class DataSource:
             raise OtherInputsError(error.message, error.hint) from None
 
     def _check_size(self, local: LocalData) -> None:
-        from peer.runtime.owner.size import check_size, size_of
+        from peer.runtime.owner.size import check_size
 
-        size = size_of(local)
+        rows, labelled = local.size
+        size = Size(rows=rows, labelled=labelled)
         # A start without a model forgets the size, and its trial must foresee that.
         if not self._is_trial or holds_model(self._state.path):
             check_size(local.name, size, self._state.path, is_trial=self._is_trial)
@@ -345,13 +340,10 @@ class DataSource:
         """
         self._state.keep_sides(sides, is_binding=self._sides is not None or not self._splits_by_row)
 
-    def _card_of_version_1(self) -> ModelCard | None:
-        """Return a card that release f270cb2 left in round 1: others may have finished it."""
-        card = self._state.card()
-        return card if card is not None and card.data_version == 1 else None
-
-    def _stored_card(self, checkpoint: Checkpoint) -> ModelCard | None:
+    def _stored_card(self, checkpoint: Checkpoint | None) -> ModelCard | None:
         """Return the card of a checkpoint's model; None where its encoding is lost."""
+        if checkpoint is None:
+            return card_of_version_1(self._state)
         card, schema = self._state.card(), checkpoint.schema
         if card is not None or schema is None or schema.encoding is not None:
             return card

@@ -4,24 +4,19 @@ from __future__ import annotations
 
 import logging
 
-from peer.base.names import printable
 from peer.data.dataset.dataset import Dataset
 from peer.data.dataset.use import Use
-from peer.data.loading.array_data import ArrayData
 from peer.data.loading.by_row.classes import no_classes
 from peer.data.loading.local_data import LocalData
 from peer.data.sources.spec import omitted_by_owner
 from peer.errors import ConsentError, UserError
-from peer.plan.safety import MOST_TESTED, dependent_draw
-from peer.plan.tables.data import TablePlan
+from peer.plan.safety import dependent_draw
 from peer.runtime.owner.floors import Floors
 from peer.runtime.owner.last_data import has_own_rows, spare_of
-from peer.runtime.owner.use import use_by_model, use_of
 from peer.settings import PeerSettings
-from peer.storage.generations import model_directory
+from peer.storage.generations import model_directory, stored_plan
 from peer.storage.owner.consent import Consent
-from peer.tables.loading.table_data import TableData
-from peer.wording import option
+from peer.storage.state import stored_card
 
 log = logging.getLogger(__name__)
 
@@ -50,17 +45,16 @@ class Guard:
             return
         if not floors.keeps_rows(data.plan, self._state):
             _check_rows(data, floors)
-        if isinstance(data, TableData) or has_own_rows(self._settings):
+        if has_own_rows(self._settings):
             self._check_use(data, dataset)
 
     def _check_use(self, data: LocalData, dataset: Dataset | None) -> None:
         spare = spare_of(self._settings)
         stored = Consent.stored(self._state, spare)
         agreed = stored.agreed or self._agreed
-        if isinstance(data, TableData):
-            use = use_of(data, dataset)
-        else:  # other data have no columns to ask for
-            use = (agreed or Use()).model_copy(update={"finds_groups": data.plan.finds_groups})
+        # Data without columns leave all that is agreed about columns as it is.
+        of_columns = data.disclosure.use(dataset) or agreed or Use()
+        use = of_columns.model_copy(update={"finds_groups": data.plan.finds_groups})
         if agreed is None:
             # In a trial, a new floor has not been stored.
             is_floor_new = stored.is_floor_new or Floors.stored(self._state, spare) == Floors()
@@ -84,13 +78,15 @@ class Guard:
         raise ConsentError(f"this device's owner has not agreed to {asked}", hint)
 
     def _first_use(self, data: LocalData, use: Use, *, is_floor_new: bool) -> Use:
-        request = data.reading.request
-        if request.resumed:
-            first = use.added_to(use_by_model(self._state, request) or use)
-        else:
-            first = use_by_model(model_directory(self._state), request) or use
-        of_columns = first if isinstance(data, TableData) else Use()
-        return of_columns.model_copy(update={"finds_groups": first.finds_groups and is_floor_new})
+        """Return what counts as agreed where a floor is new, or was stored by release 0.4.0."""
+        is_resumed = data.reading.request.resumed
+        folder = self._state if is_resumed else model_directory(self._state)
+        plan = stored_plan(folder)
+        card = stored_card(folder)
+        first = use if plan is None or card is None else data.disclosure.use_by_model(plan, card)
+        if is_resumed:
+            first = use.added_to(first)
+        return first.model_copy(update={"finds_groups": first.finds_groups and is_floor_new})
 
 
 def _check_rows(data: LocalData, floors: Floors) -> None:
@@ -98,37 +94,18 @@ def _check_rows(data: LocalData, floors: Floors) -> None:
     `Floors.check` has found of the plan alone."""
     reading, plan = data.reading, data.plan
     request = reading.request
-    roles = data.roles if isinstance(data, TableData) else TablePlan()
     if reading.card is not None and reading.card.data_version and not request.resumed:
         raise UserError(
             "the model to start from reads data by older rules, so this device's floor refuses it",
             "ask the operator for a plan without start",
         )
     is_strict = floors.epsilon is not None and reading.is_private
-    if (
-        isinstance(data, TableData)
-        and data.picks_by_group
-        and (is_strict or "group" not in request.options)
-    ):
-        raise UserError(
-            f"the column {printable(roles.group or '')!r} of the sites picks some of these rows, "
-            "so this device's floor refuses it",
-            "give a table of this site's rows alone, or ask the operator to leave out table.group",
-        )
-    if isinstance(data, TableData) and plan.table.test_from and not plan.has_noise:
-        site = data.sites[0]
-        if len(site.test) > MOST_TESTED * (len(site.train) + len(site.test)):
-            raise UserError(
-                "test_from leaves under half of this site's rows in the sums, so this device's "
-                "floor refuses it",
-                "ask the operator for a later table.test_from, or give your own: "
-                + option("test_from", "DATE", written=""),
-            )
+    data.disclosure.check_floor(is_strict=is_strict)
     if not is_strict:
         return
-    if (error := dependent_draw(plan, roles)) is not None:
+    if (error := dependent_draw(plan, data.roles)) is not None:
         raise error
-    if isinstance(data, ArrayData) and data.counts_classes:
+    if data.disclosure.counts_classes:
         raise no_classes()
     if "shard" in request.options or not (reading.splits_by_row or request.resumed):
         raise UserError(
@@ -136,7 +113,7 @@ def _check_rows(data: LocalData, floors: Floors) -> None:
             "device's epsilon does not hold",
             "give a file of this site's rows, without that option",
         )
-    if plan.privacy.enabled and roles.subject:
+    if plan.privacy.enabled and data.roles.subject:
         raise UserError(
             "the plan protects one row by [privacy], not one subject, and this device names a "
             "subject",

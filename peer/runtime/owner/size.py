@@ -4,21 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from peer.base.names import name_key
-from peer.data.loading.array_data import ArrayData
-from peer.data.loading.local_data import LocalData
 from peer.storage.owner.known_table import KnownTable, ShrunkError, Size
-from peer.tables.loading.table_data import TableData
-
-
-def size_of(data: LocalData) -> Size:
-    """Return the size of a device's own data."""
-    if isinstance(data, TableData):
-        site = data.sites[0]
-        label = "|".join(map(name_key, data.roles.labels))
-        return Size(rows=len(site.table), labelled={label: len(site.train) + len(site.test)})
-    assert isinstance(data, ArrayData)
-    return Size(rows=data.rows)
 
 
 def check_size(name: str, size: Size, state: Path, *, is_trial: bool) -> None:

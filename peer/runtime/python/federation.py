@@ -72,17 +72,10 @@ def with_site_column(plan: Plan, settings: PeerSettings) -> Plan:
 
 
 def _site_names(sources: Sources, plan: Plan, column: str) -> list[str]:
-    """Return the sites in a column of a table; none if the data are no table."""
-    import numpy as np
-
+    """Return the sites that a column of the data names."""
+    from peer.data.loading.kinds import read_raw
     from peer.data.sources.registry import reader_of
-    from peer.tables.sources.sites import groups_of
-    from peer.tables.sources.tables import Tables, joined
 
     read, request = reader_of(sources)
-    found = read(replace(request, roles=plan.table, targets="numbers", pretrained=True))
-    if not isinstance(found, Tables):
-        return []
-    table = joined(found.tables)
-    partition = plan.partition.model_copy(update={"kind": "sites"})
-    return list(groups_of(table, column, np.arange(len(table)), partition))
+    raw = read_raw(read, replace(request, roles=plan.table, targets="numbers", pretrained=True))
+    return raw.site_names(column, plan.partition.model_copy(update={"kind": "sites"}))

@@ -10,31 +10,28 @@ from dataclasses import replace
 
 import numpy as np
 
-from peer.data.dataset.classes import ClassPlan
 from peer.data.dataset.dialect import FORMS
 from peer.data.dataset.splits import Sides, hashes, renamed
-from peer.data.loading.local_data import LocalData
-from peer.data.sources.registry import parse_spec
+from peer.data.loading.reading import Reading
 from peer.errors import UserError
 from peer.tables.encoding.inputs import cells_of, inputs_of
 from peer.tables.files.rules import rules_of
-from peer.tables.loading.table_data import TableData
-from peer.tables.sources.tables import Tables, joined, read_tables
+from peer.tables.files.table import Table
+from peer.tables.sources.forms import tables_again
+from peer.tables.sources.tables import joined
 
 
-def mended_sides(data: LocalData, stored: Sides | None) -> Sides | None:
-    """Return the `stored` sides of a peer's rows as they are hashed by today's rules."""
-    card, request = data.reading.card, data.reading.request
-    if stored is None or not isinstance(data, TableData) or card is None or card.dialect is None:
+def mended_sides(table: Table, reading: Reading, stored: Sides) -> Sides:
+    """Return the `stored` sides of a table's rows as they are hashed by today's rules."""
+    card, request = reading.card, reading.request
+    if card is None or card.dialect is None:
         return stored
-    table, encoding = data.sites[0].table, card.encoding
+    encoding = card.encoding
     if not (encoding and encoding.columns) or rules_of(table.dialect) == rules_of(card.dialect):
         return stored
-    read = parse_spec(data.reading.spec, ClassPlan())[0]
     request = replace(request, options={k: v for k, v in request.options.items() if k not in FORMS})
     try:
-        found = read_tables(request, quiet=True) if read is read_tables else read(request)
-        assert isinstance(found, Tables)
+        found = tables_again(reading.spec, request)
         before, now = (
             hashes(inputs_of(cells_of(own, np.arange(len(own)), encoding), encoding))
             for own in (joined(found.tables), table)

@@ -11,20 +11,20 @@ from functools import cached_property, partial
 import numpy as np
 
 from peer.base.logs import warn_once
-from peer.base.names import natural, printable, shown
+from peer.base.names import name_key, natural, printable, shown
 from peer.data.dataset.classes import class_numbers, one_class, without_spares
 from peer.data.dataset.dataset import Array, Dataset
 from peer.data.dataset.labels import Classes, is_comparison
 from peer.data.dataset.schema import plan_line
-from peer.data.dataset.splits import Keys
+from peer.data.dataset.splits import Keys, Sides
 from peer.data.encoding.column import Column, Rows
 from peer.data.encoding.layout import with_optional
 from peer.data.encoding.moments import moments_of
 from peer.data.encoding.summary import LEAST_ROWS, ColumnSummary, Summary
 from peer.data.loading.fixed_head import room_in_module, with_spare_classes
-from peer.data.loading.local_data import LocalData, scaled_target, statistics_of
+from peer.data.loading.local_data import LocalData, UnknownClasses, scaled_target, statistics_of
 from peer.data.loading.reading import Reading
-from peer.data.sources.spec import SPLITTING, named_by
+from peer.data.sources.spec import SPLITTING, encoded, named_by
 from peer.errors import UserError
 from peer.plan.catalog import CUSTOM
 from peer.plan.tables.data import Encoding
@@ -38,7 +38,9 @@ from peer.tables.encoding.inputs import as_they_are, cells_of, check_complete, i
 from peer.tables.encoding.summarising import summarise
 from peer.tables.encoding.tails import Tails
 from peer.tables.files.table import Table
+from peer.tables.loading.disclosure import TableDisclosure
 from peer.tables.loading.lacking import lacking_columns
+from peer.tables.loading.mended_sides import mended_sides
 from peer.tables.loading.own_inputs import with_own_encodings
 from peer.tables.loading.planned_labels import planned_classes, planned_labels
 from peer.tables.loading.rare_values import rare_value_notes
@@ -69,8 +71,7 @@ class TableData(LocalData):
         self.read, self.roles = read, read.roles
         self._groups: dict[str, Rows] = {}
         self._tails: dict[str, Tails] = {}
-        self.picks_by_group = False
-        """Whether the column of the sites leaves some of the rows out."""
+        self._picks_by_group = False
         partition = self.plan.partition
         self._apart = reading.dealt and partition.kind == "sites"
         if self._apart and self.roles.group is None:
@@ -98,6 +99,55 @@ class TableData(LocalData):
         if not read.images:
             check_tables(self.name, self.sites, self.roles)
 
+    @property
+    def size(self) -> tuple[int, dict[str, int]]:
+        """See `LocalData`."""
+        site = self.sites[0]
+        label = "|".join(map(name_key, self.roles.labels))
+        return len(site.table), {label: len(site.train) + len(site.test)}
+
+    @property
+    def item_columns(self) -> tuple[str, ...]:
+        """The columns whose texts a pretrained model reads."""
+        return ()
+
+    @property
+    def disclosure(self) -> TableDisclosure:
+        """See `LocalData`."""
+        site = self.sites[0]
+        return TableDisclosure(self, site, self.item_columns, picks_by_group=self._picks_by_group)
+
+    def unknown_classes(self, dataset: Dataset) -> UnknownClasses | None:
+        """See `LocalData`. These are classes that the first sites did not have."""
+        is_planned = self.plan.class_names is not None or self.plan.has_noise
+        if dataset.encoding is None or self.targets != "classes" or is_planned:
+            return None
+        site = self.sites[0]
+        names = site.labels.names
+        numbers = Classes(dataset.classes, dataset.class_names, self.roles.positive).numbers(names)
+        rows = np.bincount(site.labels.values[np.concatenate([site.train, site.test])])
+        counts = {names[at]: int(rows[at]) for at in np.flatnonzero(rows) if numbers[at] < 0}
+        if not counts:
+            return None
+        known = without_spares(dataset.class_names or class_numbers(dataset.classes))
+        needed = len(known) + len(counts)
+        needs_outputs = room_in_module(self.reading, dataset.shape, needed) < needed
+        remedy = "the module needs more outputs to bring it in" if needs_outputs else ""
+        return UnknownClasses(counts, needs_outputs, remedy)
+
+    def known_sides(self, stored: Sides | None) -> Sides | None:
+        """See `LocalData`."""
+        return None if stored is None else mended_sides(self.sites[0].table, self.reading, stored)
+
+    def options_of_version_2(self) -> list[str]:
+        """See `LocalData`. That release trained on identifiers, and on unscaled numbers."""
+        options = []
+        if identifiers := sorted(self.sites[0].identifiers):
+            options.append(f"keep={'|'.join(map(encoded, identifiers))}")
+        if self.standardise is None and (identifiers or self.summaries[0].far):
+            options.append("standardise=no")
+        return options
+
     def _sites(self, table: Table, name: str) -> Iterator[Site]:
         labels = self._row_labels(table)
         rows = np.flatnonzero(labels.present)
@@ -109,7 +159,7 @@ class TableData(LocalData):
         unit = np.zeros(len(table), dtype=np.int64)  # one for all sites: they may be a thousand
         parts = self._parts(table, name, rows)
         taken = sum(len(part) for groups in parts.values() for part in groups.values())
-        self.picks_by_group |= taken < len(rows)
+        self._picks_by_group |= taken < len(rows)
         for own, groups in parts.items():
             whole = Site(
                 own, of_site(table, own), labels, features, identifiers, rows[:0], rows[:0], unit

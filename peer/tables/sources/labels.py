@@ -11,7 +11,13 @@ import numpy as np
 
 from peer.base.logs import warn_once
 from peer.base.names import name_key, natural, printable, shown
-from peer.data.dataset.classes import MANY_CLASSES, MAX_CLASSES, ClassPlan, are_too_many, numbered
+from peer.data.dataset.classes import (
+    MANY_CLASSES,
+    MAX_CLASSES,
+    ClassPlan,
+    numbered,
+    task_of_numbers,
+)
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.labels import one_spelling, positives
 from peer.data.encoding.cells import canonical, first_padded, is_missing, is_numeric, whole
@@ -184,17 +190,9 @@ def _check_names(source: str, names: Sequence[str]) -> None:
 
 
 def task_of_labels(columns: Sequence[Column]) -> tuple[str, str]:
-    """Return what `infer_task` does, of the label's column in each table."""
+    """Return the task that the label's column in each table suggests, and the reason in words."""
     name = printable(columns[0].name)
     values = np.concatenate([as_numbers(c, np.arange(len(c.values)))[0] for c in columns])
     if 2 * sum(len(c.values) for c in columns if c.kind == "text") > len(values):
         return "classification", f"{name} holds names"
-    values = values[~np.isnan(values)]
-    different = np.unique(values)
-    if (code := max(c.padded for c in columns)) and 5 * len(different) <= len(values):
-        return "classification", f"{name} holds codes such as {code}"
-    if len(different) > 2 and (different % 1).any():
-        return "regression", f"{name} holds fractions"
-    many = are_too_many(len(different), len(values))
-    kind = "regression" if many else "classification"
-    return kind, f"{name} holds {len(different):,} different numbers"
+    return task_of_numbers(name, values, max(c.padded for c in columns))

@@ -22,7 +22,6 @@ from peer.plan.catalog import CUSTOM, ESTIMATORS
 from peer.plan.methods import ALONE
 from peer.plan.tables.data import TablePlan
 from peer.storage.run_directory import MODELS, PLAN, SUMMARY, read_json, write_json
-from peer.tables.loading.table_data import TableData
 from simulations.experiments.sites import DEFAULT_METHODS
 from simulations.experiments.sites.findings import Findings
 from simulations.experiments.sites.jobs import Trial, run_trial
@@ -37,7 +36,7 @@ from simulations.experiments.sites.planning import (
     with_sums,
 )
 from simulations.experiments.sites.results import Results
-from simulations.experiments.sites.samples import SampleData
+from simulations.experiments.sites.samples import SiteData
 from simulations.experiments.sites.workers import Workers
 from simulations.reports.html import PLOTS, SITES_PAGE
 from simulations.running.maker import ComputeOptions
@@ -136,27 +135,24 @@ class Experiment:
         write_report(self.planned, findings, audience.notes, audience.reword)
         return findings
 
-    def _trial(self, seed: int, out: Path) -> tuple[Trial, TableData | SampleData]:
+    def _trial(self, seed: int, out: Path) -> tuple[Trial, SiteData]:
         how = (self.planned.task, self._device)
         plan = with_public_ranges(changed(self._plan, {"seed": seed}), self._sources, *how)
         data = read_sites(self._sources, plan, *how)
         is_first = seed == self.seeds[0]
         trial = Trial(plan, data.dataset(), self.compute, out, exports=is_first, sums=self._sums)
         trial.changes = self._changes
-        if isinstance(data, TableData):
-            trial.dialects = [site.table.dialect for site in data.sites]
-        if isinstance(data, TableData) or trial.dataset.base is not None:
+        trial.dialects = data.dialects()
+        if trial.dataset.base is not None:
             trial.dataset = trial.dataset.in_memory()
         return trial, data
 
-    def _introduce(self, trial: Trial, data: TableData | SampleData, audience: Audience) -> None:
+    def _introduce(self, trial: Trial, data: SiteData, audience: Audience) -> None:
         most = max(len(site.train) for site in data.sites)
         tell_of_limits(trial.plan, trial.dataset, most, self.planned.task)
         if trial.plan.model == CUSTOM and trial.dataset.base is None:
             trial.card(ALONE)  # a module that does not fit must not cost an earlier experiment
-        sources = {}
-        if isinstance(data, TableData) and not is_object(self._sources.data):
-            sources = {site.name: site.table.source for site in data.sites}
+        sources = {} if is_object(self._sources.data) else data.files()
         is_spec_of_images = str(trial.compute.data).startswith("images:")
         _begin(trial, sources, is_folders=is_spec_of_images or has_folders(self._sources.data))
         audience.introduce(introduction(self.planned, trial))

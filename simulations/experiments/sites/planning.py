@@ -1,44 +1,34 @@
-"""Makes a plan for the sites in some tables. No test row enters a choice."""
+"""Makes a plan for the sites of some data. No test row enters a choice."""
 
 from __future__ import annotations
 
-import shlex
-from collections import Counter
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-import numpy as np
-
 from peer.base.logs import warn_once
 from peer.base.names import printable, shown
 from peer.base.sources import Sources, as_sources
-from peer.data.dataset.classes import one_class
-from peer.data.dataset.dataset import Array, Dataset
-from peer.data.dataset.labels import Classes
 from peer.data.encoding.summary import merge
-from peer.data.loading.advice import IMBALANCED
+from peer.data.loading.array_data import ArrayData
 from peer.data.loading.loading import read_data
 from peer.data.loading.task import infer_task
 from peer.errors import UserError
 from peer.learning.task_check import task_kind
 from peer.learning.training.tasks import task_for
 from peer.plan import Plan
-from peer.plan.catalog import CUSTOM, OWN
+from peer.plan.catalog import OWN
 from peer.plan.keys import OPEN_PLACES
 from peer.plan.methods import ALONE, traits_of
 from peer.plan.module_settings import ROUNDS
 from peer.plan.tables.data import Encoding, TablePlan
-from peer.tables.loading.table_data import TableData
-from peer.tables.sources.sites import Site
 from peer.wording import flag
-from simulations.experiments.sites.own_training import TRAINING, usual_k, usual_steps, with_training
-from simulations.experiments.sites.samples import SampleData
+from simulations.experiments.sites.own_training import TRAINING, usual_k, usual_steps
+from simulations.experiments.sites.samples import SampleData, SiteData
 from simulations.running.run import SITES, changed
 
 REPORT, SCORES = "report.html", "scores.csv"
 
-MOST_CLASSES = 1000
 _EARLY = (
     "seed", "class_names", "table.", "model", "pretrained.", "lora.", "share", "epsilon", "adaptive"
 )  # fmt: skip
@@ -53,15 +43,17 @@ class Planned(NamedTuple):
     reason: str
 
 
-def read_sites(
-    given: Sources | str, plan: Plan, task: str, device: str = "cpu"
-) -> TableData | SampleData:
+def read_sites(given: Sources | str, plan: Plan, task: str, device: str = "cpu") -> SiteData:
     """Return the sites of sources or a spec, split by the plan's seed. Raises UserError."""
     sources = as_sources(given).changed(task=task)
     targets = task_for(plan, sources.task).targets
     spec = str(sources.texts.data)
     data = read_data(spec, plan, targets, dealt=True, sources=sources, device=device)
-    return data if isinstance(data, TableData) else SampleData(data)
+    if isinstance(data, ArrayData):
+        return SampleData(data)
+    from simulations.experiments.sites.table_sites import TableSites
+
+    return TableSites(data)
 
 
 def with_public_ranges(plan: Plan, sources: Sources, task: str, device: str) -> Plan:
@@ -154,13 +146,8 @@ def plan_sites(
         keys["training.steps"] = usual_steps(sizes)
     if any(traits_of(name).several_models for name in methods):
         keys["central.clusters"] = 2
-    if isinstance(data, SampleData):
-        keys |= _sample_keys(data.dataset(), plan)
-    elif data.targets == "classes":
-        keys |= _class_keys(data.sites, plan)
-    plan = changed(changed(plan, keys), changes)
-    if isinstance(data, SampleData) and data.dataset().base is None:
-        plan = with_training(plan, data.dataset(), changes)
+    keys |= data.plan_keys(plan)
+    plan = data.with_training(changed(changed(plan, keys), changes), changes)
     return Planned(with_sums(plan, changes.get("final.sums")), task, reason)
 
 
@@ -180,57 +167,3 @@ def wants_groups(plan: Plan, changes: Mapping[str, Any]) -> bool:
     """Tell whether the user's `changes` let methods with sums look for groups. The `plan` cannot
     say so, because its own method may have no sums."""
     return changed(plan, {"final.groups": changes.get("final.groups", True)}).final.groups
-
-
-def _fair_metric(counts: Array, classes: int) -> str | None:
-    """Return a metric that rare classes cannot fool, if the `counts` of the classes need one."""
-    if counts.max() < IMBALANCED * counts.sum():
-        return None
-    return "auc" if classes == 2 else "balanced_accuracy"
-
-
-def _sample_keys(dataset: Dataset, plan: Plan) -> dict[str, Any]:
-    """Return what differs for the samples of loaders or arrays."""
-    keys: dict[str, Any] = {"tailored": plan.model == CUSTOM and dataset.base is None}
-    if dataset.calling is not None and dataset.calling.label_kind == "loss":
-        keys["task.metric"] = "loss"
-    elif plan.task.kind == "classification" and not dataset.is_tallied:
-        # A real device may lack some of the classes.
-        keys["class_names"] = dataset.class_names
-        keys["classes"] = None if dataset.class_names else dataset.classes
-        keys["task.metric"] = _fair_metric(np.bincount(dataset.train_y), dataset.classes)
-    return keys
-
-
-def _class_keys(sites: Sequence[Site], plan: Plan) -> dict[str, Any]:
-    """Return the names of the classes, and a headline metric that rare classes cannot fool."""
-    rows: Counter[str] = Counter()
-    trained: Counter[str] = Counter()
-    for site in sites:
-        rows.update(dict.fromkeys(site.labels.names, 0))  # also of rows without a site
-        for counter, part in ((trained, site.train), (rows, site.train), (rows, site.test)):
-            places, counts = np.unique(site.labels.values[part], return_counts=True)
-            counter.update({site.labels.names[at]: n for at, n in zip(places, counts, strict=True)})
-    classes = Classes.of(sorted(rows), plan.table.positive, plan)
-    if classes.size < 2:
-        raise UserError(one_class("the label").message, "name another column with " + flag("label"))
-    if classes.size > MOST_CLASSES:
-        raise UserError(
-            f"the label has {classes.size:,} classes, over {MOST_CLASSES:,}",
-            "name another column with " + flag("label") + ", or give " + flag("task", "regression"),
-        )
-    if not classes.positive and (single := [name for name, count in rows.items() if count == 1]):
-        warn_once(f"classes of a single row, which may be mistakes: {shown(single)}")
-    keys: dict[str, Any] = {"class_names": classes.names}
-    shares = np.bincount(classes.numbers(list(trained)) + 1, list(trained.values()))
-    if plan.task.kind == "classification" and (metric := _fair_metric(shares, classes.size)):
-        keys["task.metric"] = metric
-        if classes.size == 2 and not classes.positive and shares.argmax() == 2:
-            (usual, _), (rare, _) = trained.most_common()[0], rows.most_common()[-1]
-            warn_once(
-                f"the positive class of F1 and sensitivity is {printable(usual)!r}, which "
-                "most rows have; "
-                + flag("positive", printable(rare), written=shlex.quote(printable(rare)))
-                + " makes it the rare one"
-            )
-    return keys

@@ -22,12 +22,11 @@ from peer.metrics.verdict_text import ONE_CLASS_MARK
 from peer.observing.overview import METHODS, OTHER_METHOD, SUMMED
 from peer.plan.methods import ALONE, AUTO
 from peer.storage.runs.rows import read_topology
-from peer.tables.loading.table_data import TableData
 from peer.views.web.intervals import PooledModel
 from simulations.experiments.sites.baselines import OWN_ESTIMATORS
 from simulations.experiments.sites.jobs import BEST, Trial
 from simulations.experiments.sites.pooling import BOOSTING, LINEAR
-from simulations.experiments.sites.samples import SampleData, places_of_tests
+from simulations.experiments.sites.samples import SiteData
 from simulations.reports.latex import Column, Sheet, Value
 from simulations.reports.verdicts import VerdictTable, verdict_table
 from simulations.running.study import final_scores
@@ -60,13 +59,13 @@ class Results:
         groups = (first.dataset.train_group, first.dataset.test_group)
         self.sizes = [np.bincount(np.asarray(g), minlength=first.plan.n).tolist() for g in groups]
 
-    def add(self, trial: Trial, data: TableData | SampleData) -> None:
+    def add(self, trial: Trial, data: SiteData) -> None:
         """Take in a finished trial of the sites of `data`."""
         plan, dataset = trial.plan, trial.dataset
         task = trial.task
         y = unscaled(dataset.test_y, dataset.target)
         tests = [np.flatnonzero(dataset.test_group == index) for index in range(plan.n)]
-        places = places_of_tests(data)
+        places = data.places_of_tests()
         self.chosen[plan.seed] = trial.chosen
         for method, scores in trial.scores.items():
             found = [dict(task.metrics(y[own], scores[own])) if len(own) else {} for own in tests]

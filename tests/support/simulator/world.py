@@ -30,7 +30,8 @@ from bootstrap.cli.serving import serve, serve_directory
 from bootstrap.server import BootstrapNode
 from bootstrap.tickets.admissions import Admissions
 from bootstrap.tickets.directory import Addresses, FederationDirectory
-from bootstrap.tickets.first_plan import Wishes, example_of, plan_text
+from bootstrap.tickets.example_table import example_of
+from bootstrap.tickets.first_plan import Wishes, plan_text
 from panmesh import Peer, PeerSettings, Plan, load_model
 from peer.errors import UnreachableError
 from peer.joining.leaving import mark_left, tell_node

@@ -13,7 +13,6 @@ from peer.data.loading.loading import read_data
 from peer.export.model import export_marks
 from peer.joining.task_guess import guess_task
 from peer.storage.start import Start
-from peer.tables.loading.mended_sides import mended_sides
 from tests.support.tables import card_of
 
 PLAN = Plan(n=2, data="own", table={"label": "y"}, task={"kind": "regression"})
@@ -33,7 +32,7 @@ def test_a_new_rule_moves_no_row(rule, tmp_path):
     rows().to_csv(file := tmp_path / "own.csv", index=False)
     first, sides = keep_sides(read_data(str(file), PLAN, "number").dataset(), None)
     local = read_data(f"{file}#{rule}", PLAN, "number", card=card_of(first))
-    again, _ = keep_sides(local.dataset(), mended_sides(local, sides))
+    again, _ = keep_sides(local.dataset(), local.known_sides(sides))
     assert not np.array_equal(again.test_x, first.test_x)
     np.testing.assert_array_equal(again.test_y, first.test_y)
     np.testing.assert_array_equal(again.train_y, first.train_y)
