@@ -151,6 +151,16 @@ def test_the_gap_has_its_closed_form(graphs, gap):
     assert gap_of(scenario_of(graphs, rounds=300)) == pytest.approx(gap, abs=1e-9)
 
 
+def test_weights_in_float32_hide_no_exact_agreement():
+    """On the Base-2 graph, six peers agree after four rounds."""
+    first, second, across = [(0, 1), (2, 3), (4, 5)], [(0, 2), (1, 3), (4, 5)], [(0, 4), (1, 5)]
+    graphs = []
+    for edges, weight in ((first, 1 / 2), (second, 1 / 2), (across, 2 / 3), (second, 1 / 2)):
+        graphs.append(nx.empty_graph(6))
+        graphs[-1].add_edges_from(edges, weight=float(np.float32(weight)))
+    assert gap_of(scenario_of(graphs, rounds=8)) == 1
+
+
 def test_the_gap_follows_the_script():
     script = [{"round": 3, "do": "remove-edge", "edge": [0, 5]}]
     ring, path = metropolis(nx.cycle_graph(6)), metropolis(nx.path_graph(6))
