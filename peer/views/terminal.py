@@ -36,6 +36,7 @@ from peer.metrics.headline import (
 )
 from peer.metrics.rows import MetricRow
 from peer.plan import Plan
+from peer.plan.tables.common import MAX_PEERS
 from peer.text.terminal import print
 
 if TYPE_CHECKING:
@@ -207,14 +208,19 @@ class RoundLog:
 
     A peer's last round, every tenth of the plan's rounds (of the first T, where they are open), any
     that ends `LINE_SECONDS` or more after the peer's previous line, and the last before a pause.
+    Replicas go in step, so the lowest index speaks for all until the last of the plan's rounds.
     """
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._lines = Throttle(clock, clock())
+        self._speaker = MAX_PEERS
 
     def update(self, plan: Plan, row: MetricRow) -> None:
         """Log a finished round, or keep still."""
         planned = plan.rounds if plan.until == "open" else plan.last
+        self._speaker = min(self._speaker, row.index)
+        if row.index != self._speaker and row.t != planned:
+            return
         due = row.t == planned or (row.t < planned and row.t % max(1, planned // LINES) == 0)
         self._lines.after_round(row.index, lambda: log.info(round_line(plan, row)), due=due)
 

@@ -6,6 +6,7 @@ import asyncio
 import logging
 import sys
 from collections.abc import Sequence
+from contextlib import nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -72,6 +73,7 @@ def run(
 
 async def _host(settings: PeerSettings, targets: Sequence[Target]) -> None:
     from peer.cli.last_lines import Renewals, tell_verdicts
+    from peer.network.swarm.member_log import each_change_once
     from peer.rounds.result import check_trained
     from peer.runtime.runner import host
     from peer.views.tracking.tracker import PeerTrackers
@@ -95,7 +97,10 @@ async def _host(settings: PeerSettings, targets: Sequence[Target]) -> None:
         if settings.log == "json" or settings.replicas > 1 or not sys.stdout.isatty():
             tell = _log_round if settings.log == "json" else RoundLog().update
             on_round = _last(tell) if settings.quiet else tell
-            results = await host(settings, on_round=tracked(on_round))
+            # Programs that read JSON may ask what each replica has seen.
+            is_shared = settings.replicas > 1 and settings.log == "text"
+            with each_change_once() if is_shared else nullcontext():
+                results = await host(settings, on_round=tracked(on_round))
         else:
             with PeerView() as view:
                 results = await host(settings, on_round=tracked(view.update))

@@ -5,6 +5,8 @@ from __future__ import annotations
 import logging
 import math
 from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Final
 
 from peer.network.swarm.member import Change
@@ -22,6 +24,24 @@ _LEVELS = {
     Change.SUSPECTED: logging.DEBUG,
     Change.REFUTED: logging.DEBUG,
 }
+
+
+@contextmanager
+def each_change_once() -> Iterator[None]:
+    """In the block, log what has happened to a member only for the first replica that sees it."""
+    latest: dict[object, object] = {}
+
+    def is_news(record: logging.LogRecord) -> bool:
+        who, change = record.args if isinstance(record.args, tuple) else (None, record)
+        is_new = latest.get(who) != change
+        latest[who] = change
+        return is_new
+
+    log.addFilter(is_news)
+    try:
+        yield
+    finally:
+        log.removeFilter(is_news)
 
 
 class MemberLog:

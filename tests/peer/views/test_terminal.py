@@ -136,6 +136,15 @@ def test_a_service_tells_of_some_rounds(
     assert found == list(told)
 
 
+def test_one_replica_speaks_for_all_until_the_last_round(caplog: pytest.LogCaptureFixture) -> None:
+    plan, rounds_log = Plan(n=8, rounds=40), RoundLog(clock=lambda: 0.0)
+    with caplog.at_level(logging.INFO):
+        for t in range(1, 41):
+            for index in range(8):
+                rounds_log.update(plan, ROW.model_copy(update={"t": t, "index": index}))
+    assert ["peer 0 " in line for line in caplog.messages] == [True] * 10 + [False] * 7
+
+
 def test_a_federation_without_a_terminal_prints_its_start_and_end() -> None:
     stream = io.StringIO()
     with FederationView(PLAN, stream=stream) as view:

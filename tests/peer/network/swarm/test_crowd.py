@@ -8,7 +8,7 @@ import networkx as nx
 import pytest
 
 from peer.network.swarm.member import Change
-from peer.network.swarm.member_log import LINES, PERIOD, MemberLog
+from peer.network.swarm.member_log import LINES, PERIOD, MemberLog, each_change_once
 from peer.network.swarm.membership import STARVATION
 from peer.network.swarm.rings import FEW, RINGS, beside
 from peer.network.wire.fields import State
@@ -76,3 +76,14 @@ def test_the_log_counts_what_it_leaves_out(caplog):
     log.sum_up(PERIOD)
     left_out = "80 more lines of the kind 'joined' were left out"
     assert caplog.messages[LINES:] == ["peer 7 dead", left_out]
+
+
+def test_replicas_tell_each_change_once(caplog):
+    caplog.set_level(logging.INFO)
+    replicas = [MemberLog() for _ in range(3)]
+    with each_change_once():
+        for change in (Change.JOINED, Change.DEAD, Change.JOINED):
+            for log in replicas:
+                log.note("peer 7", change, 0)
+                log.note("peer 8", Change.JOINED, 0)
+    assert caplog.messages == ["peer 7 joined", "peer 8 joined", "peer 7 dead", "peer 7 joined"]
