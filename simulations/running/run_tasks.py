@@ -86,25 +86,43 @@ def run_tasks(
     `finished` gets the directory of each finished run. A terminal shows progress and time left;
     elsewhere each finished run prints a line.
     """
-    began, total = time.monotonic(), sum(task.rows for task in tasks)
-    done: list[int] = []
+    since = time.monotonic()
+    seconds: dict[Path, float] = {}
 
     def report(task: RunTask) -> None:
+        nonlocal since
         if finished is not None:
             finished(task.folder)
-        done.append(task.rows)
+        seconds[task.folder] = time.monotonic() - since
+        since += seconds[task.folder]
         if not console.is_terminal:
-            left = time_left(time.monotonic() - began, sum(done), total)
+            left = time_left(tasks, seconds)
             outcome = _outcome(read_json(task.folder / SUMMARY))
-            text = f"run {len(done)} of {len(tasks)}: {task.name}: {outcome}; {left} left"
-            console.print(text, soft_wrap=True)
+            text = f"run {len(seconds)} of {len(tasks)}: {task.name}: {outcome}"
+            console.print(text if left is None else f"{text}; {left} left", soft_wrap=True)
 
     run_jobs(tasks, partial(_run_here, tasks), out, console=console, ray=ray, finished=report)
 
 
-def time_left(elapsed: float, done: int, total: int) -> timedelta:
-    """Return the seconds left of `total` peer rounds, `done` of which took `elapsed` seconds."""
-    return timedelta(seconds=round(elapsed * (total - done) / done))
+def time_left(tasks: Sequence[RunTask], seconds: Mapping[Path, float]) -> timedelta | None:
+    """Return how long the tasks will take whose folders have no `seconds` yet.
+
+    The first run of a seed also starts the engine and deals the data, which can take many times as
+    long as its rounds. So such runs and the others are estimated apart, and the answer is None
+    until one of each kind that is left has ended.
+    """
+    seeds = [list(same) for _, same in groupby(tasks, key=lambda task: task.plan.seed)]
+    firsts = [same[0] for same in seeds]
+    others = [task for same in seeds for task in same[1:]]
+    left = 0.0
+    for kind in (firsts, others):
+        done = [task for task in kind if task.folder in seconds]
+        if rows := sum(task.rows for task in kind if task.folder not in seconds):
+            if not done:
+                return None
+            taken = sum(seconds[task.folder] for task in done)
+            left += rows * taken / sum(task.rows for task in done)
+    return timedelta(seconds=round(left))
 
 
 def _outcome(summary: Mapping[str, Any]) -> str:

@@ -7,6 +7,7 @@ import io
 import itertools
 import re
 from dataclasses import replace
+from datetime import timedelta
 from pathlib import Path
 from statistics import fmean, stdev
 from typing import Any
@@ -27,7 +28,7 @@ from simulations.running import run_tasks
 from simulations.running import study as studies
 from simulations.running.maker import ComputeOptions
 from simulations.running.run import run_population
-from simulations.running.run_tasks import time_left
+from simulations.running.run_tasks import RunTask, time_left
 from simulations.running.study import (
     Line,
     Study,
@@ -176,10 +177,17 @@ def test_without_a_terminal_every_finished_run_is_a_line(tmp_path: Path) -> None
     run_study(few, tmp_path, compute=REFERENCE, console=Console(file=log, width=40))
     lines = log.getvalue().splitlines()
     assert [line.partition(":")[0] for line in lines] == [f"run {i} of 3" for i in (1, 2, 3)]
-    told = r"run \d of 3: (oracle|ifca|local), seed 5: accuracy \d+\.\d, \d+ s; \d:\d\d:\d\d left"
-    assert all(re.fullmatch(told, line) for line in lines)
+    told = r"run \d of 3: (oracle|ifca|local), seed 5: accuracy \d+\.\d, \d+ s"
+    assert re.fullmatch(told, lines[0])
+    assert all(re.fullmatch(told + r"; \d:\d\d:\d\d left", line) for line in lines[1:])
     assert lines[-1].endswith("; 0:00:00 left")
-    assert str(time_left(90, done=10, total=50)) == "0:06:00"
+
+
+def test_the_start_of_an_engine_counts_once_for_each_seed() -> None:
+    plans = [Plan(n=4, seed=seed) for seed in range(3) for _ in range(5)]
+    tasks = [RunTask(plan, Path(str(place)), REFERENCE) for place, plan in enumerate(plans)]
+    assert time_left(tasks, {Path("0"): 18}) is None
+    assert time_left(tasks, {Path("0"): 18, Path("1"): 2}) == timedelta(seconds=2 * 18 + 11 * 2)
 
 
 def test_a_line_is_of_all_its_seeds(tmp_path: Path) -> None:
