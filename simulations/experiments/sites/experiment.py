@@ -25,6 +25,7 @@ from peer.storage.run_directory import MODELS, PLAN, SUMMARY, read_json, write_j
 from simulations.experiments.sites import DEFAULT_METHODS
 from simulations.experiments.sites.findings import Findings
 from simulations.experiments.sites.jobs import Trial, run_trial
+from simulations.experiments.sites.own_training import usual_k
 from simulations.experiments.sites.page import introduction, write_report
 from simulations.experiments.sites.planning import (
     REPORT,
@@ -105,7 +106,10 @@ class Experiment:
         of_jobs = sources.without_data().changed(task=custom_task)
         self.compute = ComputeOptions.of(of_jobs, reference=True, device=device)
         for method in self.methods:
-            self.compute.check(changed(self._plan, {"method": method}))
+            keys: dict[str, Any] = {"method": method}
+            if plan.groups_by_gain and method != plan.method:  # the trial does not give it auto's k
+                keys["matching.k"] = changes.get("matching.k", usual_k(plan.n))
+            self.compute.check(changed(self._plan, keys))
 
     def run(
         self, out: Path, workers_for: Callable[[Trial], Workers], audience: Audience
