@@ -20,9 +20,11 @@ from peer.observing.presence import Presence
 from peer.observing.run_groups import groups_of_run
 from peer.observing.stored import is_revoked, member_list_in
 from peer.plan import Plan
+from peer.plan.methods import ALONE
 from peer.storage.health_file import is_deserted, is_overdue
 from peer.storage.run_directory import (
     ADMISSION,
+    COMPARISON,
     HEALTH,
     LEFT,
     METRICS,
@@ -30,6 +32,7 @@ from peer.storage.run_directory import (
     PLAN,
     SUMMARY,
     TOPOLOGY,
+    read_json,
     read_plan,
     replica_states,
 )
@@ -182,6 +185,8 @@ class Directories:
         are_states = all((path / IDENTITY).is_file() for path in found)
         name = found[0].name if len(found) == 1 and not are_states else ""
         self.log = FederationLog(plans[0], name, partial=are_states)
+        baseline = read_json(found[0] / COMPARISON).get(ALONE, {})
+        self.log.alone = dict(baseline.get("curve", ()))
 
     def look(self) -> None:
         """Take in what is new."""

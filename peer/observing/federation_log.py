@@ -66,6 +66,8 @@ class FederationLog:
         self._overall_round = 0
         self.renewals: dict[int, tuple[float, float]] = {}
         """The federated error and the error alone of such verdicts, by round."""
+        self.alone: dict[int, float] = {}
+        """The mean score of training alone by round, where a simulation has run that beside."""
         self.events: deque[Event] = deque(maxlen=EVENTS)
         self._gone: dict[int, Presence] = {}
         self.trouble = ""
@@ -99,7 +101,7 @@ class FederationLog:
         self.version += 1
         if plan.digest != before.digest:
             self.overall, self._overall_round, self.renewals = None, 0, {}
-            self._stored_groups = None
+            self._stored_groups, self.alone = None, {}
         for index, seen in [*self._seen.items()]:
             if plan.digest != before.digest:
                 self.forget(index)

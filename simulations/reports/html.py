@@ -10,6 +10,7 @@ from pathlib import Path
 from jinja2 import PackageLoader, StrictUndefined
 
 from peer.base.files.atomic import write_atomically
+from peer.metrics.result_text import PRECISION_AND_RECALL
 from peer.storage.run_directory import panmesh_version
 from peer.text.templates import Environment
 from simulations.reports.latex import Sheet
@@ -57,6 +58,7 @@ class Page:
     """What a report says: figures that matter most, a table, pictures, and the files of the run."""
 
     title: str
+    opening: str
     lead: str
     notes: Sequence[str]
     facts: Sequence[tuple[str, str]]
@@ -90,5 +92,6 @@ def write_page(page: Page, path: Path) -> Path:
         loader=PackageLoader("simulations.reports"), undefined=StrictUndefined, trim_blocks=True
     )
     template = environment.get_template("report.html.jinja")
-    write_atomically(path, template.render(vars(page), version=panmesh_version()))
+    text = template.render(vars(page), terms=PRECISION_AND_RECALL, version=panmesh_version())
+    write_atomically(path, text)
     return path

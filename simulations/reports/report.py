@@ -17,7 +17,7 @@ from peer.base.files.atomic import write_atomically
 from peer.errors import UserError
 from peer.metrics import app_text, group_text
 from peer.metrics.bag_groups import shows_bag_groups
-from peer.metrics.formatting import human_bytes, ratio
+from peer.metrics.formatting import human_bytes
 from peer.metrics.found_groups import has_planted_groups
 from peer.metrics.headline import Headline, headline_in, headline_of, scores_in
 from peer.metrics.remedy import remedy_lines
@@ -46,6 +46,7 @@ from simulations.reports.gallery import Drawn, pictures_of_collection, pictures_
 from simulations.reports.groups import bag_groups_of, groups_among, groups_section
 from simulations.reports.html import PLOTS, SITES_PAGE, Page, Picture, write_page
 from simulations.reports.latex import Sheet, latex, run_sheet, study_sheet
+from simulations.reports.outcome import best_result, result_in
 from simulations.reports.partners import has_partners, partner_table
 from simulations.reports.tables import write_csv, write_rows
 from simulations.reports.verdicts import verdict_table
@@ -121,7 +122,8 @@ def _report_run(run: Path, animate: bool) -> list[Path]:
     # A device that went on keeps the summary of an earlier end.
     if stated.until is not None and last < stated.last:
         summary = {}
-    if stated.until != OPEN and (not summary or summary.get(INTERRUPTED)):
+    is_finished = bool(summary) and not summary.get(INTERRUPTED)
+    if stated.until != OPEN and not is_finished:
         notes.append(f"The run was not finished: round {last} of {stated.last} is its last so far.")
     if not summary:
         summary = summarise(stated, rows, topology, wall_s=rows[-1].time - rows[0].time)
@@ -136,6 +138,7 @@ def _report_run(run: Path, animate: bool) -> list[Path]:
     verdicts = verdict_table(stated, rows, topology)
     page = Page(
         title=f"{plan.name}: {plan.method}",
+        opening=replace(result_in(run), is_finished=is_finished).sentence,
         lead=_lead(plan),
         notes=notes,
         facts=_facts(stated, summary),
@@ -173,6 +176,7 @@ def _report_collection(path: Path) -> list[Path]:
     found = groups_among(firsts) if is_one_setting else None
     page = Page(
         title=collection.name,
+        opening=best_result(collection).sentence,
         lead=_lead(plan, several=True),
         notes=notes,
         facts=[
@@ -266,8 +270,6 @@ def _facts(plan: Plan, summary: Mapping[str, Any]) -> list[tuple[str, str]]:
     told = [
         (f"{headline.title}, mean over peers", headline.format(mean) + mark),
         (f"{headline.title}, worst peer", headline.format(worst)),
-        ("precision of the bags", ratio(summary["precision"])),
-        ("recall of the bags", ratio(summary["recall"])),
         ("clusters found", str(clusters or "-")),
         ("payload sent", human_bytes(summary["bytes_sent"])),
         ("peers with rows", str(summary["peers"]))

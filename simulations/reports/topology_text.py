@@ -59,6 +59,8 @@ def gap_basis(scenario: Scenario) -> str:
     text = "the edges' weights" if scenario.is_weighted else "Metropolis weights"
     if scenario.is_weighted and not all(has_weights(own) for own in scenario.graphs if own.edges):
         text += " where they have any"
+    if scenario.plan.method != "dpsgd":
+        text = "the weights that dpsgd would use"
     if draws_graph(scenario):
         text += f" on the graph of degree about {scenario.plan.matching.k} that dpsgd draws"
     if scenario.rewires or len(scenario.graphs) > 1:

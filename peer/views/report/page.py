@@ -9,6 +9,7 @@ import time
 import warnings
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -27,6 +28,7 @@ from peer.learning.training.tasks import unscaled
 from peer.metrics.formatting import human_bytes, percent
 from peer.observing.directories import Directories
 from peer.observing.federation_log import FederationLog
+from peer.observing.outcome import result_of
 from peer.plan import Plan
 from peer.storage.checkpoint import usable_checkpoint
 from peer.storage.generations import directory_in_use, stored_plan
@@ -91,6 +93,7 @@ def site_report(
             log.warning("the report does not examine the model: %s", page["why_not"])
     return _template().render(
         plan=plan, seen=seen, name=records.name_of(state),
+        opening=replace(result_of(seen), who="this site").sentence,
         gain=records.gain(seen, federation),
         is_earlier=folder != state, sent=records.departures(state, stored_plan(state) or plan),
         is_alone=folder.parent == state / "alone", groups=records.likeness(seen, model),

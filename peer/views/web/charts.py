@@ -245,8 +245,12 @@ def accuracy_options(log: FederationLog) -> Options:
     worst = [[t, own[1]] for t, own in curve.items()]
     series.append(_line("mean", mean, {"width": 3, "color": "#1976d2"}))
     series.append(_line("worst peer", worst, {"width": 2, "color": "#d32f2f", "type": "dashed"}))
+    legend = ["mean", "worst peer"]
+    if alone := [[t, log.alone[t]] for t in rounds if t in log.alone]:
+        series.append(_line("alone", alone, {"width": 2, "color": GREY, "type": "dotted"}))
+        legend.append("alone")
     title = f"{log.headline.capitalised} of the networks on test rows"
-    return _curves(log, title, series, ["mean", "worst peer"], log.headline)
+    return _curves(log, title, series, legend, log.headline)
 
 
 def bags_options(log: FederationLog) -> Options:

@@ -7,37 +7,50 @@ from nicegui import ui
 from peer.metrics import verdict_text
 from peer.metrics.formatting import columns_of
 from peer.metrics.remedy import remedy_lines
+from peer.metrics.result_text import PRECISION_AND_RECALL
 from peer.observing import overview
 from peer.observing.federation_log import FederationLog
 from peer.observing.fit_text import fit_lines
+from peer.observing.outcome import result_of
+from peer.plan.catalog import FLOWER
 from peer.views.web import charts, groups, intervals
 from peer.views.web.parts import Lines, PeerTable, heading, show_chart
 
 _ALL_WELL = "Nothing is wrong."
+_NO_BASELINE = (
+    "Whether that beats training alone is not known. With final.verdict = true in the plan, each "
+    "peer also trains alone, and compares."
+)
 _HEADINGS = {"wrong": "what is wrong"}
 _ON_PHONES = ("peer", "state", "round", "score")
 """What is wrong stands above the table, too."""
 
 
 class Health:
-    """The top of a federation's panel."""
+    """The top of a federation's panel: its result, and what is wrong."""
 
     def __init__(self, log: FederationLog) -> None:
         self._log = log
+        self._result = ui.label().classes("text-2xl font-medium mb-2 [overflow-wrap:anywhere]")
+        self._no_baseline = ui.label(_NO_BASELINE).classes("text-base mb-2")
         self._problems = Lines(
             "w-full rounded p-3 mb-2 text-base font-medium bg-red-800 text-white"
         )
         self._problems.box.props("role=alert")
         self._warnings = Lines("w-full rounded p-3 mb-2 text-base bg-amber-200 text-black")
-        self._well = ui.label(_ALL_WELL)
-        self._well.classes("w-full rounded p-3 mb-2 text-base bg-green-800 text-white")
-        self._facts = ui.label().classes("text-base").props("role=status")
+        with ui.row().classes("gap-x-1 gap-y-0 text-base"):
+            self._facts = ui.label().props("role=status")
+            self._well = ui.label(_ALL_WELL).classes("text-green-800 dark:text-green-300")
         self._fits = Lines("text-base")
         self._notes = Lines("w-full mt-2 pl-3 text-base border-l-4 border-amber-500")
 
     def draw(self) -> None:
         """Show what the log has now."""
         log = self._log
+        plan, result = log.plan, result_of(log)
+        self._result.text = result.sentence
+        could_compare = not (plan.has_verdict or plan.traits.is_alone or plan.model == FLOWER)
+        self._no_baseline.visible = could_compare and result.score is not None and not log.alone
         self._problems.show(overview.problems(log))
         warnings = verdict_text.warning_lines(log.plan, log.verdicts())
         self._warnings.show(warnings)
@@ -57,6 +70,7 @@ class Peers:
         self._log = log
         heading("Who takes part")
         self._table = PeerTable(number, _ON_PHONES)
+        self._terms = ui.label(PRECISION_AND_RECALL).classes("text-sm mt-2")
 
     def draw(self) -> None:
         """Show what the log has now."""
@@ -64,6 +78,7 @@ class Peers:
         # The order is that of the indices, but a long table must not hide who needs help.
         peers = sorted(log.peers, key=lambda index: not log.wrong(index))
         rows = [overview.health_cells(log, index) for index in peers]
+        self._terms.visible = any(row["precision"] != "-" for row in rows)
         optional = (*overview.OPTIONAL, "since", "wrong")
         self._table.show(
             columns_of(rows, _HEADINGS | overview.titles(log), optional),

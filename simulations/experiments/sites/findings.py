@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
 from functools import cached_property
 from typing import Any
 
 from peer.learning.blend.blend import single_in
+from peer.metrics import difference_text
 from peer.metrics.bag_groups import forms_groups, shows_bag_groups
 from peer.metrics.remedy import remedy_lines
 from peer.metrics.verdict_figures import count_verdicts
-from peer.plan.methods import AUTO
+from peer.plan.methods import ALONE, AUTO
 from peer.wording import either, flag
 from simulations.experiments.sites.alike import UNTESTED, groups_by_networks, groups_sentence
+from simulations.experiments.sites.jobs import BEST
 from simulations.experiments.sites.results import Results, verdicts_of
 from simulations.reports.groups import bag_groups_of, groups_among, named_groups
+from simulations.reports.outcome import result_in
 
 
 class Findings:
@@ -47,6 +51,21 @@ class Findings:
         self._is_open = self.groups is None and self.bag_groups is None
         self._by_networks = groups_by_networks(trial) if self._is_open else None
 
+    @cached_property
+    def opening(self) -> str:
+        """The sentence about the first method and seed."""
+        results, method = self.results, self.plan.method
+        rival = BEST if BEST in results.metrics else ALONE
+        seed = f" and seed {self.plan.seed}" if len(results.chosen) > 1 else ""
+        return replace(
+            result_in(results.first.folder(method)),
+            headline=results.headline,
+            score=results.first_mean(method),
+            alone=None if method == ALONE else results.first_mean(rival),
+            who="the sites",
+            setting=f"with {method}{seed}",
+        ).sentence
+
     @property
     def networks_answer(self) -> str:
         """What the sites' networks tell of groups, or that nobody has looked; "" if `groups` or
@@ -78,7 +97,8 @@ class Findings:
     def advice(self) -> list[str]:
         """Sentences that say which method to take to devices, and what else to try."""
         advice = self._recommendation()
-        for method, table in self.tables.items():
+        # The remedy for another method's loss is a blend, which auto has.
+        for method, table in () if self.best == AUTO else self.tables.items():
             plan = self.results.first.plan_of(method)
             advice += remedy_lines(plan, table.verdicts, is_trial=True)
         return advice + self._network_costs
@@ -113,15 +133,16 @@ class Findings:
             if AUTO in self.tables:
                 untried = ""
             return ["No method has shown a gain over the sites alone." + untried]
-        first = ""
-        if best != self.plan.method:
-            gain = -100 * self.figures[best]["verdicts"]["federation"]["change"]
-            first = (
-                f" Its error is {gain:.1f} % lower. Name it first in "
-                + flag("methods")
-                + " to get its verdicts and its plan."
+        figures = self.figures[best]["verdicts"]["federation"]
+        measure = difference_text.overall_measure(figures["measure"])
+        why = f"its {measure} is {difference_text.change(figures)} than alone"
+        if len(self.tables) > 1:
+            why += ", and no other method " + (
+                "is clearly better" if best == AUTO else "that suits most sites gains more"
             )
-        advice = [f"For devices, {best} is recommended: it beat the sites alone." + first]
+        advice = [f"For devices, {best} is recommended: {why}."]
+        if best != self.plan.method:
+            advice[0] += " Name it first in " + flag("methods") + " for its verdicts and its plan."
         if "from_sums" in self.figures[best]["verdicts"] and not self.plan.by_sums:
             advice.append(
                 "Its plan has models from sums. "
@@ -133,7 +154,11 @@ class Findings:
 
 def recommended(counts: Mapping[str, Mapping[str, Any]]) -> str | None:
     """Return the method with the largest gain of the federation, by the `verdicts` of each. One
-    that loses at half of the sites has not won."""
+    that loses at half of the sites has not won.
+
+    [choice] `auto` can fall back on a site's own model, which the others cannot by default. So if
+    it has won, another method must gain more than the best end of its interval.
+    """
     won = {
         method: own["federation"]["change"]
         for method, own in counts.items()
@@ -141,4 +166,6 @@ def recommended(counts: Mapping[str, Mapping[str, Any]]) -> str | None:
         and own["federation"]["outcome"] == "gain"
         and 2 * own["loss"] < own["peers"]
     }
+    if AUTO in won and (interval := counts[AUTO]["federation"]["change_interval"]):
+        won[AUTO] = interval[0]
     return min(won, key=won.__getitem__, default=None)

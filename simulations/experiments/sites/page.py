@@ -117,6 +117,7 @@ def write_report(
         section = groups_section(planned.plan, formed or groups)
     page = Page(
         title=_title(plan, data),
+        opening=findings.opening,
         lead=reword(introduction(planned, trial)[0]),
         notes=[*doubted, *(f"{line[0].upper()}{line[1:]}." for line in _what_leaves(planned.plan))],
         facts=[(name, f"{value:,}") for name, value in facts.items()],

@@ -166,6 +166,10 @@ class Results:
         """Return each site's headline metric in the first seed, which has the verdicts."""
         return [own.get(self.headline.name) for own in self.metrics[method][self.first.plan.seed]]
 
+    def first_mean(self, method: str) -> float | None:
+        """Return the mean of the `scores` that are known and finite."""
+        return _value(self.scores(method)).mean
+
     def explanations(self) -> list[tuple[str, str]]:
         """Return the names of `by_method`, each with the rest of a sentence that explains it."""
         known = (

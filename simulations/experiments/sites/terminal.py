@@ -19,17 +19,27 @@ _PRINTED_MEMBERS = 6
 
 
 def print_findings(
-    findings: Findings, notes: Sequence[str], console: Console, reword: Callable[[str], str] = str
+    findings: Findings,
+    notes: Sequence[str],
+    console: Console,
+    reword: Callable[[str], str] = str,
+    *,
+    is_brief: bool = False,
 ) -> None:
-    """Print the verdicts, the scores of all methods, the groups and the advice."""
+    """Print the result, the verdicts, the scores of all methods, the groups and the advice.
+
+    If it `is_brief`, the report alone has each site's verdict, and explains the chosen methods.
+    """
     results = findings.results
+    console.out("", findings.opening.replace("\N{NO-BREAK SPACE}", " "), sep="\n")
     if findings.tables:
-        _print_verdicts(findings, console)
+        _print_verdicts(findings, console, is_brief=is_brief)
     elif findings.plan.n <= _PRINTED_SITES:
         _print(results.by_site(results.methods), console)
     _print(results.by_method(marks_best=console.is_terminal), console)
     for name, text in results.explanations():
-        console.print(Text(f"{name} {text}.", "dim"))
+        if not (is_brief and name in findings.tables):
+            console.print(Text(f"{name} {text}.", "dim"))
     if findings.groups is not None:
         lines = group_text.lines(findings.plan, findings.groups, _PRINTED_MEMBERS)
         console.out("", *lines, sep="\n")
@@ -43,13 +53,13 @@ def print_findings(
         console.out(f"\n{doubt}")
 
 
-def _print_verdicts(findings: Findings, console: Console) -> None:
+def _print_verdicts(findings: Findings, console: Console, *, is_brief: bool) -> None:
     plan = findings.plan
     results = findings.results
     table = findings.tables[plan.method]
     title = f"{plan.method} against each site alone, seed {plan.seed}"
-    console.out("", title, *table.overall, sep="\n")
-    if plan.n <= _PRINTED_SITES:
+    console.out(*([] if is_brief else ["", title]), *table.overall, sep="\n")
+    if plan.n <= _PRINTED_SITES and not is_brief:
         titles = {"peer": "site", "score": results.headline.title}
         name = results.first.pooled
         pooled = dict(enumerate(results.scores(name))) if name else None

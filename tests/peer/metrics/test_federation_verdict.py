@@ -144,6 +144,8 @@ def test_only_what_won_is_recommended():
     lost, won, best = counts(2, 2, 1), counts(0.7, 0.7), counts(0.5, 0.5)
     assert recommended({"auto": lost, "fedavg": counts(1, 1), "cfl": counts(0, 1.2, 1.2)}) is None
     assert recommended({"auto": won, "fedavg": best, "cfl": lost}) == "fedavg"
+    assert recommended({"auto": won, "fedavg": counts(0.65, 0.65)}) == "auto", "within its interval"
+    assert recommended({"cfl": won, "fedavg": counts(0.65, 0.65)}) == "fedavg"
 
 
 async def test_the_newest_round_and_verdict_are_logged_before_a_pause(caplog, monkeypatch):

@@ -17,8 +17,12 @@ from torch.utils.data import DataLoader, TensorDataset
 from typer.testing import CliRunner
 
 from panmesh import PanmeshWarning, UserError, load_model, simulate_sites
+from peer.base.logs import collected_warnings
+from peer.plan.tables.data import TablePlan
+from peer.runtime.python.objects import sources_of
 from simulations.cli.main import app
 from simulations.engine.children import environment
+from simulations.experiments.sites.experiment import Experiment
 from tests.simulations.python.samples import NAMES, Net, arrays, houses, loaders, sites
 
 pytestmark = pytest.mark.filterwarnings("ignore::peer.errors.PanmeshWarning")
@@ -85,6 +89,26 @@ def test_an_own_module_learns_with_the_sites_that_are_alike(learned):
         assert hits.mean() == pytest.approx(accuracy["fedavg", name])
     with pytest.raises(KeyError, match="there are north"):
         result.models["south"]
+
+
+def test_the_result_comes_first_and_prints_briefly(learned):
+    result, _ = learned
+    lines = repr(result).splitlines()
+    accuracy = pd.DataFrame(result.scores).groupby("method").accuracy.mean()
+    reached = "With panm-grad, the sites reached a mean accuracy of "
+    reached += f"{100 * accuracy['panm-grad']:.1f}"
+    assert lines[0].startswith(reached)
+    assert f'<p class="opening">{reached}' in result.report
+    assert len(lines) < 25
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("changes", [{}, {"matching.k": 3}])
+def test_only_a_k_that_the_user_has_set_is_warned_of(changes):
+    sources = sources_of(sites(), {}, model=Net)
+    with collected_warnings() as notes:
+        Experiment(sources, TablePlan(), methods=["auto", "panm-grad"], seeds=[0], changes=changes)
+    assert any("matching.k = 3" in note for note in notes) == bool(changes)
 
 
 def test_each_bare_method_that_loses_gets_the_remedy(learned):

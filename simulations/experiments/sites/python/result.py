@@ -56,7 +56,7 @@ class Report(str):
 
 @dataclass(frozen=True, repr=False, eq=False)
 class SitesResult:
-    """What `simulate_sites` has found. It prints as tables, and a notebook shows its report.
+    """What `simulate_sites` has found. It prints a summary, and a notebook shows its report.
 
     `scores` and `predictions` cover all methods and seeds, and `pandas.DataFrame` takes them. All
     else is of the first seed, and of the first method that exchanges anything.
@@ -126,7 +126,8 @@ def result_of(findings: Findings, audience: Audience) -> SitesResult:
     console = Console(
         file=text, width=_COLUMNS, highlight=False, force_jupyter=False, force_terminal=False
     )
-    print_findings(findings, audience.notes, console, audience.reword)
+    print_findings(findings, audience.notes, console, audience.reword, is_brief=True)
+    console.out("", "The result's report, scores and verdicts have each site's figures.", sep="\n")
     predictions = _records(results.predictions)
     if plan.task.kind != "custom" and trial.dataset.class_names is None:
         number = int if trial.dataset.target is None else float

@@ -62,6 +62,7 @@ def test_the_page_answers_offline_and_names_stay_text(
     text = text_of(page)
     for said in ("This is the verdict after round 2", "The model is right for", "have left, in"):
         assert said in text
+    assert re.search(r'</h1>\s<p class="opening">This site reached a test .* alone', page)
     assert f"relies most on {COLUMN}" in text or "relies most on age" in text
     assert "Which threshold suits" in text and "plan fits no common models" in text
     assert COLUMN in text and ILL in text and "not examined" not in text

@@ -21,6 +21,7 @@ import pytest
 
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.plan import Plan
+from peer.storage.run_directory import COMPARISON, write_json
 from peer.storage.runs.writer import RunWriter
 from simulations.running.launcher import free_port
 from tests.support.live_federation import Start, finished, identity, small, wait_for
@@ -151,6 +152,7 @@ def test_recorded_runs_stand_side_by_side_and_a_peer_has_a_page(
 ) -> None:
     plan = small(n=8, rounds=12)
     first, second = (record(tmp_path / name, plan) for name in ("first", "second"))
+    write_json(first / COMPARISON, {"local": {"curve": [[12, 0.4]]}})
     with served("simulations", "view", str(first), str(second), "--web", "127.0.0.1:0") as url:
         page = browser.new_page(viewport={"width": 390, "height": 800})
         problems: list[str] = []
@@ -158,6 +160,12 @@ def test_recorded_runs_stand_side_by_side_and_a_peer_has_a_page(
         page.goto(url)
         page.wait_for_selector("canvas:visible")
         assert page.get_by_role("status").count() == 2
+        with_baseline, without = page.locator("section").all_inner_texts()
+        reached = "The peers reached a mean accuracy of 51.2\N{NO-BREAK SPACE}%"
+        assert with_baseline.startswith(f"{reached}, against 40.0\N{NO-BREAK SPACE}% alone")
+        assert without.startswith(reached)
+        assert ["training alone is not known" in own for own in (with_baseline, without)] == [0, 1]
+        assert "Precision is the share of a peer's partners" in without
         assert page.evaluate("document.documentElement.scrollWidth") <= 390
         assert len(series(page, 0)[0]["data"]) == 8
         page.get_by_text("chosen partners", exact=True).first.click()
