@@ -12,9 +12,8 @@ from peer.plan.tables.data import Encoding, TablePlan
 from peer.tables.checks.notes import MOST_COLUMNS, Note, quoted
 from peer.tables.checks.remedies import column_option
 from peer.tables.files.table import Table
-from peer.tables.loading.split.sides import SIDES
 from peer.tables.sources.mending import mending_option
-from peer.tables.sources.sites import Site
+from peer.tables.sources.sites import SIDES, Site
 from peer.wording import together
 
 _HELD_OUT = frozenset(("val", "valid", "validation", "dev", "eval", "holdout", "hold-out"))

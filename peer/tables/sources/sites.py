@@ -21,6 +21,9 @@ from peer.tables.files.table import Table
 from peer.tables.sources.labels import RowLabels
 from peer.tables.sources.tables import column_of
 
+SIDES = {"train": 0, "training": 0, "test": 1, "testing": 1}
+"""The words of a split column, and whether each marks a test row."""
+
 
 class Site(NamedTuple):
     """One site: its training and test rows in `table`, which other sites may share.

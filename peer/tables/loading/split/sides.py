@@ -33,10 +33,9 @@ from peer.tables.files.rules import Rule, factor_and_offset, rules_of
 from peer.tables.files.spellings import month_number
 from peer.tables.files.table import Table
 from peer.tables.loading.split.by_row import held_from, units_by_row
-from peer.tables.sources.sites import Site
+from peer.tables.sources.sites import SIDES, Site
 from peer.tables.sources.tables import JoinedTable, column_of
 
-SIDES = {"train": 0, "training": 0, "test": 1, "testing": 1}
 _CALENDAR = ("year", "quarter", "month", "week", "day", "hour")
 _TIME = re.compile(rf"\b({'|'.join(_CALENDAR)}|yr|date|time|timestamp|period|wave)\b")
 
