@@ -506,7 +506,9 @@ def preloaded(plan: Plan, data: str | None = None) -> list[str]:
     modules += ["peer.views.tracking.tracker", "numpy.ma", "numpy.random", "zmq.utils.garbage"]
     modules += ["peer.data.loading.loading", "simulations.running.warm_peer"]
     if plan.table.label or "label=" in (data or "").partition("#")[2]:
-        modules += ["peer.tables.loading.kind"]
+        modules += ["peer.tables.loading.kind", "peer.tables.models.candidates"]
+        if plan.has_sums:
+            modules += ["peer.tables.common.live.service"]
     if plan.traits.matcher:
         modules += [f"peer.matching.{plan.traits.matcher}"]
     if plan.model == FLOWER:
