@@ -9,23 +9,15 @@ from pathlib import Path
 from typing import NamedTuple
 
 from peer.base.files.spreadsheet import csv_text
-from peer.base.files.user_files import parquet_parts
 from peer.base.logs import warn_once
 from peer.base.names import natural, shown
-from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Array
 from peer.data.sources.texts import prompt_inputs
 from peer.errors import UserError
+from peer.export.inputs.choice import kind_of
+from peer.export.inputs.pretrained import TEXT_SUFFIXES
+from peer.export.inputs.table_tools import Given, table_tools
 from peer.export.model import LearnedModel
-from peer.export.prediction import (
-    TEXT_SUFFIXES,
-    Given,
-    image_inputs,
-    kept_cells,
-    model_inputs,
-    read_inputs,
-)
-from peer.tables.files.reading import read_prose
 
 
 class _Part(NamedTuple):
@@ -52,7 +44,7 @@ def predictions(
     parts = [*_parts(model, paths, given)]
     if texts:
         parts.append(_Part(_text_inputs(model, texts), [""] * len(texts)))
-    named = len(paths) + bool(texts) > 1 or any(_holds_samples(path, model.card) for path in paths)
+    named = len(paths) + bool(texts) > 1 or any(map(kind_of(model.card).holds_samples, paths))
     header, rows = list[str](), list[list[str]]()
     for inputs, files, kept in parts:
         if len(kept) != len(inputs) and given.keep:
@@ -77,6 +69,7 @@ def predictions(
 def _parts(model: LearnedModel, paths: Sequence[Path], given: Given) -> Iterator[_Part]:
     """Yield the inputs in their order; images that follow each other are read together."""
     card = model.card
+    kind = kind_of(card)
     reads_text = card.schema.text if card.base is None else card.base.reads == "text"
     suffixes = TEXT_SUFFIXES
     if not reads_text and (len(paths) > 1 or any(path.is_dir() for path in paths)):
@@ -86,32 +79,29 @@ def _parts(model: LearnedModel, paths: Sequence[Path], given: Given) -> Iterator
 
     def is_sample(path: Path) -> bool:
         is_image = suffixes is not TEXT_SUFFIXES and path.suffix.lower() in suffixes
-        return is_image or _holds_samples(path, card)
+        return is_image or kind.holds_samples(path)
 
     for together, group in groupby(paths, is_sample):
         if not together:
             for file in group:
-                inputs = read_inputs(file, card, given)
-                kept = kept_cells(file, card, given, len(inputs)) if given.keep else ()
+                inputs = kind.of_file(file, given)
+                kept = (
+                    table_tools().kept_cells(file, card, given, len(inputs)) if given.keep else ()
+                )
                 yield _Part(inputs, [str(file)] * len(inputs), kept)
             continue
         files = [f for path in group for f in (_files(path, suffixes) if path.is_dir() else [path])]
         if reads_text:
-            inputs = _text_inputs(model, [*map(read_prose, files)])
+            inputs = _text_inputs(model, [*map(table_tools().prose, files)])
         else:
-            inputs = image_inputs(files, card)
+            inputs = kind.of_images(files)
         yield _Part(inputs, [*map(str, files)])
-
-
-def _holds_samples(path: Path, card: ModelCard) -> bool:
-    """Tell a folder of images or texts from a file, and from a table in several Parquet files."""
-    return path.is_dir() and not (card.schema.features and any(parquet_parts(path)))
 
 
 def _text_inputs(model: LearnedModel, texts: Sequence[str]) -> Array:
     card = model.card
     if card.base is not None and card.base.reads == "text":
-        return model_inputs(texts, card)
+        return kind_of(card).of_objects(texts)
     if not card.schema.text:
         raise UserError("the model does not take texts", "name a file, and leave out --text")
     return prompt_inputs(texts, card.schema)

@@ -2,35 +2,24 @@
 
 from __future__ import annotations
 
-import math
 from dataclasses import replace
 from pathlib import Path
 from typing import NoReturn
 
-import numpy as np
-
-from peer.data.dataset.dataset import Array
 from peer.data.dataset.shared_card import card_for_others
 from peer.errors import UserError
-from peer.export.model import LearnedModel, model_of_tensors
-from peer.learning.blend.blend import Blend, shares_of, within
+from peer.export.inputs.table_tools import table_tools
+from peer.export.learned import LearnedModel, model_of_tensors
+from peer.learning.blend.blend import shares_of, within
 from peer.learning.build import rebuild
-from peer.learning.learner import MAKING, frozen_tensors, local_state
-from peer.learning.training.tasks import output_count, task_of
+from peer.learning.learner import MAKING, LocalState, frozen_tensors, local_state
 from peer.plan import Plan
-from peer.plan.tables.data import LogScale, Scale
 from peer.storage.generations import directory_in_use, earlier_models, stored_plan
 from peer.storage.run_directory import PLAN
 from peer.storage.runs.rows import read_metrics
 from peer.storage.sums import HELD, stored_sums
-from peer.tables.common.common import Common
-from peer.tables.common.site.summed import estimator_of, linear_of
-from peer.tables.models.estimators import Linear
-from peer.tables.models.logarithm import Exponential
 
 _COMMON = "peer export --common writes the federation's common model alone"
-_MOST_DEVIATIONS = 6.0
-"""[choice] How far the logarithm of a common model's prediction may be above the labels' mean."""
 
 
 def common_model(learned: LearnedModel, state: Path) -> tuple[LearnedModel, str]:
@@ -46,6 +35,7 @@ def common_model(learned: LearnedModel, state: Path) -> tuple[LearnedModel, str]
             "there is no common model yet: this site has made its model alone",
             "wait until it has learned with the others, or leave out --common",
         )
+    fit = stored_fit(learned, state)
     state = _directory_of(learned, state)
     plan = Plan.load(state / PLAN)
     checkpoint = learned.checkpoint
@@ -58,22 +48,11 @@ def common_model(learned: LearnedModel, state: Path) -> tuple[LearnedModel, str]
     card = replace(shared, factory=learned.card.factory)  # only to build the network here
     blank = rebuild(card, device=learned.device)
     model, tensors = blank.initial(), local_state(blank) | frozen_tensors(blank)
-    remark = ""
-    if (common := _from_sums(learned, state, plan)) is not None:
-        name = "common-linear" if common.trees is None else "common-trees"
-        estimator = estimator_of(common.trees or common.linear, _outputs(learned))
-        source = f"fitted from the sums of {len(common.members)} sites"
-        least = None
-        scale = card.label_scale
-        if scale and card.encoding and (logs := card.encoding.log_target):
-            estimator = Exponential(estimator, _common_link(logs, scale))
-            least = -scale.centre / scale.scale  # no long-tailed label is negative
-            remark = (
-                "; it predicts a typical value of the long-tailed label, which is below the mean"
-            )
-        if common.of_groups is not None:
-            remark += "; the sites form groups, and it can be far worse than a group's models"
-        tensors |= Blend({name: 1.0}, {name: estimator}, least=least).tensors(_no_networks)
+    remarks = []
+    if fit:
+        summed = table_tools().summed_model(fit, card)
+        source, remarks = f"fitted from the sums of {summed.sites} sites", summed.remarks
+        tensors |= summed.blend.tensors(_no_networks)
         risk = "a leaf of its trees can stand for few rows"
     else:
         source, model = _source_of_network(plan, learned, state), checkpoint.model
@@ -84,42 +63,19 @@ def common_model(learned: LearnedModel, state: Path) -> tuple[LearnedModel, str]
     found.card = shared
     found._has_probe = not plan.hides_scores  # a site's code may hold figures of its data
     if shared.base is not None and shared.base.folder is not None:
-        remark += f"; it names the folder of its pretrained model, {shared.base.folder}"
-    return found, f"it is the common model, {source}, without this site's own parts; {said}{remark}"
+        remarks.append(f"it names the folder of its pretrained model, {shared.base.folder}")
+    what = f"it is the common model, {source}, without this site's own parts"
+    return found, "; ".join([what, said, *remarks])
 
 
-def _common_link(logs: LogScale, target: Scale) -> Array:
-    """Return the link [4] of an `Exponential` from the encoding alone. A site's own link is
-    corrected by its errors and bounded by its labels, which must not be handed on."""
-    centre = logs.centre - math.log(target.scale)
-    highest = min(centre + _MOST_DEVIATIONS * logs.scale, 60.0)  # float32 ends at e to the 88
-    return np.array([logs.scale, centre, highest, -(logs.shift + target.centre) / target.scale])
-
-
-def common_linear(learned: LearnedModel, state: Path) -> Linear | None:
-    """Return the federation's common linear model as a state directory has it; None without one.
-
-    Its weights are [inputs, classes], or [inputs, 1] for a number, or for its logarithm if the
-    encoding has a `log_target`. Raises UserError if the state's plan cannot be read.
-    """
+def stored_fit(learned: LearnedModel, state: Path) -> LocalState:
+    """Return the tensors of the newest fit from sums in a state directory, which may be newer than
+    the checkpoint; none without one. Raises UserError if the state's plan cannot be read."""
     if learned.is_made_alone:
-        return None
+        return {}
     state = _directory_of(learned, state)
-    if (common := _from_sums(learned, state, Plan.load(state / PLAN))) is None:
-        return None
-    return linear_of(common, _outputs(learned))
-
-
-def _from_sums(learned: LearnedModel, state: Path, plan: Plan) -> Common | None:
-    """Return the newest models from sums, which may be newer than the checkpoint."""
-    newest = within("common/", stored_sums(state / HELD, plan.digest))
-    if stored := newest or within(f"{MAKING}common/", learned.checkpoint.local):
-        return Common.of(stored, learned.card.schema.shape[0], _outputs(learned))
-    return None
-
-
-def _outputs(learned: LearnedModel) -> int:
-    return output_count(task_of(learned.card.sources.task), learned.card.schema.classes)
+    newest = within("common/", stored_sums(state / HELD, Plan.load(state / PLAN).digest))
+    return newest or within(f"{MAKING}common/", learned.checkpoint.local)
 
 
 def _directory_of(learned: LearnedModel, state: Path) -> Path:

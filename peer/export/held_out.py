@@ -13,29 +13,19 @@ import numpy as np
 
 from peer.base.files.user_files import user_path
 from peer.base.logs import warn_once
-from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Array, Dataset
-from peer.data.dataset.dialect import DIALECT, FORMS
-from peer.data.dataset.labels import Classes
 from peer.data.dataset.splits import hashes, keep_sides
-from peer.data.encoding.column import Column
 from peer.data.loading.loading import read_data
 from peer.errors import UserError
+from peer.export.answers.printing import class_labels
+from peer.export.inputs.choice import kind_of
+from peer.export.inputs.kind import Places, RawRows
 from peer.export.model import LearnedModel, load_model
 from peer.learning.training.tasks import task_of
-from peer.plan.tables.data import TablePlan
 from peer.storage.generations import directory_in_use
 from peer.storage.remembered import Remembered
 from peer.storage.run_directory import read_plan
 from peer.storage.state import SIDES, stored_sides
-from peer.tables.export.columns import site_columns, table_columns
-from peer.tables.export.estimator import class_labels
-from peer.tables.files.rules import rules_of
-from peer.tables.files.table import Table
-from peer.tables.loading.table_data import TableData
-from peer.tables.sources.forms import tables_again
-from peer.tables.sources.sites import Site
-from peer.tables.sources.tables import categorical, joined
 from peer.wording import flag
 
 
@@ -43,15 +33,14 @@ class HeldOut(NamedTuple):
     """A peer's data, of which `dataset` tests on the held-out samples alone.
 
     `gone` counts the held-out samples that the data no longer have, and `new` the samples that the
-    peer has not seen. Of a table, `site` has the same training and test rows, and `columns` are the
-    model's columns [m] of the test rows, as the file has them.
+    peer has not seen. `raw` has the same samples as their file has them, if the kind of data can
+    tell that.
     """
 
     dataset: Dataset
     gone: int
     new: int
-    site: Site | None = None
-    columns: dict[str, Array] | None = None
+    raw: RawRows | None = None
 
 
 def held_out(
@@ -87,16 +76,17 @@ def held_out(
     if data is None and Remembered.of(folder).data is None and stored_sides(folder) is not None:
         raise UserError(f"{folder} does not remember its data", 'name them with data="FILE"')
     found = find_held_out(folder, model, None if data is None else str(data))
-    if found.site is None or found.columns is None or len(card.labels) != 1:
+    raw = found.raw
+    if raw is None or raw.columns is None or len(card.labels) != 1:
         raise UserError(f"the model in {state} is not of a table with one label")
     if found.gone:
         warn_once(f"{found.gone:,} of the held-out rows are no longer in the table")
-    rows = found.site.test
+    rows = raw.site.test
     if task_of(card.sources.task).targets == "classes":
         labels = class_labels(card)[found.dataset.test_y]
     else:
-        labels = found.site.labels.values[rows, 0]
-    return pd.DataFrame(found.columns, rows), pd.Series(labels, rows, name=card.labels[0])
+        labels = raw.site.labels.values[rows, 0]
+    return pd.DataFrame(raw.columns, rows), pd.Series(labels, rows, name=card.labels[0])
 
 
 def find_held_out(folder: Path, model: LearnedModel, data: str | None) -> HeldOut:
@@ -141,16 +131,8 @@ def find_held_out(folder: Path, model: LearnedModel, data: str | None) -> HeldOu
     if dataset.test_unit is not None:
         dataset = replace(dataset, test_unit=dataset.test_unit[chosen])
     new = int((~_among(keys, np.concatenate(sides))).sum())
-    found = HeldOut(dataset, len(sides.test) - len(test), new)
-    if not isinstance(local, TableData) or local.read.images:
-        return found
-    site = local.sites[0]
-    rows = np.concatenate([site.train, site.test])
-    if len(rows) > len(keys):  # rows of a class that the federation lacks were left out
-        classes = Classes(card.schema.classes, card.schema.class_names, local.roles.positive)
-        rows = rows[classes.numbers(site.labels.names)[site.labels.values[rows]] >= 0]
-    site = site._replace(train=rows[train], test=rows[test])
-    return found._replace(site=site, columns=_raw_columns(local, site, card))
+    raw = kind_of(card).raw_rows(local, Places(train, test, len(keys)))
+    return HeldOut(dataset, len(sides.test) - len(test), new, raw)
 
 
 def _among(keys: Array, stored: Array) -> Array:
@@ -159,38 +141,3 @@ def _among(keys: Array, stored: Array) -> Array:
     copy = np.empty(len(keys), dtype=np.int64)
     copy[order] = np.arange(len(keys)) - np.searchsorted(keys[order], keys[order])
     return np.asarray(copy < stored.searchsorted(keys, "right") - stored.searchsorted(keys))
-
-
-def _raw_columns(local: TableData, site: Site, card: ModelCard) -> dict[str, Array] | None:
-    """Return the model's columns of a site's test rows before the site's rules have mended them:
-    the model applies these rules itself."""
-    table, rows = site.table, site.test
-    names = list(card.base.columns) if card.base else site_columns(card)
-    if rules_of(table.dialect):
-        own, request = dict(zip(card.columns, names, strict=False)), local.reading.request
-        words = [own.get(name, name) for name in categorical(card.cells)]
-        request = replace(
-            request, roles=TablePlan(categorical=tuple(words)), encoding=None, stored=None,
-            options={k: v for k, v in request.options.items() if k in DIALECT and k not in FORMS},
-            labelled=False,
-        )  # fmt: skip
-        table = joined(tables_again(local.reading.spec, request).tables)
-        rows = np.searchsorted(_lines(table), _lines(site.table)[rows])
-    ordered = names if card.base else table_columns(card)
-    return {name: _cells(table.find(name), rows) for name in ordered} or None
-
-
-def _lines(table: Table) -> Array:
-    """Return a rising number [m] for each row's file and line."""
-    return np.asarray(getattr(table, "owners", 0) * 2**40 + table.places)
-
-
-def _cells(column: Column | None, rows: Array) -> Array:
-    if column is None:
-        return np.full(len(rows), np.nan)
-    values: Array = column.values[rows]
-    if column.kind == "text":
-        return np.array([cell or None for cell in column.levels], dtype=object)[values]
-    if column.kind == "date":
-        values = np.rint(values * 86_400_000).astype("datetime64[ms]")
-    return values

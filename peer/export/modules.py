@@ -1,4 +1,7 @@
-"""The torch modules that an export puts around a network: encoding, prior, blend and unit."""
+"""The torch modules that an export puts around a network: encoding, prior, blend and unit.
+
+Exported programs and pickled modules name these classes, so this file stays where it is.
+"""
 
 from __future__ import annotations
 
@@ -15,8 +18,9 @@ from peer.data.encoding.layout import Layout
 from peer.data.encoding.own import OwnEncoding
 from peer.data.sources.own_module.batches import logits_of, mapped
 from peer.data.sources.own_module.label_unit import scale_of, take_in_scale
+from peer.export.inputs.table_tools import table_tools
 from peer.learning.blend.blend import LEAST_PROBABLE, Blend, encoding_of
-from peer.learning.blend.estimator import Estimator
+from peer.learning.blend.estimator import Estimator, with_arrays
 from peer.learning.blend.finishing import Finishing
 from peer.learning.blend.networks import Network
 from peer.learning.blend.weighing.single import with_prior
@@ -26,7 +30,6 @@ from peer.learning.modules.untouched import copied
 from peer.learning.training.prior import PRIOR
 from peer.learning.training.torch_learner import TorchLearner
 from peer.plan.tables.data import Encoding, Scale
-from peer.tables.models.logarithm import LINK, Exponential
 
 
 def final_module(
@@ -117,20 +120,23 @@ class _Fitted(nn.Module):
 
     def __init__(self, estimator: Estimator) -> None:
         super().__init__()
-        inner = estimator.inner if isinstance(estimator, Exponential) else estimator
-        self._kind = type(inner)
-        self._names = [*inner._asdict()]
-        self._has_link = inner is not estimator
+        self._blank = with_arrays(estimator, dict.fromkeys(estimator._asdict()))
         for name, array in estimator._asdict().items():
             # ONNX takes int64 for indices. The prefix keeps clear of a module's own attributes.
             wide = array.astype(np.int64 if array.dtype.kind == "i" else np.float32)
             self.register_buffer(f"fitted_{name}", torch.from_numpy(wide))
 
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        """Take a pickle, also of release 0.6.0 or earlier, which has the estimator's class."""
+        if "_blank" not in state:
+            blank = state.pop("_kind")(**dict.fromkeys(state.pop("_names")))
+            has_link = state.pop("_has_link", False)
+            state["_blank"] = table_tools().with_link(blank) if has_link else blank
+        super().__setstate__(state)  # type: ignore[no-untyped-call]
+
     def forward(self, x: Tensor) -> Tensor:
-        estimator = self._kind(*(getattr(self, f"fitted_{name}") for name in self._names))
-        if self._has_link:
-            estimator = Exponential(estimator, getattr(self, f"fitted_{LINK}"))
-        scores: Tensor = estimator.scores(x, torch)
+        arrays = {name: getattr(self, f"fitted_{name}") for name in self._blank._asdict()}
+        scores: Tensor = with_arrays(self._blank, arrays).scores(x, torch)
         return scores
 
 

@@ -12,7 +12,12 @@ from typing import TYPE_CHECKING
 from peer.base.parts import offer
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from peer.data.dataset.card import ModelCard
     from peer.data.loading.kinds import TableReader
+    from peer.export.inputs.kind import InputKind
+    from peer.export.inputs.table_tools import TableTools
     from peer.learning.blend.estimator import StoredEstimators
     from peer.learning.blend.progress import CommonModels
     from peer.learning.blend.weighing.site_candidates import SiteCandidates
@@ -29,6 +34,18 @@ def _tables() -> TableReader:
 
 
 # Its inputs to predict, and what a model offers for them.
+
+
+def _table_kind() -> Callable[[ModelCard], InputKind]:
+    from peer.tables.export.kinds import table_kind
+
+    return table_kind
+
+
+def _table_tools() -> TableTools:
+    from peer.tables.export.tools import Tools
+
+    return Tools()
 
 
 # Candidates of the blend.
@@ -86,6 +103,8 @@ def offer_parts() -> None:
             # A kind of data.
             "tables": _tables,
             # Its inputs to predict.
+            "table kind": _table_kind,
+            "table tools": _table_tools,
             # Candidates of the blend.
             "candidates with estimators": _candidates_with_estimators,
             "candidates from sums": _candidates_from_sums,

@@ -148,8 +148,8 @@ def predict(
     """
     from peer.cli.predictions import predictions
     from peer.data.dataset.dialect import Dialect
+    from peer.export.inputs.table_tools import Given
     from peer.export.model import read_model
-    from peer.export.prediction import Given
 
     paths = [*map(user_path, file or ())]
     if not (paths or text):

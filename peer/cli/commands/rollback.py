@@ -73,7 +73,7 @@ def rollback(
 
 def _warn_of_other_code(state: Path) -> None:
     """The pin stands all the same: the code may be installed next, or be a program's own."""
-    from peer.export.model import model_in
+    from peer.export.loading import model_in
     from peer.storage.generations import directory_in_use
     from peer.storage.state import stored_card
 

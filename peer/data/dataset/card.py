@@ -6,7 +6,7 @@ Cards are stored as JSON: written in today's version, and read in every version.
 from __future__ import annotations
 
 import json
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Annotated, Any, Literal
 
@@ -180,6 +180,15 @@ class ModelCard(Preprocessing):
             if not getattr(self, key):
                 stored.pop(key, None)
         return stored
+
+
+def with_order_of(earlier: ModelCard | None, card: ModelCard) -> ModelCard:
+    """Return a `card` whose site's table has the order of an `earlier` card's. Without one, it
+    has the order of `card.columns`, as they had before release 0.5.0."""
+    if card.site is None:
+        return card
+    order = earlier.site.order if earlier and earlier.site else ()
+    return replace(card, site=replace(card.site, order=order))
 
 
 @dataclass(frozen=True)

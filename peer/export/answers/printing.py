@@ -3,31 +3,34 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+
+import numpy as np
 
 from peer.base.names import shown
 from peer.base.user_code import HELD
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Array
+from peer.data.encoding.cells import whole
+from peer.export.inputs.choice import kind_of
+from peer.export.inputs.kind import MOST_NAMES
 from peer.learning.blend.blend import LEAST, MOST, own_encoding_in, shares_of, single_in
 from peer.learning.blend.candidates import CANDIDATES, NETWORK, NetworkCandidate
 from peer.learning.learner import LocalState
 from peer.learning.training.prior import PRIOR
+from peer.plan.catalog import LANGUAGE_MODEL
 from peer.plan.tables.data import Scale
-from peer.tables.export.columns import table_columns
 
 _DIGITS_OF_SPREAD = 5
 """[choice] The digits that show where within the label's spread a number lies."""
 _FLOAT64_DIGITS = 17
-_MOST_NAMES = 4
-"""[choice] The classes and the columns that the description of a model lists."""
 
 
 def described(card: ModelCard) -> str:
     """Say in a line what a model predicts, and from what. Classes have the numbers that `predict`
     answers with."""
     task = "custom task" if card.task.startswith(HELD) else card.task
-    text = task + (f" of {shown(card.labels, _MOST_NAMES)}" if card.labels else "")
+    text = task + (f" of {shown(card.labels, MOST_NAMES)}" if card.labels else "")
     if card.is_tallied:
         text += " (an array for each sample)"
     elif card.task == "classification":
@@ -36,17 +39,9 @@ def described(card: ModelCard) -> str:
             text += f" ({card.schema.classes} classes)"
         else:
             numbered = [f"{number} = {name}" for number, name in enumerate(names)]
-            text += f" ({shown(numbered, _MOST_NAMES)})"
-    if card.base is not None:
-        inputs = f"{card.base.reads}, by {card.base.title}"
-    elif card.columns:
-        inputs = shown(table_columns(card), _MOST_NAMES)
-    elif len(card.fields) > 1:
-        inputs = f"the inputs {shown([field.name for field in card.fields], _MOST_NAMES)}"
-    else:
-        inputs = f"inputs [{', '.join(map(str, ('rows', *card.schema.shape)))}]"
+            text += f" ({shown(numbered, MOST_NAMES)})"
     threshold = "" if card.threshold is None else f"; threshold {card.threshold:g}"
-    return f"<LearnedModel: {text} from {inputs}{threshold}>"
+    return f"<LearnedModel: {text} from {kind_of(card).in_short()}{threshold}>"
 
 
 def beside_network(card: ModelCard, tensors: LocalState) -> str:
@@ -98,6 +93,17 @@ def digits_for(target: Scale | None, least: int) -> int:
     return max(least, min(shared + _DIGITS_OF_SPREAD, _FLOAT64_DIGITS))
 
 
+def class_labels(card: ModelCard) -> Array:
+    """Return the label [classes] of each class number, in the type that pandas reads it in."""
+    if (names := card.schema.class_names) is None:
+        return np.arange(card.schema.classes)
+    if None not in (numbers := [*map(whole, names)]):
+        return np.array(numbers)
+    if sorted(truths := [name.lower() for name in names]) == ["false", "true"]:
+        return np.array([name == "true" for name in truths])
+    return np.array(names, dtype=object)
+
+
 def prediction_cells(
     predicted: Array, names: Sequence[str] | None, target: Scale | None = None
 ) -> list[list[str]]:
@@ -110,3 +116,31 @@ def prediction_cells(
     if predicted.dtype.kind not in "biu":
         return [list(map(str, row)) for row in rows]
     return [[str(int(c)) if names is None else names[c] for c in row] for row in rows]
+
+
+def prediction_records(
+    card: ModelCard, predicted: Array, scores: Array, bounds: Array | None
+) -> Iterator[list[str]]:
+    """Yield the `LearnedModel.records` of predictions [m, ...] and their scores [m, ...]. The
+    `bounds` [m, 2] of an interval replace the scores."""
+    names = card.schema.class_names
+
+    def headings(word: str, width: int, known: Sequence[str]) -> list[str]:
+        return [f"{word}_{name}" for name in (known if len(known) == width else range(width))]
+
+    header = ["row", "prediction"]
+    if predicted.ndim > 1:
+        predicted = predicted.reshape(len(predicted), -1)
+        header[1:] = headings("prediction", predicted.shape[1], card.labels)
+    if scores.ndim != 2 or np.array_equal(scores, predicted):
+        scores = np.empty((len(predicted), 0))
+    word = "probability" if card.task == "classification" else "score"
+    scored = headings(word, scores.shape[1], names or card.labels)
+    digits = 7
+    if bounds is not None:
+        scored = ["lower", "upper"]
+        scores = bounds
+        digits = digits_for(card.label_scale, digits)
+    yield header + (["perplexity"] if card.task == LANGUAGE_MODEL else scored)
+    for row, cells in enumerate(prediction_cells(predicted, names, card.label_scale)):
+        yield [str(row), *cells, *(f"{score:.{digits}g}" for score in scores[row])]

@@ -19,11 +19,10 @@ import numpy as np
 from peer.base.files.atomic import OWNER_ONLY
 from peer.base.files.user_files import unwritable, write_output
 from peer.base.logs import warn_once
-from peer.base.names import printable
 from peer.data.dataset.calling import FORMER_RULES
 from peer.data.dataset.card import ModelCard, card_text
-from peer.data.dataset.partition import blank_inputs
 from peer.errors import UserError, install
+from peer.export.inputs.choice import kind_of
 from peer.learning.training.tasks import Regression, task_of
 
 _OUTPUTS = {"classification": "logits", "regression": "prediction"}
@@ -48,18 +47,12 @@ def traceable(module: Any, card: ModelCard) -> Traceable:
     """Return a model's `module` with the encoding of its inputs and the unit of its label."""
     import torch
 
-    from peer.export.modules import Encoded, Unscaled
+    from peer.export.modules import Unscaled
     from peer.export.own_inputs import OwnInputs, examples
-    from peer.learning.modules.models import Standardised
 
-    schema = card.schema
-    shape = schema.shape
+    kind = kind_of(card)
+    module = kind.with_encoding(module)
     is_double = cell_type(card) == np.float64
-    if card.encoding is not None and schema.features is not None:
-        module = Encoded(module, card.encoding, card.own).eval()
-        shape = (len(card.columns),)
-    elif card.statistics is not None:
-        module = Standardised(module, card.statistics, shape).eval()
     if card.label_scale and isinstance(task_of(card.sources.task), Regression):
         module = Unscaled(module, card.label_scale, double=is_double).eval()
     if card.fields and card.calling is not None:
@@ -69,35 +62,9 @@ def traceable(module: Any, card: ModelCard) -> Traceable:
         if card.calling.passing == "in order" or not has_keywords:
             return Traceable(module, tuple(inputs.values()), free)
         return Traceable(module, (), free, inputs)
-    example = torch.from_numpy(blank_inputs(2, shape, text=schema.text))
-    if is_double and card.columns:
-        example = example.double()
+    example = torch.from_numpy(kind.example())
     # torch 2.6 cannot trace the encoding of a table for batches without a bound.
     return Traceable(module, (example,), ({0: torch.export.Dim("batch", max=2**31 - 1)},))
-
-
-def inputs_text(card: ModelCard) -> str:
-    """Say in a line what the program of a card takes, which cannot notice a wrong order."""
-    schema = card.schema
-    if card.base is not None:
-        return (
-            f"is a head, and takes the features [rows, {schema.shape[0]}] of {card.base.title}: "
-            "panmesh.load_model(STATE).inputs(...) makes them"
-        )
-    if card.fields and card.calling is not None:
-        shapes = (", ".join(map(str, ("rows", *own.shape))) for own in card.fields)
-        inputs = zip(card.fields, shapes, strict=True)
-        return "takes " + ", ".join(
-            f"input {printable(own.name)} as {own.dtype} [{shape}]" for own, shape in inputs
-        )
-    if not card.columns:
-        shape = ", ".join(map(str, ("rows", *schema.shape)))
-        return f"takes {'token ids' if schema.text else 'scaled inputs'} [{shape}]"
-    names = ", ".join(map(printable, card.columns))
-    return (
-        f"takes {cell_type(card)} [rows, {len(card.columns)}], with the columns in this order, "
-        f"which may not be your table's: {names}"
-    )
 
 
 def write_torch(model: Traceable, card: ModelCard, out: Path) -> None:
@@ -165,7 +132,7 @@ def write_onnx(model: Traceable, card: ModelCard, out: Path) -> None:
         # Each node's metadata hold the stack that has traced it.
         import_module("onnx_ir.passes.common").ClearMetadataAndDocStringPass()(program.model)
         program.model.metadata_props.update(_descriptions(card))
-        program.model.doc_string = f"This model {inputs_text(_without_paths(card))}"
+        program.model.doc_string = f"This model {kind_of(_without_paths(card)).program_text()}"
         write_output(out, b"", mode=OWNER_ONLY)  # the exporter keeps a file's mode
         program.save(out)
     except OSError as error:

@@ -13,41 +13,23 @@ import numpy as np
 
 from peer.base.logs import collected_warnings, warn_once
 from peer.errors import UserError
+from peer.export.answers.printing import class_labels
+from peer.export.inputs.choice import kind_of
+from peer.export.inputs.kind import HOW_TO_ASK
 from peer.export.model import LearnedModel
-from peer.export.prediction import model_inputs
 from peer.export.serving.json_server import MOST_BYTES, TOO_LARGE, JsonServer, Reply, refusal
 from peer.network.wire.address import is_loopback, parse_address
 from peer.storage.made_alone import MADE_ALONE
-from peer.tables.export.columns import site_columns
-from peer.tables.export.estimator import class_labels
-from peer.tables.export.stored_rules import conversions, standing_notes
-from peer.tables.files.rules import options_text
 
-_HOW = 'send {"COLUMN": VALUE, ...}, or a list of such'
 _METHODS = {"/": ("GET", "HEAD", "OPTIONS"), "/predict": ("POST", "OPTIONS")}
 
 
 def answers(model: LearnedModel, asked: Any) -> list[dict[str, Any]]:
     """Return an answer to the row, or to each of the rows, in a request. Raises UserError."""
     card, rows = model.card, asked if isinstance(asked, list) else [asked]
-    names_columns = all(isinstance(row, dict) for row in rows) and any(rows)
-    if not rows or (card.columns and not names_columns):
-        raise UserError("the request has no rows", _HOW)
-    if card.columns and any(isinstance(cell, list | dict) for row in rows for cell in row.values()):
-        raise UserError("a value of the request is a list or an object", _HOW)
-    if card.columns or (card.base is not None and card.base.reads == "text"):
-        inputs = model.inputs(rows)
-    elif card.fields and card.calling is not None:
-        by_name = (
-            {name: [row.get(name) for row in rows] for name in rows[0]} if names_columns else {}
-        )
-        inputs = model_inputs(by_name or rows, card)
-    else:
-        try:  # a model of images would take a text for a path on this machine
-            numbers = np.array(rows) + 0
-        except (TypeError, ValueError):
-            raise UserError("the model takes arrays of numbers", "send a list of them") from None
-        inputs = model.inputs(numbers)
+    if not rows:
+        raise UserError("the request has no rows", HOW_TO_ASK)
+    inputs = kind_of(card).of_request(rows, model.inputs)
     found = {"prediction": (predicted := model.classes_of(inputs)).tolist()}
     if card.task == "classification" and not card.is_tallied:
         labels, scores = class_labels(card), model.scores_of(inputs).tolist()
@@ -60,23 +42,14 @@ def answers(model: LearnedModel, asked: Any) -> list[dict[str, Any]]:
 
 
 def description(model: LearnedModel) -> dict[str, Any]:
-    """Return what a caller must know of a model. Columns have the names of the site's table."""
+    """Return what a caller must know of a model."""
     card = model.card
-    kinds: dict[str, str] = {}
-    categories: dict[str, list[str]] = {}
-    cells = card.cells.columns if card.cells is not None and card.columns else ()
-    for name, column in zip(site_columns(card), cells, strict=False):
-        # A name comes twice where the site's own models read its column as another kind.
-        kinds.setdefault(name, column.kind)
-        if column.categories:
-            categories.setdefault(name, list(column.categories))
+    of_inputs = kind_of(card).description()
     found = {
         "task": card.task,
-        "columns": [*dict.fromkeys(site_columns(card))],
+        "columns": of_inputs.pop("columns"),
         "round": model.checkpoint.t,
-        "kinds": kinds,
-        "categories": categories,
-        "conversions": [options_text([rule]).removeprefix("#") for rule in conversions(card)],
+        **of_inputs,
         "threshold": card.threshold,
     }
     if card.task == "classification" and not card.is_tallied:
@@ -148,10 +121,10 @@ def _predictions(model: LearnedModel, body: bytes) -> dict[str, Any]:
     try:
         asked = json.loads(body)
     except (ValueError, RecursionError) as error:
-        raise UserError(f"the request is no JSON: {error}", _HOW) from None
+        raise UserError(f"the request is no JSON: {error}", HOW_TO_ASK) from None
     with collected_warnings() as notes:
         found = {"predictions": answers(model, asked)}
-    standing = standing_notes(model.card)
+    standing = kind_of(model.card).standing_notes()
     warnings = [note for note in notes if note not in standing]
     if model.is_made_alone:
         warnings.append(MADE_ALONE)
@@ -159,7 +132,7 @@ def _predictions(model: LearnedModel, body: bytes) -> dict[str, Any]:
 
 
 def _introduce(model: LearnedModel) -> None:
-    for note in standing_notes(model.card):
+    for note in kind_of(model.card).standing_notes():
         warn_once(note)
 
 

@@ -17,7 +17,7 @@ from typing import Any, Final, TypeVar
 
 from peer.base.condition import Cause
 from peer.base.user_code import HELD, with_place
-from peer.data.dataset.card import ModelCard
+from peer.data.dataset.card import ModelCard, with_order_of
 from peer.data.dataset.dataset import Dataset
 from peer.data.loading.reading import takes_changes
 from peer.errors import ConsentError, RefusedError, StateError, UserError
@@ -41,7 +41,6 @@ from peer.storage.checkpoint import CHECKPOINTS
 from peer.storage.generations import holds_model, model_directory, stored_plan
 from peer.storage.owner.known_table import KnownTable, ShrunkError
 from peer.storage.state import StateDirectory, stored_card
-from peer.tables.export.columns import with_order_of
 
 log = logging.getLogger(__name__)
 

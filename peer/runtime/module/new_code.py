@@ -82,7 +82,7 @@ class Fit(Enum):
 def fit_of(folder: Path, sources: Sources | None = None) -> Fit:
     """Tell how the model in a folder goes with the module of the `sources`; by default, the one
     that is installed now under the import path that the model was made with."""
-    from peer.export.model import model_in
+    from peer.export.loading import model_in
 
     try:
         if sources is None:

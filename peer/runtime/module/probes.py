@@ -77,7 +77,7 @@ class ProbeMaker:
         return replace(checkpoint, probes=Probes(of_code=self.of_code, of_model=of_model))
 
     def _probe_of_model(self, checkpoint: Checkpoint, of_code: CodeProbe) -> CodeProbe | None:
-        from peer.export.model import with_weights_of
+        from peer.export.loading import with_weights_of
 
         card = self._card
         with self._new_learner() as unused:

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from peer.data.dataset.card import ModelCard
+from peer.data.dataset.card import ModelCard, with_order_of
 from peer.data.dataset.dataset import Dataset
 from peer.errors import OtherModuleError, StateError, UserError
 from peer.export.own_code import remember_code
@@ -23,7 +23,6 @@ from peer.settings import PeerSettings
 from peer.storage.checkpoint import Checkpoint
 from peer.storage.generations import has_federated_model, stored_plan
 from peer.storage.state import IDENTITY, Identity, StateDirectory, predates_0_5
-from peer.tables.export.columns import with_order_of
 
 if TYPE_CHECKING:
     from peer.storage.start import Start as StartModel

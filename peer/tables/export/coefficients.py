@@ -13,13 +13,13 @@ from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Array
 from peer.data.encoding.layout import PERIODS, Layout
 from peer.errors import UserError, pip_install
+from peer.export.answers.printing import class_labels
 from peer.learning.blend.blend import groups_in, within
 from peer.learning.learner import MAKING, LocalState
 from peer.plan.tables.data import ColumnEncoding, Encoding, Scale
 from peer.tables.common.common import Common
 from peer.tables.common.site.summed import linear_of
 from peer.tables.encoding.inputs import inputs_of
-from peer.tables.export.estimator import class_labels
 from peer.tables.export.stored_rules import conversions
 from peer.tables.files.rules import options_text
 from peer.tables.models.estimators import Linear
@@ -41,10 +41,8 @@ class _Term(NamedTuple):
 
 
 def coefficients(card: ModelCard, tensors: LocalState) -> Any:
-    """Return what `LearnedModel.coefficients` does, of a model's card and its local tensors.
-    Raises UserError."""
-    if not card.columns or card.encoding is None:
-        raise UserError("only a model of a table has coefficients")
+    """Return what `LearnedModel.coefficients` does, of the card of an encoded table and the
+    model's local tensors. Raises UserError."""
     linear = _stored_linear(card, tensors)
     if rules := conversions(card):
         warn_once(

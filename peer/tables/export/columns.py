@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import warnings
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
 from typing import Any
 
 from peer.base.names import name_key, printable
@@ -34,15 +33,6 @@ def table_columns(card: ModelCard) -> list[str]:
         for name, own in zip(card.columns, names, strict=True)
     }
     return sorted(places, key=places.__getitem__)
-
-
-def with_order_of(earlier: ModelCard | None, card: ModelCard) -> ModelCard:
-    """Return a `card` that orders its `table_columns` as an `earlier` card does. Without one, they
-    have the order of `card.columns`, as they had before release 0.5.0."""
-    if card.site is None:
-        return card
-    order = earlier.site.order if earlier and earlier.site else ()
-    return replace(card, site=replace(card.site, order=order))
 
 
 def named_rows(rows: Any) -> Any | None:

@@ -12,8 +12,8 @@ from sklearn.frozen import FrozenEstimator
 from peer.base.names import shown
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Array
-from peer.data.encoding.cells import whole
 from peer.errors import UserError
+from peer.export.answers.printing import class_labels
 from peer.tables.export.columns import named_rows, table_columns, warn_of_order
 
 
@@ -40,17 +40,6 @@ def frozen_estimator(model: Learned) -> Any:
             "use its methods predict and scores",
         )
     return FrozenEstimator(kinds[task](model))
-
-
-def class_labels(card: ModelCard) -> Array:
-    """Return the label [classes] of each class number, in the type that pandas reads it in."""
-    if (names := card.schema.class_names) is None:
-        return np.arange(card.schema.classes)
-    if None not in (numbers := [*map(whole, names)]):
-        return np.array(numbers)
-    if sorted(truths := [name.lower() for name in names]) == ["false", "true"]:
-        return np.array([name == "true" for name in truths])
-    return np.array(names, dtype=object)
 
 
 class _Fitted(BaseEstimator):  # type: ignore[misc]

@@ -20,8 +20,8 @@ import numpy as np
 from peer.base.logs import collected_warnings, warn_once
 from peer.base.names import printable
 from peer.data.dataset.dataset import Array
-from peer.data.dataset.partition import to_inputs
 from peer.errors import UserError
+from peer.export.answers.printing import class_labels
 from peer.export.held_out import HeldOut, find_held_out
 from peer.export.model import LearnedModel, load_model
 from peer.learning.training.tasks import unscaled
@@ -34,14 +34,10 @@ from peer.storage.checkpoint import usable_checkpoint
 from peer.storage.generations import directory_in_use, stored_plan
 from peer.storage.kept_models import KEPT
 from peer.storage.state import NOTES
-from peer.tables.export.estimator import class_labels
-from peer.tables.export.rows import any_rows
 from peer.text.templates import Environment
 from peer.views.report import quality, records
 from peer.views.report.digits import number, odds, points
-from peer.views.report.tables.differences import differences
-from peer.views.report.tables.effects import effects
-from peer.views.report.tables.importance import importance
+from peer.views.report.sections import Sections
 from peer.views.report.thresholds import Tested, of_two_classes
 
 log = logging.getLogger(__name__)
@@ -84,8 +80,9 @@ def site_report(
             notes = [
                 re.sub(r"^(\w+:)?/[^:]*/", "", note) for note in notes
             ]  # a file's name will do
-            page |= {"notes": notes, "found": found, **_of_model(model, found, plan)}
-            page |= effects(model, folder, found, plan)
+            sections = _sections_of(model, found, plan)
+            page |= {"notes": notes, "found": found, **_of_model(sections)}
+            page |= sections.of_training(folder)
         except UserError as error:
             if data is not None or threshold is not None:
                 raise
@@ -102,21 +99,26 @@ def site_report(
     )  # fmt: skip
 
 
-def _of_model(model: LearnedModel, found: HeldOut, plan: Plan) -> dict[str, Any]:
+def _sections_of(model: LearnedModel, found: HeldOut, plan: Plan) -> Sections:
+    """Choose the sections for the kind of data that were found."""
+    if found.raw is None:
+        return Sections(model, found, plan)
+    from peer.views.report.tables.sections import TableSections
+
+    return TableSections(model, found, plan)
+
+
+def _of_model(sections: Sections) -> dict[str, Any]:
     """Return the sections that need the model and the held-out samples."""
-    card, dataset = model.card, found.dataset
+    model = sections.model
+    card, dataset = model.card, sections.found.dataset
     rows = np.sort(np.random.default_rng(0).permutation(len(dataset.test_y))[:MOST_ROWS])
     page: dict[str, Any] = {"rows": len(rows), "round": model.checkpoint.t, "card": card}
-    if found.site is not None:
-        page["differences"] = differences(found.site, card, plan)
     if card.task not in ("classification", "regression") or card.is_tallied:
         return page | {"why_not": "its task is neither a class nor a number"}
-    columns = {name: own[rows] for name, own in (found.columns or {}).items() if model.columns}
     y, positive = dataset.test_y[rows], None
-    with _unchecked():
-        inputs = (
-            model.inputs(columns) if columns else to_inputs(dataset.test_x[rows], dataset.scale)
-        )
+    with _silenced(), sections.unchecked():
+        inputs = sections.inputs(rows)
         if card.task == "regression":
             y, train = (unscaled(own, card.label_scale) for own in (y, dataset.train_y))
             label = next(iter(card.labels), "value")
@@ -128,36 +130,32 @@ def _of_model(model: LearnedModel, found: HeldOut, plan: Plan) -> dict[str, Any]
             shares = model.scores_of(inputs)
             page["classes"] = quality.of_classes(y, answers, shares, dataset.train_y, names)
             if len(names) == 2:
-                tested = Tested(y == 1, shares[:, 1], _units(found)[rows])
+                tested = Tested(y == 1, shares[:, 1], _units(sections)[rows])
                 page["binary"] = of_two_classes(tested, answers == 1, card.threshold, names)
             y, positive = labels[y], labels[1]
-        if columns:
-            page["importance"] = importance(model.estimator(), columns, y, positive)
+        page |= sections.of_reliance(rows, y, positive)
     return page
 
 
 @contextmanager
-def _unchecked() -> Iterator[None]:
-    """Predict without notes and refusals. What is odd in the held-out rows was said as they were
-    read, shuffled rows are odd on purpose, and their arrays are in the estimator's order."""
+def _silenced() -> Iterator[None]:
+    """Predict without notes. What is odd in the held-out rows was said as they were read, shuffled
+    rows are odd on purpose, and their arrays are in the estimator's order."""
     logging.getLogger("peer").addFilter(silent := lambda _: False)
     try:
-        with any_rows(), warnings.catch_warnings(action="ignore", category=UserWarning):
+        with warnings.catch_warnings(action="ignore", category=UserWarning):
             yield
     finally:
         logging.getLogger("peer").removeFilter(silent)
 
 
-def _units(found: HeldOut) -> Array:
+def _units(sections: Sections) -> Array:
     """Return a number [m] for each test row, which is equal for rows that are not independent."""
-    site, count = found.site, len(found.dataset.test_y)
-    unit = found.dataset.test_unit
-    if site is not None and site.unit is not None:
-        # A site that is a single subject is judged for that subject, as the split does it.
-        unit = site.unit[site.test] if np.ptp(site.unit) else None
+    dataset = sections.found.dataset
+    unit, count = sections.units(), len(dataset.test_y)
     if unit is None or len(unit) != count:
         unit = np.arange(count)
-    if not any(found.dataset.in_time):
+    if not any(dataset.in_time):
         return unit
     # Neighbours in time have like errors, so a block of them is one observation.
     _, first, number = np.unique(unit, return_index=True, return_inverse=True)

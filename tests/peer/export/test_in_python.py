@@ -11,7 +11,7 @@ import pytest
 from panmesh import Plan, load_model
 from peer.base.logs import collected_warnings
 from peer.errors import UserError
-from peer.export.prediction import read_cells
+from peer.tables.export.reading import read_cells
 from tests.peer.export.asking import peer
 from tests.peer.export.kinds import COLUMNS, table
 from tests.support.trained import trained

@@ -16,7 +16,7 @@ from peer.data.dataset.schema import Schema, Statistics
 from peer.data.loading.loading import load_dataset
 from peer.errors import UserError
 from peer.export.model import load_model, predict_file
-from peer.export.prediction import model_inputs, read_inputs
+from tests.support.predicting import model_inputs, read_inputs
 
 RNG = np.random.default_rng(0)
 

@@ -40,7 +40,7 @@ EXCEPTIONS = {
     "peer/views/web/status.py": {"nicegui.ui.html"},  # drawings whose files use the guard
     "simulations/experiments/bench/table_speed.py": {"numpy.savetxt"},  # random numbers
     "simulations/scenarios/real/peer_process.py": {"sys.stdout.fileno"},  # JSON for its parent
-    "peer/export/model.py": {"__repr__"},  # `described` shows each name by `printable`
+    "peer/export/learned.py": {"__repr__"},  # `described` shows each name by `printable`
     "peer/tables/export/columns.py": {"warnings.warn"},  # so does this warning
     "peer/base/logs.py": {"logging.Formatter"},  # JSON in ASCII
     "peer/cli/process.py": {"sys.stdout.fileno"},  # to discard the output

@@ -12,15 +12,16 @@ import numpy as np
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Array
 from peer.data.encoding.layout import with_optional
-from peer.export.handing_on import common_linear
-from peer.export.held_out import HeldOut
+from peer.export.answers.printing import class_labels
+from peer.export.handing_on import stored_fit
 from peer.export.model import LearnedModel
 from peer.plan import Plan
 from peer.plan.tables.data import Encoding
 from peer.tables.common.common import can_fit
 from peer.tables.encoding.inputs import cells_of, inputs_of
 from peer.tables.export.coefficients import NO_WEIGHT
-from peer.tables.export.estimator import class_labels
+from peer.tables.export.common import common_linear
+from peer.tables.sources.sites import Site
 from peer.views.report.tables.contrasts import OwnColumn, contrasts, own_columns
 
 MOST_EFFECTS = 40
@@ -41,15 +42,16 @@ class Effect(NamedTuple):
     size: float
 
 
-def effects(model: LearnedModel, folder: Path, found: HeldOut, plan: Plan) -> dict[str, Any]:
+def effects(model: LearnedModel, folder: Path, site: Site, y: Array, plan: Plan) -> dict[str, Any]:
     """Return the page's `effects`, or under `no_effects` why the state in a `folder` has no common
-    linear model. Return neither for a model without named columns. Raises UserError."""
-    card, site = model.card, found.site
+    linear model. Return neither for a model without named columns. y [m] are the labels of the
+    site's training rows. Raises UserError."""
+    card = model.card
     encoding = card.encoding
     is_supported = card.task in ("classification", "regression") and card.base is None
-    if site is None or encoding is None or not encoding.columns or not is_supported:
+    if encoding is None or not encoding.columns or not is_supported:
         return {}
-    if (linear := common_linear(model, folder)) is None:
+    if not (fit := stored_fit(model, folder)):
         if not plan.has_sums:
             return {"no_effects": "plan"}
         fits = can_fit(card.schema.shape[0], card.schema.classes)
@@ -58,7 +60,7 @@ def effects(model: LearnedModel, folder: Path, found: HeldOut, plan: Plan) -> di
     exact = with_optional(encoding, card.lacking).model_copy(update={"double": True})
     cells = cells_of(site.table, rows, exact).astype(np.float64)
     columns = own_columns(site, encoding.columns, cells)
-    return {"effects": of_weights(linear.weight, card, columns, found.dataset.train_y)}
+    return {"effects": of_weights(common_linear(fit, card).weight, card, columns, y)}
 
 
 def of_weights(weight: Array, card: ModelCard, columns: Sequence[OwnColumn], y: Array) -> Any:

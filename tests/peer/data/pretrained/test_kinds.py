@@ -193,7 +193,7 @@ def test_a_language_model_may_have_a_tower_for_images(hf, saved, tmp_path, make)
     model, data = f"hf:{saved(make(hf), 'gpt2')}", write_texts(tmp_path / "a.csv", count=20)
     learned, scores = trained(base_plan(rounds=1, **LANGUAGE), f"{data}#text=body", model)
     assert np.isfinite(scores.loss)
-    assert isinstance(learned._adapted().continuation(torch.tensor([4.0, 6.0])), str)
+    assert isinstance(learned._forms.adapted().continuation(torch.tensor([4.0, 6.0])), str)
 
 
 @pytest.mark.parametrize("make", [gemma, qwen, gpt2])
@@ -203,7 +203,10 @@ def test_the_printed_expression_classifies_a_batch(hf, saved, tmp_path, make):
     x = torch.tensor(np.asarray(model.inputs(TEXTS)))
     loaded = loaded_by_peft(model, tmp_path / "adapter")
     ids = torch.where(x > 0, x.long() - 1, loaded.config.get_text_config().pad_token_id)
-    theirs, ours = loaded(input_ids=ids, attention_mask=(x > 0).long()).logits, model._adapted()(x)
+    theirs, ours = (
+        loaded(input_ids=ids, attention_mask=(x > 0).long()).logits,
+        model._forms.adapted()(x),
+    )
     np.testing.assert_allclose(theirs.detach(), ours.detach(), atol=1e-4)
 
 
@@ -242,7 +245,7 @@ def test_a_continuation_does_not_depend_on_settings_outside_the_digest(base, tmp
         (folder / "generation_config.json").write_text(json.dumps(settings))
         library._model.cache_clear()
         model, _ = trained(base_plan(rounds=1, **LANGUAGE), f"{data}#text=body", "hf:copy")
-        texts.append(model._adapted().continuation(torch.tensor([4.0, 6.0])))
+        texts.append(model._forms.adapted().continuation(torch.tensor([4.0, 6.0])))
     assert texts[0] == texts[1]
 
 

@@ -40,7 +40,7 @@ def loaded_by_peft(model, out):
     import transformers
 
     model.export(out, "peft")
-    loader = model._adapted().loader
+    loader = model._forms.adapted().loader
     names = {"PeftModel": peft.PeftModel, loader: getattr(transformers, loader), "FOLDER": out}
     return eval(model.inputs_text().removeprefix("is an adapter: "), names).eval()
 

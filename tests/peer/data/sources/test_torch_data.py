@@ -20,9 +20,9 @@ from peer.compute.device import resolved_device
 from peer.data.dataset import lazy_rows
 from peer.data.dataset.splits import keep_sides
 from peer.errors import UserError
-from peer.export.prediction import read_inputs
 from peer.learning.build import load_data, prepare
 from simulations.running.maker import ComputeOptions, PopulationMaker
+from tests.support.predicting import read_inputs
 from tests.support.trained import trained
 
 X = torch.randn(120, 3, generator=torch.Generator().manual_seed(0))

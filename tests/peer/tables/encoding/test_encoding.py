@@ -12,10 +12,10 @@ from peer.data.encoding.summary import ColumnSummary, Moments, Summary, merge, p
 from peer.data.loading.loading import read_data
 from peer.errors import UserError
 from peer.export.modules import Encoded
-from peer.export.prediction import model_inputs
 from peer.plan import Plan
 from peer.plan.tables.data import Encoding
 from peer.tables.encoding import inputs
+from tests.support.predicting import model_inputs
 from tests.support.tables import card_of, clinic
 
 PLAN = Plan(n=2, data="own")

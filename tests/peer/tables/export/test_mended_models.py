@@ -14,8 +14,9 @@ from peer.data.dataset.card import ModelCard, card_fields, card_text, read_card
 from peer.data.dataset.dialect import Dialect
 from peer.data.loading.loading import read_data
 from peer.errors import UserError
-from peer.export.prediction import Given, read_cells
+from peer.export.inputs.table_tools import Given
 from peer.plan import Plan
+from peer.tables.export.reading import read_cells
 from tests.support.tables import card_of, clinic
 
 RULES = "rename=Alter:age|Kosten:cost&recode=ward:1:east&convert=age:1/12|cost:0.01&missing=-9"

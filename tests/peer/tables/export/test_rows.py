@@ -13,10 +13,10 @@ from peer.base.logs import collected_warnings, warn_once
 from peer.cli.main import app
 from peer.data.dataset.dialect import Dialect
 from peer.errors import UserError
-from peer.export.prediction import model_inputs
 from peer.tables.files.reading import from_frame
 from tests.peer.export.asking import ask, served
 from tests.support.bootstrapped import federate
+from tests.support.predicting import model_inputs
 
 ROW = {"age": 50, "male": 1, "smoker": "No", "ward": "East"}
 

@@ -26,8 +26,8 @@ from pyarrow import feather, ipc
 
 from peer.data.dataset.dialect import Dialect
 from peer.data.loading.loading import read_data
-from peer.export.prediction import read_cells
 from peer.plan import Plan
+from peer.tables.export.reading import read_cells
 from peer.tables.files import options
 from peer.tables.files.formats import arrow, statistical
 from peer.tables.files.reading import read_table

@@ -13,10 +13,10 @@ from peer.data.encoding.summary import merge
 from peer.data.loading.loading import read_data
 from peer.data.loading.task import infer_task
 from peer.errors import UserError
-from peer.export.prediction import model_inputs, read_inputs
 from peer.plan import Plan
 from peer.plan.tables.data import TablePlan
 from peer.wording import for_rows
+from tests.support.predicting import model_inputs, read_inputs
 from tests.support.tables import card_of
 
 ROWS = 250

@@ -24,10 +24,11 @@ from peer.data.dataset.dialect import Dialect
 from peer.data.loading.loading import read_data
 from peer.data.sources.spec import encoded
 from peer.errors import UserError
-from peer.export.prediction import Given, read_inputs
+from peer.export.inputs.table_tools import Given
 from peer.plan import Plan
 from peer.tables.export.rows import any_rows
 from tests.support import tables as support
+from tests.support.predicting import read_inputs
 
 pa = pytest.importorskip("pyarrow")
 pq = pytest.importorskip("pyarrow.parquet")

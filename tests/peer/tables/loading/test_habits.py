@@ -5,9 +5,9 @@ import pandas as pd
 import pytest
 
 from peer.data.loading.loading import read_data
-from peer.export.prediction import model_inputs
 from peer.plan import Plan
 from tests.peer.tables.files.helpers import cells, read
+from tests.support.predicting import model_inputs
 from tests.support.tables import card_of, clinic
 
 

@@ -16,8 +16,8 @@ from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Dataset
 from peer.data.loading.loading import load_dataset, read_data
 from peer.errors import UserError
-from peer.export.prediction import read_inputs
 from peer.plan import Plan
+from tests.support.predicting import read_inputs
 
 ROWS = 30
 

@@ -11,8 +11,8 @@ from peer.data.dataset.splits import keep_sides
 from peer.data.loading.loading import read_data
 from peer.data.sources import functions
 from peer.errors import UserError
-from peer.export.prediction import model_inputs, read_inputs
 from peer.plan import Plan
+from tests.support.predicting import model_inputs, read_inputs
 from tests.support.tables import card_of, clinic, read
 
 

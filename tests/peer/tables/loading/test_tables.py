@@ -22,9 +22,10 @@ from peer.data.loading.advice import SCALES_SEEN
 from peer.data.loading.loading import load_dataset
 from peer.data.sources.spec import decoded, encoded
 from peer.errors import UserError
+from peer.export.inputs.table_tools import Given
 from peer.export.model import load_model, predict_file
-from peer.export.prediction import Given, model_inputs, read_inputs
 from peer.learning.build import load_data, prepare
+from tests.support.predicting import model_inputs, read_inputs
 from tests.support.tables import card_of, read
 
 

@@ -149,7 +149,7 @@ def test_labels_that_are_never_negative_get_no_negative_prediction(shift, tmp_pa
     learners, models, card = finish(write(tmp_path, costs, costs))
     model = model_of_tensors(card, tensors_of(learners[0], models[0]), PLAN.digest, 4)
     rows = pd.DataFrame({"age": 25, "temp": np.linspace(33, 38, 30), "sex": "F"})
-    module = model._traceable()[0]  # what the exports to torch and ONNX trace
+    module = model._forms.traceable()[0]  # what the exports to torch and ONNX trace
     for found in (model.predict(rows), module(torch.from_numpy(model.cells(rows))).detach()):
         assert (found.min() >= 0) == (shift == 0)
 
