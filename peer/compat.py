@@ -24,6 +24,12 @@ MOVED: Final = {
     "peer.rounds.gossip": "peer.rounds.live.gossip",
     "peer.runtime.settings": "peer.settings",
     "peer.storage.export": "peer.export.model",
+    # Up to release 44079994, pickles of an estimator, a module or a card name these.
+    "peer.data.encoding.inputs": "peer.data.encoding.layout",
+    "peer.data.tables": "peer.data",
+    "peer.data.tables.table": "peer.data.dataset.dialect",
+    "peer.export.estimator": "peer.tables.export.estimator",
+    "peer.learning.blend.estimators": "peer.tables.models.estimators",
     # Until release 44079994. Methods that began as a copy of a rival import the first two.
     "peer.matching.baselines": "peer.matching.rivals.baselines",
     "peer.matching.similarity": "peer.matching.panm.similarity",
