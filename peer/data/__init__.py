@@ -1,5 +1,5 @@
 """Everything between a person's files and a `Dataset`.
 
 `loading.loading.read_data` turns a spec, a short text, into data; `sources.registry.SOURCES` lists
-the sources. One reader serves training and prediction.
+the sources, and `loading.kinds` says what each kind of data must answer.
 """

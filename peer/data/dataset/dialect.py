@@ -15,7 +15,7 @@ _Rules = Annotated[str | None, Field(exclude_if=lambda rules: rules is None)]
 class Dialect:
     """How a file is written, in the words of the options. None: it is found out.
 
-    `rename` to `missing` hold the site's rules, between `|`; see `peer.tables.files.rules`.
+    `rename` to `missing` hold the site's rules, between `|`; `FORMS` says how each is written.
     """
 
     separator: str | None = None
