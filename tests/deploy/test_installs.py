@@ -291,7 +291,7 @@ def test_the_readme_s_device_commands_run_as_written(install: Install, tmp_path:
             assert time.monotonic() < deadline
             assert running[None].poll() is None
             time.sleep(0.1)
-        doctor = north.replace("peer", "peer doctor").partition("#")[0]
+        doctor = north.replace("peer", "peer doctor").partition("--name")[0]
         for i in (0, 1):
             folders[i].mkdir()
             shutil.copy(tmp_path / "fleet.ticket", folders[i])
