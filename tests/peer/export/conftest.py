@@ -8,11 +8,11 @@ from tests.peer.export.kinds import learn
 
 
 @cache
-def _learned(folders, kind):
-    return learn(kind, folders.mktemp(kind), partial(_learned, folders))
+def _learned(make_folder, kind):
+    return learn(kind, make_folder(kind), partial(_learned, make_folder))
 
 
 @pytest.fixture(scope="session")
 def source(tmp_path_factory):
     """Returns the state directory, or the export, of a kind of model."""
-    return partial(_learned, tmp_path_factory)
+    return partial(_learned, tmp_path_factory.mktemp)  # the factory itself has no hash
