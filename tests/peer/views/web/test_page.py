@@ -23,6 +23,8 @@ from peer.metrics.rows import MetricRow, TopologyRow
 from peer.plan import Plan
 from peer.storage.run_directory import COMPARISON, write_json
 from peer.storage.runs.writer import RunWriter
+from simulations.reports.html import Page, write_page
+from simulations.reports.latex import Sheet
 from simulations.running.launcher import free_port
 from tests.support.live_federation import Start, finished, identity, small, wait_for
 from tests.support.site_runs import NAMES, site_plan
@@ -218,6 +220,17 @@ def test_verdicts_appear_with_the_last_round(tmp_path: Path, browser: Any) -> No
         page.goto(f"{url}peer/0/4")
         page.get_by_text("cannot tell (too few test rows)").wait_for()
         assert NAMES[1] in page.inner_text("dl")
+
+
+@pytest.mark.system
+@needs_browser
+def test_the_most_tiles_of_a_report_fit_in_one_row(tmp_path: Path, browser: Any) -> None:
+    facts = [("accuracy, mean over peers", "90.7 %")] * 8
+    report = Page("a run", "It is done.", "", [], facts, Sheet("", {}, [], []), [], [])
+    page = browser.new_page(viewport={"width": 1280, "height": 800})
+    page.goto(write_page(report, tmp_path / "report.html").as_uri())
+    tops = [tile.bounding_box()["y"] for tile in page.locator(".facts div").all()]
+    assert tops == tops[:1] * 8
 
 
 def test_the_page_is_for_this_machine_and_for_no_other_site(tmp_path: Path) -> None:
