@@ -11,7 +11,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from bootstrap.methods import ifca
 from bootstrap.methods.cfl.server import Attempt, ClusteredServer
@@ -47,7 +47,6 @@ class Outcome:
 
 
 Answering = Callable[[Exchange], Answers]
-Ended = TypeVar("Ended")
 Exchanges = Generator[Exchange, Answers, None]
 Round = Generator[Exchange, Answers, Outcome | None]
 
@@ -58,7 +57,6 @@ class Method(Protocol):
     Attributes:
         version: the last finished round, whose models these are.
         draw: of the initial models, where those count.
-        places: the number of each peer's model.
     """
 
     version: int
@@ -127,7 +125,7 @@ class ModelRounds:
         # In round 1 all have chosen by the initial models, but for who has just come.
         yield from self.settle(t, [i for i in taking_part if t > 1 or not self.settled(i)])
         trained = {i: self.places[i] for i in taking_part if self.settled(i)}
-        answers = yield self._exchange(Work.TRAIN, t, trained)
+        answers = yield _exchange(Work.TRAIN, t, self.version, trained, self.draw)
         if not answers:
             return None
         moved = ifca.aggregate(
@@ -142,7 +140,7 @@ class ModelRounds:
         if self.c == 1:
             self.places |= dict.fromkeys(peers, 0)
         elif peers:
-            answers = yield self._exchange(Work.CHOOSE, t, dict.fromkeys(peers))
+            answers = yield _exchange(Work.CHOOSE, t, self.version, dict.fromkeys(peers), self.draw)
             self.places |= _choices(answers)
 
     def draw_models(self, peers: Sequence[int]) -> Exchanges:
@@ -154,7 +152,7 @@ class ModelRounds:
         fewest, draws = self.c, 0
         for draw in range(self._plan.central.redraws + 1):
             draws += 1
-            answers = yield self._exchange(Work.DRAW, 1, dict.fromkeys(peers), draw)
+            answers = yield _exchange(Work.DRAW, 1, self.version, dict.fromkeys(peers), draw)
             identities = _choices(answers)
             if (count := len(idle(identities.values(), self.c))) < fewest:
                 fewest, self.draw, self.places, self._drawn = count, draw, identities, True
@@ -165,12 +163,6 @@ class ModelRounds:
                 "ifca: in %d draws of %d initial models, %d at least were nobody's best: "
                 "c may be too large", draws, self.c, fewest,
             )  # fmt: skip
-
-    def _exchange(
-        self, work: Work, t: int, models: Mapping[int, int | None], draw: int | None = None
-    ) -> Exchange:
-        own = self.draw if draw is None else draw
-        return _exchange(work, t, self.version, models, own)
 
 
 class ClusterRounds:
@@ -202,7 +194,7 @@ class ClusterRounds:
             self.server.tree.admit(i)
         heard = yield from self.route(t, taking_part)
         leaves = {i: self.places[i] for i in taking_part if self.settled(i)}
-        answers = yield self._exchange(t, leaves)
+        answers = yield _exchange(Work.TRAIN, t, self.version, leaves)
         heard |= answers.keys()
         if not heard:
             return None
@@ -224,16 +216,14 @@ class ClusterRounds:
         heard: set[int] = set()
         waiting = list(peers)
         while waiting := [i for i in waiting if not self.settled(i)]:
-            answers = yield self._exchange(t, {i: self.places[i] for i in waiting})
+            nodes = {i: self.places[i] for i in waiting}
+            answers = yield _exchange(Work.TRAIN, t, self.version, nodes)
             heard |= answers.keys()
             updates = _vectors(answers)
             for i, update in updates.items():
                 self.server.tree.route(i, update)
             waiting = list(updates)
         return heard
-
-    def _exchange(self, t: int, nodes: Mapping[int, int]) -> Exchange:
-        return _exchange(Work.TRAIN, t, self.version, nodes)
 
 
 def new_method(plan: Plan, size: int, trainable: int) -> Method:
@@ -253,15 +243,12 @@ def advance(
         return None, end.value
 
 
-def drive(exchanges: Generator[Exchange, Answers, Ended], answer: Answering) -> Ended:
+def drive(exchanges: Round | Exchanges, answer: Answering) -> Outcome | None:
     """Run exchanges to their end where nothing is lost on the way, and return how they ended."""
-    try:
-        exchange = next(exchanges)
-        while True:
-            exchange = exchanges.send(answer(exchange))
-    except StopIteration as end:
-        ended: Ended = end.value
-        return ended
+    exchange, outcome = advance(exchanges, None)
+    while exchange is not None:
+        exchange, outcome = advance(exchanges, answer(exchange))
+    return outcome
 
 
 def _exchange(

@@ -107,7 +107,7 @@ class ClusteredServer:
     ) -> Attempt:
         """Move cluster v, or split it and move its halves."""
         node = self.tree.nodes[v]
-        mean = _mean(updates, weights)
+        mean = fedavg.aggregate(_nothing(updates), updates, weights)
         # [choice] a cut is judged by the updates as they came, and by their mean: what Krum makes
         # of them never is small.
         attempt = self._judge(v, t, updates, mean)
@@ -155,10 +155,6 @@ class ClusteredServer:
             largest=node.largest, eps1=eps1, eps2=eps2, evidence=evidence, agreeing=agreeing,
             children=None if why_not else (count, count + 1), why_not=why_not,
         )  # fmt: skip
-
-
-def _mean(updates: Mapping[int, Vector], weights: Mapping[int, float] | None) -> Vector:
-    return fedavg.aggregate(_nothing(updates), updates, weights)
 
 
 def _nothing(updates: Mapping[int, Vector]) -> Vector:
