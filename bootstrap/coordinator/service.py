@@ -521,10 +521,9 @@ class Coordinator:
             and not self._is_barred(index)
         )
 
-    def _count_present(self) -> bool:
-        """Tell the decisions who is there. Returns whether anybody is."""
+    def _count_present(self) -> None:
+        """Tell the decisions who is there."""
         self._decisions.set_present(self._there())
-        return bool(self._decisions.present)
 
     async def _look_after(self) -> None:
         """Find out soon when one that is waited for has ended: nobody listens there then."""

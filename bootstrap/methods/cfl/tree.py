@@ -81,11 +81,6 @@ class ParameterTree:
         """Return a tree of one cluster, nobody in it, at w_0."""
         return cls(trainable, [Node(np.zeros(size, dtype=np.float32))])
 
-    @property
-    def leaves(self) -> list[int]:
-        """The numbers of the leaves, the clusters of now, in order."""
-        return [v for v, node in enumerate(self.nodes) if node.children is None]
-
     def admit(self, peer: int) -> int:
         """Return the place of `peer`: the root for one that the tree does not know."""
         return self.places.setdefault(peer, ROOT)
@@ -93,10 +88,6 @@ class ParameterTree:
     def at_leaf(self, peer: int) -> bool:
         """Tell whether `peer` has a cluster. Raises KeyError for one that was not admitted."""
         return self.nodes[self.places[peer]].children is None
-
-    def members(self, v: int) -> list[int]:
-        """Return the peers whose place is node v, sorted."""
-        return sorted(peer for peer, place in self.places.items() if place == v)
 
     def split(self, v: int, t: int, halves: Sequence[Mapping[int, Vector]]) -> tuple[int, int]:
         """Split leaf v after round t into two children; return their numbers.

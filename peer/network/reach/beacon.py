@@ -115,7 +115,7 @@ class Beacon:
         is_relay: bool,
         life: int,
         on_move: Callable[[], None],
-        activity: Activity | None = None,
+        activity: Activity,
     ) -> None:
         self.is_copy = False
         """Whether an older process has this device's key, too."""
@@ -136,7 +136,7 @@ class Beacon:
         self._stored = Routes()
         """The last process's routes. They stand in until a relay has said where this one is."""
         self._check = asyncio.Event()
-        self._activity = activity or Activity()
+        self._activity = activity
         self._look_again = asyncio.Event()
         board.listeners.append(lambda *_: self._look_again.set())
         board.on_own = self._outbid

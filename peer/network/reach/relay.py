@@ -94,11 +94,6 @@ class Relay:
             Verb.SUMMON: self._summon,
         }
 
-    @property
-    def sessions(self) -> int:
-        """How many sessions it carries."""
-        return len(self._sessions)
-
     def has(self, peer: str) -> bool:
         """Tell whether a member has a reservation here."""
         return peer in self._reservations

@@ -39,24 +39,17 @@ class Duplicates:
     Args:
         transport: of this peer. own: returns its current update.
         told: whether a bootstrap node reports duplicates. probe_timeout: seconds to find a port
-            closed. clock: monotonic seconds.
+            closed.
     """
 
     def __init__(
-        self,
-        transport: Transport,
-        own: Callable[[], Update],
-        *,
-        told: bool,
-        probe_timeout: float,
-        clock: Callable[[], float] = time.monotonic,
+        self, transport: Transport, own: Callable[[], Update], *, told: bool, probe_timeout: float
     ) -> None:
         self._transport = transport
         self._own = own
         self._published = told
         self._probe_timeout = probe_timeout
-        self._clock = clock
-        self._started = clock()
+        self._started = time.monotonic()
         self._doubles: OrderedDict[str, _Duplicate] = OrderedDict()
         self.found = False
         """Whether this peer's state is a copy of that of another process, which stays."""
@@ -84,7 +77,7 @@ class Duplicates:
 
     def due(self) -> list[tuple[str, _Duplicate]]:
         """Return where to look now whether this peer is there, too."""
-        now = self._clock()
+        now = time.monotonic()
         due = [(address, double) for address, double in self._doubles.items() if double.due <= now]
         for _, double in due:
             double.due = now + DOUBLE_RECHECK
@@ -125,7 +118,7 @@ class Duplicates:
         own = self._own().record
         mine = (own.incarnation, moved, own.control)
         later = mine > (other.incarnation, False, other.control)
-        new = self._clock() - self._started < DOUBLE_PATIENCE
+        new = time.monotonic() - self._started < DOUBLE_PATIENCE
         where = place(other.control)
         if later and (self._transport.proves_senders or (named and new)):
             self.found = True

@@ -5,12 +5,9 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from peer.network.wire.fields import PeerRecord, State, Status, Update
-
-if TYPE_CHECKING:
-    pass
 
 _RANK = {State.ALIVE: 0, State.SUSPECT: 1, State.DEAD: 2, State.LEFT: 3}
 PRESENT = (State.ALIVE, State.SUSPECT)

@@ -22,6 +22,7 @@ from simulations.populations.reference import make_learners
 from simulations.reports.report import write_report
 from simulations.running.maker import ComputeOptions, PopulationMaker
 from simulations.running.run import run_population
+from tests.support.parameter_trees import leaves_of, members_at
 
 SIZE = 64
 
@@ -63,7 +64,7 @@ def plan(**changes: Any) -> Plan:
 
 def places(population: CentralPopulation) -> set[tuple[int, ...]]:
     tree = population.method.server.tree
-    return {tuple(tree.members(v)) for v in tree.leaves}
+    return {tuple(members_at(tree, v)) for v in leaves_of(tree)}
 
 
 TRUE = {(0, 4, 8), (1, 5, 9), (2, 6, 10), (3, 7, 11)}
@@ -160,7 +161,7 @@ def test_learners_and_the_engine_agree(precision: str) -> None:
         tolerance = 1e-3 if precision == "float32" else 0.05
         np.testing.assert_allclose(fast.models, reference.models, atol=tolerance)
         assert fast.method.server.tree.places == reference.method.server.tree.places
-    assert len(reference.method.server.tree.leaves) == 2
+    assert len(leaves_of(reference.method.server.tree)) == 2
 
 
 @pytest.mark.system

@@ -20,6 +20,7 @@ from peer.errors import UserError
 from peer.learning.learner import Entry, Manifest
 from peer.plan import CflPlan, DefencePlan, Plan
 from peer.rounds.permutation import Permutation
+from tests.support.parameter_trees import leaves_of, members_at
 
 SIZE = 200
 MANIFEST = Manifest((Entry("w", (SIZE,)), Entry("mean", (3,), trainable=False)))
@@ -86,7 +87,7 @@ def run(cfl: ClusteredServer, peers: Peers, rounds: range) -> list[Attempt]:
 
 
 def found(cfl: ClusteredServer) -> set[frozenset[int]]:
-    return {frozenset(cfl.tree.members(v)) for v in cfl.tree.leaves} - {frozenset()}
+    return {frozenset(members_at(cfl.tree, v)) for v in leaves_of(cfl.tree)} - {frozenset()}
 
 
 def truth(labels: list[int]) -> set[frozenset[int]]:
@@ -178,7 +179,7 @@ def test_one_distribution_is_never_split(seed: int, n: int, noise: float) -> Non
     peers = Peers(1, n, noise, seed)
     cfl = server(n)
     assert run(cfl, peers, range(1, 80)) == []
-    assert cfl.tree.leaves == [0]
+    assert leaves_of(cfl.tree) == [0]
 
 
 def test_the_papers_rule_splits_at_once_with_a_gamma_that_is_true() -> None:
@@ -256,7 +257,7 @@ def test_children_start_with_the_means_of_their_members() -> None:
         (split,) = cfl.step(t, updates)
     assert np.array_equal(cfl.tree.nodes[0].update, before)
     for child in split.children:
-        members = cfl.tree.members(child)
+        members = members_at(cfl.tree, child)
         mean = np.mean([updates[i].astype(np.float64) for i in members], axis=0)
         np.testing.assert_array_equal(
             cfl.tree.nodes[child].update, before + mean.astype(np.float32)
@@ -349,7 +350,7 @@ def test_a_permutation_changes_no_split() -> None:
         places = hidden.tree.places
         hidden.step(t, {i: p.apply(peers.update(i, models[places[i]], t)) for i in range(20)})
         assert hidden.tree.places == plain.tree.places
-    assert len(plain.tree.leaves) == 4
+    assert len(leaves_of(plain.tree)) == 4
     for ours, theirs in zip(plain.tree.nodes, hidden.tree.nodes, strict=True):
         assert np.array_equal(ours.update, p.undo(theirs.update))
 
@@ -367,7 +368,7 @@ def test_a_restart_changes_nothing(tmp_path: Path) -> None:
         assert loaded[1] == t
         broken = ClusteredServer(CflPlan(), loaded[0])
     assert broken.tree.places == whole.tree.places
-    assert len(whole.tree.leaves) == 4
+    assert len(leaves_of(whole.tree)) == 4
     for ours, theirs in zip(whole.tree.nodes, broken.tree.nodes, strict=True):
         assert np.array_equal(ours.update, theirs.update)
 

@@ -15,6 +15,7 @@ from bootstrap.methods.cfl.tree_store import INDEX, TreeStore, read_index
 from peer.base.files import formats
 from peer.base.files.checksummed import Checksummed
 from peer.errors import StateError
+from tests.support.parameter_trees import leaves_of, members_at
 
 SIZE, TRAINABLE = 5, 4
 
@@ -48,14 +49,14 @@ def grown() -> ParameterTree:
 
 def test_a_split_makes_two_leaves_that_start_where_the_cluster_was() -> None:
     tree = grown()
-    assert tree.leaves == [2, 3, 4]
+    assert leaves_of(tree) == [2, 3, 4]
     assert tree.nodes[0].children == (1, 2)
     assert [node.parent for node in tree.nodes] == [None, 0, 0, 1, 1]
     assert [node.t for node in tree.nodes] == [0, 7, 7, 9, 9]
     assert [node.largest for node in tree.nodes] == [2.5] * 5
     assert np.array_equal(tree.nodes[2].update, vector(1, 1))
     assert np.array_equal(tree.nodes[3].update, vector(2, 2))
-    assert [tree.members(v) for v in range(5)] == [[9], [], [4, 5], [0, 1], [2, 3]]
+    assert [members_at(tree, v) for v in range(5)] == [[9], [], [4, 5], [0, 1], [2, 3]]
     edge = tree.nodes[2].edge
     assert edge is not None
     assert edge.members == (4, 5)

@@ -41,7 +41,7 @@ async def test_the_best_way_carries_a_model(tmp_path, asker, asked, way):
         await until(lambda: b.board.routes_of(a.credentials.key.peer).direct or asker == HIDDEN)
         assert await fetch(a, b, size=len(content)) == content
         assert ways(a, b) == {way}
-        assert made.admissions.overlay.relay.sessions == (way == "relayed")
+        assert len(made.admissions.overlay.relay._sessions) == (way == "relayed")
         assert not a.transport.counters.snapshot()["faults"]
 
 
@@ -157,7 +157,7 @@ async def test_a_relay_keeps_its_limit_of_sessions(tmp_path, caplog):
             await fetch(a, c)
         assert await fetch(c, b) == b"hello"
         a.dialer.cut(b.credentials.key.peer)
-        await until(lambda: made.admissions.overlay.relay.sessions == 1)
+        await until(lambda: len(made.admissions.overlay.relay._sessions) == 1)
         assert await fetch(a, c) == b"hello"
     assert "a: the relay is at its limit" in caplog.text
 
@@ -170,7 +170,7 @@ async def test_a_revoked_device_ends_and_its_sessions_with_it(tmp_path):
         with pytest.raises(UserError, match="b was revoked"):
             await asyncio.wait_for(made.stops.pop("b"), 10)
         await until(lambda: not a.credentials.is_member(b.credentials.key.peer))
-        assert not made.admissions.overlay.relay.sessions
+        assert not made.admissions.overlay.relay._sessions
         # It has missed the list: it slept, or starts from a copy of its state.
         with pytest.raises(UserError, match="b was revoked"):
             await made.overlay("b", key=b.credentials.key)

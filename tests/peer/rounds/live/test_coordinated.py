@@ -41,6 +41,7 @@ from tests.support.coordinated_federation import (
     live,
     small,
 )
+from tests.support.parameter_trees import leaves_of, members_at
 
 pytestmark = pytest.mark.simulated
 
@@ -256,11 +257,11 @@ async def test_a_cluster_whose_members_are_gone_keeps_its_model(tmp_path: Path) 
         released.set()
         await made.until(lambda: made.coordinator.finished >= t + 1)
         tree = method.server.tree
-        left = next(v for v in tree.leaves if all(i % 2 for i in tree.members(v)))
+        left = next(v for v in leaves_of(tree) if all(i % 2 for i in members_at(tree, v)))
         before = tree.nodes[left].update
         results = [await task for name, task in made.peers.items() if name not in odd]
         assert np.array_equal(tree.nodes[left].update, before)
-        assert tree.members(left) == [1, 3, 5, 7]
+        assert members_at(tree, left) == [1, 3, 5, 7]
         # They come back to their model.
         back = [await made.join(name) for name in odd]
     for result in back:
