@@ -165,11 +165,6 @@ class Results:
         return self.are_complete or (finished > 0 and now - self._awaited >= self._patience)
 
     @property
-    def accuracies(self) -> list[float]:
-        """Those that are known, of those that have finished."""
-        return [r.accuracy for r in self.finished if r.accuracy is not None]
-
-    @property
     def precisions(self) -> list[float]:
         """Those that are known, of those that have finished; none without true clusters."""
         return [r.precision for r in self.finished if r.precision is not None]
@@ -180,7 +175,8 @@ class Results:
 
     def summary(self) -> dict[str, Any]:
         """Return what was run and the figures of merit, by the names of a summary.json."""
-        accuracies, precisions = self.accuracies, self.precisions
+        accuracies = [r.accuracy for r in self.finished if r.accuracy is not None]
+        precisions = self.precisions
         scores = self.headline.summary(result.score for result in self.finished)
         return {
             "name": self.plan.name,

@@ -122,10 +122,8 @@ class Relay:
 
     def _release(self, peer: str) -> None:
         if (reservation := self._reservations.pop(peer, None)) is not None:
-            try:
+            with suppress(OSError):
                 reservation.connection.shutdown(socket.SHUT_RDWR)  # its task closes it
-            except OSError:
-                return
 
     async def _reserve(self, visit: Visit) -> None:
         peer, own = visit.call.caller, _Reservation(visit.connection, visit.host)

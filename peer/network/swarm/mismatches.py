@@ -18,6 +18,7 @@ from peer.errors import (
     UnreachableError,
     UserError,
 )
+from peer.network.swarm.view import View
 from peer.network.transport.transport import RENDEZVOUS_TIMEOUT
 from peer.network.wire.coding import split
 from peer.network.wire.counters import Fault
@@ -27,8 +28,6 @@ from peer.network.wire.messages import Describe, Description, Response
 
 if TYPE_CHECKING:
     from peer.data.dataset.schema import Schema
-
-from peer.network.swarm.view import View
 
 log = logging.getLogger(__name__)
 

@@ -17,6 +17,9 @@ from typing import TYPE_CHECKING
 from peer.base.tasks import Start
 from peer.errors import NotAdmittedError, ProtocolError, RefusedError, UnreachableError, UserError
 from peer.network.security.offences import Offence
+from peer.network.swarm.mismatches import Mismatches
+from peer.network.swarm.rings import FEW
+from peer.network.swarm.view import View
 from peer.network.transport.transport import RENDEZVOUS_TIMEOUT
 from peer.network.wire.address import dial_address, node_title
 from peer.network.wire.coding import fitting
@@ -26,11 +29,6 @@ from peer.network.wire.messages import DISPLACED, Announce, Leave, Members
 
 if TYPE_CHECKING:
     import numpy as np
-
-
-from peer.network.swarm.mismatches import Mismatches
-from peer.network.swarm.rings import FEW
-from peer.network.swarm.view import View
 
 log = logging.getLogger(__name__)
 

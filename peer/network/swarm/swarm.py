@@ -6,7 +6,11 @@ from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
 from peer.base.tasks import background
+from peer.network.swarm.detector import Detector
 from peer.network.swarm.duplicates import Duplicates
+from peer.network.swarm.mismatches import Mismatches
+from peer.network.swarm.rendezvous import Rendezvous
+from peer.network.swarm.view import View
 from peer.network.transport.transport import Transport
 from peer.network.wire.address import dial_address, parse_address
 from peer.network.wire.coding import fitting
@@ -18,11 +22,6 @@ if TYPE_CHECKING:
     import numpy as np
 
     from peer.data.dataset.schema import Schema
-
-from peer.network.swarm.detector import Detector
-from peer.network.swarm.mismatches import Mismatches
-from peer.network.swarm.rendezvous import Rendezvous
-from peer.network.swarm.view import View
 
 
 class Swarm(View):

@@ -247,17 +247,18 @@ class Client:
 
     def _give_up(self, link: Link, silence: str) -> UnreachableError:
         """Act on a connection that was silent for a whole request, and return the error."""
-        why = self._complaint(link)
+        why = complaint(link.monitor) if link.monitor is not None else ""
         now = asyncio.get_running_loop().time()
         if why:
+            culprit, detail = (link.address, why), f"{shown_address(link.address)}: {why}"
+            self._endpoint.blame(Fault.HANDSHAKE, culprit, detail, level=level_of(why))
             self._retire(link)
+            failure = NotAdmittedError if why == NOT_ADMITTED else UnreachableError
+            return failure(f"{silence}: {why}")
         # On a long way or a busy machine, a ping ends before the handshake does.
-        elif now > (link.opened if link.tunnel is None else link.tunnel.opened) + HANDSHAKE:
+        if now > (link.opened if link.tunnel is None else link.tunnel.opened) + HANDSHAKE:
             self._doubt(link)
-        if not why:
-            return SilentError(silence)
-        failure = NotAdmittedError if why == NOT_ADMITTED else UnreachableError
-        return failure(f"{silence}: {why}")
+        return SilentError(silence)
 
     def _doubt(self, link: Link) -> None:
         """Have the next request seek a new way, unless this silent one is known to be slow.
@@ -385,14 +386,6 @@ class Client:
             self._endpoint.close(link.socket)
             if link.monitor is not None:
                 self._endpoint.close(link.monitor)
-
-    def _complaint(self, link: Link) -> str:
-        """Return why nothing was heard on a connection, as far as its handshake tells."""
-        why = complaint(link.monitor) if link.monitor is not None else ""
-        if why:
-            culprit, detail = (link.address, why), f"{shown_address(link.address)}: {why}"
-            self._endpoint.blame(Fault.HANDSHAKE, culprit, detail, level=level_of(why))
-        return why
 
     async def close_idle(self) -> None:
         """Close the connections that are not used any more; never returns."""

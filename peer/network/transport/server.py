@@ -150,7 +150,8 @@ class Server:
     def _accept(self, channel: Channel, frames: list[zmq.Frame]) -> None:
         """Decode one request and start a task that answers it."""
         routing_id, parts = frames[0].bytes, frames[1:]
-        host, sender = _host(parts), ""
+        host = _property(parts, "Peer-Address") or "somebody"
+        sender = ""
         if self._endpoint.credentials is not None:
             user, introduction = _property(parts, "User-Id"), _property(parts, METADATA)
             try:
@@ -310,11 +311,6 @@ class Server:
             self._endpoint.blame(
                 Fault.SLOW_READER, routing_id, f"{who}: a {reply.kind} was not taken"
             )
-
-
-def _host(frames: Sequence[zmq.Frame]) -> str:
-    """Return the IP address that a message came from, as far as libzmq says it."""
-    return _property(frames, "Peer-Address") or "somebody"
 
 
 def _property(frames: Sequence[zmq.Frame], name: str) -> str:

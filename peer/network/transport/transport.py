@@ -31,7 +31,10 @@ import zmq.asyncio
 
 from peer.network.security.limits import Allowance, Limiter
 from peer.network.transport.activity import is_work
-from peer.network.transport.endpoint import Shaper
+from peer.network.transport.client import Client, Dialer
+from peer.network.transport.endpoint import Endpoint, Shaper
+from peer.network.transport.router import Handler, Router, refuse
+from peer.network.transport.server import Server
 from peer.network.wire.address import (
     CONTROL,
     DATA,
@@ -47,11 +50,6 @@ from peer.network.wire.messages import ReplyT, Request
 
 if TYPE_CHECKING:
     from peer.network.security.membership_file import Credentials
-
-from peer.network.transport.client import Client, Dialer
-from peer.network.transport.endpoint import Endpoint
-from peer.network.transport.router import Handler, Router, refuse
-from peer.network.transport.server import Server
 
 RENDEZVOUS_TIMEOUT = 3.0
 """Seconds that a bootstrap node or a sought peer has to answer."""

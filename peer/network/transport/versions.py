@@ -13,15 +13,6 @@ PATIENCE = 3.0
 """Seconds for which a node of this peer's version may still answer."""
 
 
-def what_to_upgrade(version: int, who: str) -> UserError:
-    """Return the error of a peer that cannot talk to `who`, which speaks protocol `version`."""
-    where = "there" if version < PROTOCOL else "on this machine"
-    return UserError(
-        f"{who} speaks protocol version {version}, and this panmesh version {PROTOCOL}",
-        f"upgrade panmesh {where}, then start both again: their states are kept",
-    )
-
-
 class VersionWatch:
     """Collects the messages of other versions, until a node of this version answers.
 
@@ -47,7 +38,12 @@ class VersionWatch:
         if self._since is None:
             self._since = now
         if now - self._since >= PATIENCE:
-            self._error = what_to_upgrade(error.version, who)
+            version = error.version
+            where = "there" if version < PROTOCOL else "on this machine"
+            self._error = UserError(
+                f"{who} speaks protocol version {version}, and this panmesh version {PROTOCOL}",
+                f"upgrade panmesh {where}, then start both again: their states are kept",
+            )
             self._hopeless.set()
 
     async def run(self) -> NoReturn:
