@@ -7,7 +7,7 @@ import pytest
 import zstandard
 
 from peer.errors import ProtocolError
-from peer.network.reach.list_patches import MAX_PATCHES, ListHistory
+from peer.network.reach.board import MAX_PATCHES, ListHistory
 from peer.network.security.identity import IdentityKey, SignedPurpose
 from peer.network.security.member_list import Device, MemberList, Statement
 from peer.network.security.membership_file import Card
