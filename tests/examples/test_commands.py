@@ -19,7 +19,7 @@ def test_the_simulation_gains_and_finds_the_groups_without_a_warning(tmp_path):
     printed = run_example("a simulation", tmp_path)
     assert "Verdict of the federation: gain" in printed
     assert groups_in(printed) == [["east", "north"], ["south", "west"]]
-    assert "fedavg did worse than training alone" in printed
+    assert float(re.search(r"^fedavg +([\d.]+)", printed, flags=re.M)[1]) < 50
     assert "Warning" not in printed
 
 
