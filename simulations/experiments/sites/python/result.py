@@ -127,7 +127,7 @@ def result_of(findings: Findings, audience: Audience) -> SitesResult:
         file=text, width=_COLUMNS, highlight=False, force_jupyter=False, force_terminal=False
     )
     print_findings(findings, audience.notes, console, audience.reword, is_brief=True)
-    console.out("", "The result's report, scores and verdicts have each site's figures.", sep="\n")
+    console.out(f"\nThe result's report, scores and verdicts have more on {shown(names)}.")
     predictions = _records(results.predictions)
     if plan.task.kind != "custom" and trial.dataset.class_names is None:
         number = int if trial.dataset.target is None else float
