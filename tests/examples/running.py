@@ -34,6 +34,11 @@ def run_example(name, folder, product=ROOT):
 
     `product` is the folder from which panmesh's packages are imported.
     """
+    return run_beside_examples(COMMANDS[name], folder, product)
+
+
+def run_beside_examples(command, folder, product=ROOT):
+    """Do what `run_example` does, with any command of the shell."""
     copy_examples(folder / "examples")
     variables = os.environ | {
         "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}",
@@ -41,7 +46,7 @@ def run_example(name, folder, product=ROOT):
         "PORT": str(free_port()),
     }
     with subprocess.Popen(
-        ["bash", "-c", COMMANDS[name]],
+        ["bash", "-ec", command],
         cwd=folder,
         env=variables,
         stdin=subprocess.DEVNULL,
