@@ -85,7 +85,7 @@ def _service_of_fits() -> MakeFits:
 
 
 def _service_of_means() -> MakeMeans:
-    from peer.masking.live.service import MaskedMeans
+    from peer.masking.live.means import MaskedMeans
 
     return MaskedMeans
 

@@ -34,6 +34,9 @@ class Bystander(Service):
         self._context.state.condition.clear(*WAITS_FOR_FIT, Cause.FIT_FAILED)
 
     async def _answer(self, request: Collect) -> Response:
+        return await self._answer_of_fit(request)
+
+    async def _answer_of_fit(self, request: Collect) -> Response:
         kind, *words = request.topic.split()
         if kind == EDITION and words:
             return Posted(), split(_NO_EDITION)

@@ -24,7 +24,7 @@ from peer.errors import RefusedError, UnreachableError
 from peer.learning.learner import Learner
 from peer.masking.live.board import Board
 from peer.masking.live.company import lacks_listed
-from peer.masking.live.service import MaskedMeans
+from peer.masking.live.means import MaskedMeans
 from peer.masking.session import LIST, OFFER, Post
 from peer.metrics.formatting import peer_names
 from peer.network.security.limits import TokenBucket
@@ -98,7 +98,6 @@ class LiveSums(MaskedMeans):
         self._plan = context.plan
         self._swarm = context.swarm
         self._condition = context.state.condition
-        self._pace = pace
         self._board = Board(context.plan, context.swarm, self._lookup)
         self._spreading = Spreading(context, self.holding)
         self._retries = Retries()
@@ -366,9 +365,7 @@ class LiveSums(MaskedMeans):
 
     # What the others ask.
 
-    async def _answer(self, request: Collect) -> Response:
-        if request.mean is not None and self._means is not None:
-            return await self._means.answer(request)
+    async def _answer_of_fit(self, request: Collect) -> Response:
         if request.topic.startswith((OFFER, LIST)) and self._may_join():
             is_fresh = await self._is_fresh(self._swarm.index_of(request.sender))
             if is_fresh and self._may_join():
