@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from peer.export.inputs.table_tools import TableTools
     from peer.learning.blend.estimator import StoredEstimators
     from peer.learning.blend.progress import CommonModels
+    from peer.learning.blend.registry import WarnOfLimits
     from peer.learning.blend.weighing.site_candidates import SiteCandidates
     from peer.runtime.start.drivers import MakeFits, MakeMeans
     from peer.runtime.start.preparation import MakeAgreement
@@ -61,6 +62,12 @@ def _candidates_from_sums() -> type[SiteCandidates]:
     from peer.tables.common.site.candidates import SummedCandidates
 
     return SummedCandidates
+
+
+def _limits_of_sums() -> WarnOfLimits:
+    from peer.tables.common.site.limits import warn_of_limits
+
+    return warn_of_limits
 
 
 def _stored_estimators() -> StoredEstimators:
@@ -108,6 +115,7 @@ def offer_parts() -> None:
             # Candidates of the blend.
             "candidates with estimators": _candidates_with_estimators,
             "candidates from sums": _candidates_from_sums,
+            "limits of sums": _limits_of_sums,
             "stored estimators": _stored_estimators,
             "common models": _common_models,
             # Services.

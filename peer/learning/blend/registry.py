@@ -6,6 +6,9 @@ features of a pretrained model, or the vectors for a user's module. All other da
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
+from peer.base.logs import warn_once
 from peer.base.parts import part
 from peer.data.dataset.dataset import Dataset, is_text
 from peer.data.dataset.lazy_rows import unread
@@ -14,6 +17,10 @@ from peer.data.encoding.own import WIDEST
 from peer.learning.blend.weighing.site_candidates import SiteCandidates
 from peer.learning.training.tasks import CLASSIFICATION, REGRESSION, Task, output_count, task_of
 from peer.plan import Plan
+from peer.wording import option
+
+WarnOfLimits = Callable[[Plan, int, int, int, bool], None]
+"""Takes a site's inputs, outputs and training rows, and whether a pretrained model made them."""
 
 
 def candidates_of(plan: Plan, data: PeerData, task: Task) -> type[SiteCandidates]:
@@ -29,9 +36,11 @@ def candidates_for(
 ) -> type[SiteCandidates]:
     """Return that class for inputs of a `shape` in memory, which are numbers unless `coded`."""
     is_flat = len(shape) == 1 and shape[0] <= WIDEST
-    if is_flat and not coded and task in (CLASSIFICATION, REGRESSION):
-        return _with_estimators(plan)
-    return SiteCandidates
+    if coded or not is_flat or task not in (CLASSIFICATION, REGRESSION):
+        return SiteCandidates
+    name = "candidates from sums" if plan.has_sums else "candidates with estimators"
+    candidates: type[SiteCandidates] = part(name)
+    return candidates
 
 
 def tell_of_limits(plan: Plan, dataset: Dataset, rows: int, task: str) -> None:
@@ -39,13 +48,24 @@ def tell_of_limits(plan: Plan, dataset: Dataset, rows: int, task: str) -> None:
     are told who can do something about it: who have columns, or a pretrained model's features."""
     is_pretrained = dataset.base is not None
     has_features = bool(dataset.features) or (is_pretrained and not dataset.is_coded)
-    if plan.blends and has_features and task in ("classification", "regression"):
+    if not (plan.blends and has_features and task in ("classification", "regression")):
+        return
+    inputs = dataset.shape[0]
+    if inputs > WIDEST:
+        models = (
+            "linear model, trees or models from sums" if plan.has_sums else "linear model or trees"
+        )
+        remedy = "take a pretrained model with fewer features" if is_pretrained else fewer_columns()
+        warn_once(
+            f"the data have {inputs:,} inputs, over the limit of {WIDEST:,}, so the blend "
+            f"has no {models}, only networks; " + remedy
+        )
+    elif plan.has_sums:
+        warn_of_limits: WarnOfLimits = part("limits of sums")
         outputs = output_count(task_of(task), dataset.classes)
-        candidates = _with_estimators(plan)
-        candidates.warn_of_limits(plan, dataset.shape[0], outputs, rows, pretrained=is_pretrained)
+        warn_of_limits(plan, inputs, outputs, rows, is_pretrained)
 
 
-def _with_estimators(plan: Plan) -> type[SiteCandidates]:
-    name = "candidates from sums" if plan.has_sums else "candidates with estimators"
-    candidates: type[SiteCandidates] = part(name)
-    return candidates
+def fewer_columns() -> str:
+    """Return the advice for data that are too wide."""
+    return "leave out columns, first those with many categories (" + option("omit", "COLUMN") + ")"

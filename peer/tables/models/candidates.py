@@ -4,27 +4,18 @@ from __future__ import annotations
 
 import numpy as np
 
-from peer.base.logs import warn_once
 from peer.data.dataset.dataset import Array
-from peer.data.encoding.own import WIDEST
 from peer.learning.blend.blend import Blend
 from peer.learning.blend.candidates import FEDERATED, FROM_SUMS, MEAN, summarised
 from peer.learning.blend.margins import Margins
 from peer.learning.blend.weighing import weights
 from peer.learning.blend.weighing.site_candidates import Made, SiteCandidates
 from peer.learning.training.tasks import CLASSIFICATION
-from peer.plan import Plan
 from peer.tables.models.intervals import fitted_margins, held_out_errors
 from peer.tables.models.own_models import OwnTableModels
-from peer.wording import option
 
 _RANKING_SHARE = 0.1
 """[choice] The weight of the federation's model at a site that has seen one class only."""
-
-
-def fewer_columns() -> str:
-    """Return the advice for a table that is too wide."""
-    return "leave out columns, first those with many categories (" + option("omit", "COLUMN") + ")"
 
 
 class TableCandidates(SiteCandidates):
@@ -33,28 +24,6 @@ class TableCandidates(SiteCandidates):
     own_models = OwnTableModels
     alone: OwnTableModels
     is_wary = True
-
-    @classmethod
-    def warn_of_limits(
-        cls,
-        plan: Plan,
-        inputs: int,
-        outputs: int,  # noqa: ARG003
-        rows: int,  # noqa: ARG003
-        *,
-        pretrained: bool,
-    ) -> None:
-        """Warn if the table is too wide for any estimator."""
-        if inputs <= WIDEST:
-            return
-        models = (
-            "linear model, trees or models from sums" if plan.has_sums else "linear model or trees"
-        )
-        remedy = "take a pretrained model with fewer features" if pretrained else fewer_columns()
-        warn_once(
-            f"the data have {inputs:,} inputs, over the limit of {WIDEST:,}, so the blend "
-            f"has no {models}, only networks; " + remedy
-        )
 
     @property
     def names(self) -> list[str]:

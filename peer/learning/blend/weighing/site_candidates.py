@@ -30,7 +30,6 @@ from peer.learning.blend.weighing.tuning import tuned, tuned_heavily
 from peer.learning.training.schedule import Indices
 from peer.learning.training.scoring import Scorer
 from peer.learning.training.tasks import REGRESSION
-from peer.plan import Plan
 
 Made = Callable[[str], Blend]
 """Returns the candidate of a name, which has learned from all training rows."""
@@ -78,13 +77,6 @@ class SiteCandidates:
         self._data = data
         self._networks = networks
         self._skips_blend = skips_blend
-
-    @classmethod
-    def warn_of_limits(
-        cls, plan: Plan, inputs: int, outputs: int, rows: int, *, pretrained: bool
-    ) -> None:
-        """Warn of a limit that switches off a candidate, for so many inputs, outputs (classes, or
-        1) and training rows at a site. Networks have none."""
 
     @property
     def gives_rows(self) -> bool:

@@ -7,7 +7,6 @@ from dataclasses import replace
 from operator import attrgetter
 
 from peer.data.dataset.dataset import Array
-from peer.data.encoding.own import WIDEST
 from peer.learning.blend.access import at_finishing
 from peer.learning.blend.blend import Blend
 from peer.learning.blend.candidates import CANDIDATES, FROM_SUMS, MEAN
@@ -19,10 +18,8 @@ from peer.learning.learner import Learner
 from peer.learning.training.schedule import Indices
 from peer.learning.training.tasks import REGRESSION, output_count
 from peer.metrics.groups import Place
-from peer.plan import Plan
 from peer.tables.common.common import Common, can_fit
 from peer.tables.common.rows import Site
-from peer.tables.common.site import limits
 from peer.tables.common.site.place import is_like_nobody
 from peer.tables.common.site.short_series import towards_plain_mean
 from peer.tables.common.site.summed import SummedModels, linear_of, private_site_of, site_of
@@ -36,15 +33,6 @@ class SummedCandidates(TableCandidates):
     are those of any table."""
 
     _last_summed: SummedModels | None = None
-
-    @classmethod
-    def warn_of_limits(
-        cls, plan: Plan, inputs: int, outputs: int, rows: int, *, pretrained: bool
-    ) -> None:
-        """Warn of the first limit that switches off an estimator or a model from sums."""
-        super().warn_of_limits(plan, inputs, outputs, rows, pretrained=pretrained)
-        if inputs <= WIDEST:
-            limits.warn_of_limits(plan, inputs, outputs, rows, pretrained=pretrained)
 
     # The fit
 

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from peer.base.logs import warn_once
+from peer.learning.blend.registry import fewer_columns
 from peer.plan import Plan
 from peer.tables.common.common import MOST_CLASSES, MOST_CLASSES_ADAPTED, MOST_WEIGHTS, can_fit
 from peer.tables.common.rows import FOLDS
-from peer.tables.models.candidates import fewer_columns
 from peer.wording import option
 
 _MOST_ROWS, _MOST_CELLS = 200_000, 20_000_000
@@ -18,7 +18,7 @@ def most_rows(inputs: int, outputs: int) -> int:
     return min(_MOST_ROWS, _MOST_CELLS // (inputs + FOLDS * outputs))
 
 
-def warn_of_limits(plan: Plan, inputs: int, outputs: int, rows: int, *, pretrained: bool) -> None:
+def warn_of_limits(plan: Plan, inputs: int, outputs: int, rows: int, pretrained: bool) -> None:
     """Warn of a limit that switches off a model from sums, for a table of so many inputs, outputs
     (classes, or 1) and training rows at a site."""
     if not can_fit(inputs, outputs):

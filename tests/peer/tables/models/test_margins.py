@@ -1,13 +1,15 @@
 """Intervals whose width follows the row, the bounds of labels, and the limits that are told."""
 
+from types import SimpleNamespace
+
 import numpy as np
 import pytest
 
 from peer.base.logs import collected_warnings
 from peer.learning.blend.bounds import bounds_of
 from peer.learning.blend.margins import Margins
+from peer.learning.blend.registry import tell_of_limits
 from peer.plan.tables.data import Scale
-from peer.tables.common.site.candidates import SummedCandidates
 from peer.tables.models.intervals import fitted_margins
 from tests.support.summed import summed_plan
 
@@ -75,6 +77,8 @@ def test_a_rating_ends_at_both_ends_of_its_scale_and_a_loss_at_0():
     ],
 )
 def test_a_limit_that_switches_a_model_off_gets_one_note(inputs, classes, keys, told):
+    table = SimpleNamespace(base=None, features=("x",), shape=(inputs,), classes=classes)
+    task = "regression" if classes == 1 else "classification"
     with collected_warnings() as notes:
-        SummedCandidates.warn_of_limits(summed_plan(**keys), inputs, classes, 100, pretrained=False)
+        tell_of_limits(summed_plan(**keys), table, 100, task)
     assert [told in note for note in notes] == ([True] if told else [])
