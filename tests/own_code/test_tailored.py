@@ -9,7 +9,7 @@ from torch import nn
 import panmesh
 from bootstrap.tickets.first_plan import Wishes, plan_text
 from peer.learning.blend.access import finishing_in
-from peer.learning.blend.alone.early_stopping import best_round
+from peer.learning.blend.alone.own_models import best_round
 from peer.learning.blend.progress import OWN
 from peer.learning.build import prepare
 from peer.learning.training.schedule import learning_rate

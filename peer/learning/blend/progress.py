@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import NamedTuple, Protocol
+from typing import Protocol
 
 import numpy as np
 
@@ -26,13 +26,6 @@ the method `local` does. So the trial one, which never sees the validation sampl
 its place."""
 
 
-class Track(NamedTuple):
-    """A network that is trained alone: by which plan, and until which round."""
-
-    plan: Plan
-    until: int
-
-
 def plan_alone(plan: Plan) -> Plan:
     """Return the plan by which a peer trains the same network alone, on all its samples and
     without noise."""
@@ -45,32 +38,6 @@ def plan_of_track(plan: Plan, track: str) -> Plan:
     training = plan.training.model_copy(update={"prior": plan.prior})
     alone = plan_alone(plan).model_copy(update={"training": training})
     return alone.model_copy(update={"final": FinalPlan(blend=track == TRIAL)})
-
-
-def own_track(plan: Plan) -> Track:
-    """Return the track `OWN` of a plan with a blend or a verdict.
-
-    Tracks go by the founding values. Otherwise a bad edit would also ruin the model that a blend
-    falls back on, and that a verdict compares with.
-    """
-    plan = plan.founding
-    # A rolling model holds T rounds of learning, so its rivals get T rounds, too.
-    later = 0 if plan.rolls else plan.last - plan.rounds
-    return Track(plan_of_track(plan, OWN), plan.rounds + plan.training.fine_tune + later)
-
-
-def trial_track(plan: Plan, shortened_by: int = 1) -> Track:
-    """Return the track `TRIAL` of such a plan, with its rounds divided by a number."""
-    plan = plan.founding
-    trial = plan_of_track(plan, TRIAL)
-    return Track(trial, -(-min(trial.validated_until, plan.rounds) // shortened_by))
-
-
-def stopped_early(track: Track, best: int) -> Track:
-    """Return a track that learns as much as its first `best` rounds do. A cosine is run to its end
-    in nearly twice as many, since its mean rate is a half."""
-    rounds = min(2 * best - 1 if track.plan.training.cosine else best, track.until)
-    return Track(track.plan.model_copy(update={"rounds": rounds, "until": None}), rounds)
 
 
 def without_own_networks(state: LocalState) -> LocalState:

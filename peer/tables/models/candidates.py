@@ -23,7 +23,6 @@ class TableCandidates(SiteCandidates):
 
     own_models = OwnTableModels
     alone: OwnTableModels
-    is_wary = True
 
     @property
     def names(self) -> list[str]:

@@ -15,12 +15,11 @@ from peer.learning.blend.alone.own_models import OwnModels, residuals
 from peer.learning.blend.blend import LEAST_PROBABLE, Part
 from peer.learning.blend.candidates import CANDIDATES, MEAN, NETWORK
 from peer.learning.blend.estimator import scores_of
-from peer.learning.blend.progress import OWN, TRIAL, Track, own_track, trial_track
+from peer.learning.blend.progress import TRIAL
 from peer.learning.blend.summary import summarise
 from peer.learning.blend.weighing import weights
 from peer.learning.training.folds import folds
 from peer.learning.training.schedule import Indices
-from peer.plan import Plan
 from peer.plan.tables.data import Scale
 from peer.tables.models.estimators import MOST_ROWS, RECIPES, fit_linear
 from peer.tables.models.logarithm import LogLabels
@@ -40,15 +39,7 @@ strong, because a few dozen validation rows favour a network by chance."""
 class OwnTableModels(OwnModels):
     """The own models of a table. They take its rows by the site's own encoding, if it has one."""
 
-    @staticmethod
-    def tracks_of(plan: Plan) -> dict[str, Track]:
-        """Return both tracks, whole: even a verdict weighs the network against the estimators."""
-        return {OWN: own_track(plan), TRIAL: trial_track(plan)}
-
-    @property
-    def estimators(self) -> list[str]:
-        """The names of the own models other than the network."""
-        return [name for name, entry in CANDIDATES.items() if entry.is_own and name != NETWORK]
+    has_estimators = True
 
     @property
     def encoding(self) -> OwnEncoding | None:

@@ -6,33 +6,24 @@ it is one candidate of the federated blend, which can thus fall back on it.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import cached_property, partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import numpy as np
 
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.partition import PeerData, blank_inputs
 from peer.data.encoding.own import OwnEncoding
-from peer.learning.blend.alone import early_stopping
 from peer.learning.blend.alone.reuse import KEPT, STORE
 from peer.learning.blend.blend import Blend, Inputs, Part, encoding_of
 from peer.learning.blend.bounds import Bounds, bounds_of
 from peer.learning.blend.candidates import CANDIDATES, NETWORK
 from peer.learning.blend.comparison import row_errors
 from peer.learning.blend.networks import Network, Networks
-from peer.learning.blend.progress import (
-    OWN,
-    TRIAL,
-    Progress,
-    Track,
-    own_track,
-    plan_of_track,
-    stopped_early,
-    trial_track,
-)
+from peer.learning.blend.progress import OWN, TRIAL, Progress, plan_of_track
 from peer.learning.learner import MAKING, LocalState, local_state, restore
 from peer.learning.training.schedule import Indices, validation
 from peer.learning.training.scoring import Scorer, class_weights
@@ -51,8 +42,47 @@ _SHORT_TRIAL = 4
 """[choice] Beyond tables training is costly, so `auto` divides the trial's rounds by this. That
 underrates the own network; but its matcher already keeps a peer from models that are worse."""
 
+# Early stopping: how long the network alone should train.
+MOST_SAMPLES: Final = 200
+"""[choice] Validation samples that are scored after each round."""
+PATIENCE: Final = 3
+LEAST_SCORE: Final = 2.0
+"""[choice] Training has gone too far if so many rounds are behind the best one, on average by so
+many standard errors. With a dozen samples, the best round is mostly chance."""
+_FEWEST: Final = 10
+
 MakeLearner = Callable[[Plan, PeerData], "TorchLearner | EstimatorLearner"]
 """Returns an unused learner of a peer's model, for another plan and inputs of another shape."""
+
+
+class Track(NamedTuple):
+    """A network that is trained alone: by which plan, and until which round."""
+
+    plan: Plan
+    until: int
+
+
+def stopped_early(track: Track, best: int) -> Track:
+    """Return a track that learns as much as its first `best` rounds do. A cosine is run to its end
+    in nearly twice as many, since its mean rate is a half."""
+    rounds = min(2 * best - 1 if track.plan.training.cosine else best, track.until)
+    return Track(track.plan.model_copy(update={"rounds": rounds, "until": None}), rounds)
+
+
+def best_round(errors: Array) -> int | None:
+    """Return the round at which to stop, by the `errors` [rounds, m] of the validation samples
+    after each round so far; None while nothing shows that training on does harm."""
+    rounds, samples = errors.shape
+    if rounds <= PATIENCE or samples < _FEWEST:
+        return None
+    means = errors.mean(axis=1)
+    best = int(means.argmin())
+    if best >= rounds - PATIENCE:
+        return None
+    # The luckiest round would make any plateau look like a rise, so its neighbours count, too.
+    excess = errors[-PATIENCE:].mean(axis=0) - errors[max(0, best - 1) : best + 2].mean(axis=0)
+    is_sure = excess.mean() * math.sqrt(samples) > LEAST_SCORE * np.std(excess, ddof=1)
+    return best + 1 if is_sure else None
 
 
 def residuals(plan: Plan, data: PeerData, scores: Array, labels: Array) -> Array:
@@ -72,8 +102,10 @@ class OwnModels:
     """The models that peer `index` trains alone on its `data`. This form has the network only.
 
     `shared` has the networks of the federation's inputs. `progress` keeps the own networks. A
-    subclass may add `estimators`, and an `encoding` that gives the own models other inputs.
+    subclass may add estimators, and an `encoding` that gives the own models other inputs.
     """
+
+    has_estimators = False
 
     def __init__(
         self,
@@ -98,19 +130,32 @@ class OwnModels:
         self.tracks = self.tracks_of(plan)
         self._store = STORE.get()
 
-    @staticmethod
-    def tracks_of(plan: Plan) -> dict[str, Track]:
-        """Return the networks that a peer of a plan with a blend or a verdict trains alone."""
-        found = {OWN: own_track(plan)}
-        if plan.blends or plan.tailored:
-            is_short = plan.traits.blend and not plan.tailored
-            found[TRIAL] = trial_track(plan, _SHORT_TRIAL if is_short else 1)
+    @classmethod
+    def tracks_of(cls, plan: Plan) -> dict[str, Track]:
+        """Return the networks that a peer of a plan with a blend or a verdict trains alone.
+
+        Tracks go by the founding values. Otherwise a bad edit would also ruin the model that a
+        blend falls back on, and that a verdict compares with.
+        """
+        # Even a verdict weighs the network against the estimators.
+        has_trial = cls.has_estimators or plan.blends or plan.tailored
+        is_short = plan.traits.blend and not (cls.has_estimators or plan.tailored)
+        plan = plan.founding
+        # A rolling model holds T rounds of learning, so its rivals get T rounds, too.
+        later = 0 if plan.rolls else plan.last - plan.rounds
+        until = plan.rounds + plan.training.fine_tune + later
+        found = {OWN: Track(plan_of_track(plan, OWN), until)}
+        if has_trial:
+            trial = plan_of_track(plan, TRIAL)
+            rounds = min(trial.validated_until, plan.rounds)
+            found[TRIAL] = Track(trial, -(-rounds // _SHORT_TRIAL) if is_short else rounds)
         return found
 
     @property
     def estimators(self) -> list[str]:
         """The names of the own models other than the network."""
-        return []
+        names = [name for name, entry in CANDIDATES.items() if entry.is_own and name != NETWORK]
+        return names if self.has_estimators else []
 
     @property
     def encoding(self) -> OwnEncoding | None:
@@ -159,7 +204,7 @@ class OwnModels:
             progress.networks[TRIAL] = Network.of(tensors, self._own_networks.learner.manifest)
             progress.rounds[TRIAL] = rounds[-1]
             progress.curve = tensors[_CURVE]
-            if early_stopping.best_round(progress.curve):
+            if best_round(progress.curve):
                 progress.networks.pop(OWN, None)
                 progress.rounds.pop(OWN, None)
 
@@ -173,7 +218,7 @@ class OwnModels:
         networks = self._own_networks
         plan = self.tracks[TRIAL].plan
         network = self.network(TRIAL)
-        rows = self.validation[-early_stopping.MOST_SAMPLES :]
+        rows = self.validation[-MOST_SAMPLES:]
         curve = self._progress.curve
         if curve is None or curve.shape[1] != len(rows):  # the samples may have changed
             network = networks.initial()
@@ -182,7 +227,7 @@ class OwnModels:
         for t in rounds:
             network = networks.trained(network, plan, range(t, t + 1))
             curve = np.vstack([curve, self._sample_errors(network, rows)], dtype=np.float32)
-            if best := early_stopping.best_round(curve):
+            if best := best_round(curve):
                 network = networks.trained(networks.initial(), plan, range(1, best + 1))
                 break
         return network.tensors(networks.learner.manifest) | {_CURVE: curve}
@@ -200,7 +245,7 @@ class OwnModels:
     def stopped_at(self) -> int | None:
         """The best round of a trial network that has overfitted; None if it has not."""
         curve = self._progress.curve
-        return None if curve is None else early_stopping.best_round(curve)
+        return None if curve is None else best_round(curve)
 
     def keep_up(self, t: int, *names: str) -> None:
         """Train beside round t, unless another learner may do that before it is needed."""

@@ -51,8 +51,6 @@ class SiteCandidates:
     """
 
     own_models: type[OwnModels] = OwnModels
-    is_wary = False
-    """Whether the weights lean towards the own models: see `weights.blend_weights`."""
     spent = 0.0
     """The epsilon that the models from sums have cost this peer in a simulation."""
 
@@ -150,7 +148,7 @@ class SiteCandidates:
                 own,
                 pooled,
                 allowed or [names.index(NETWORK)],
-                wary=self.is_wary,
+                wary=self.alone.has_estimators,
                 tailored=self._plan.tailors_blend,
             )
             shares = {names[at]: float(found[at]) for at in np.flatnonzero(found)}
