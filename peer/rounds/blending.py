@@ -19,8 +19,7 @@ from peer.plan import Plan
 from peer.rounds import summary_messages
 from peer.rounds.addends import Mean, Of, Part
 from peer.rounds.error_parts import VERDICT_SIZES, errors_part, pooled_errors
-from peer.rounds.final_step import Step
-from peer.rounds.finisher import Finisher
+from peer.rounds.finisher import Finisher, Step
 
 
 class BlendFinisher(Finisher):

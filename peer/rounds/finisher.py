@@ -2,24 +2,53 @@
 
 The papers' round needs nothing here: its model is usable as it is. `peer.rounds.blending` has the
 finisher that makes a blend and a verdict, so the round itself knows neither.
+
+[choice] The final steps belong to the period's last round (`peer.plan.periods`), whose row and
+checkpoint have their result. Nothing of it is sent.
 """
 
 # ruff: noqa: ARG002 - this form does nothing with its arguments
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
+from functools import partial
 from typing import Any, TypeAlias
 
 from peer.learning.learner import Learner, Vector
 from peer.metrics.difference import Overall
 from peer.network.wire.messages import Assignment, Consult, Report, Summary
+from peer.network.wire.vectors import is_sound
 from peer.plan import Plan
 from peer.rounds.addends import Mean, Of, Part
-from peer.rounds.final_step import Step, final_steps
 
+CONSULTED = 32
+"""[choice] Peers whose summaries one asks for at most."""
+
+Step = Callable[[Learner, Vector], Vector]
+"""Takes the model [e] that a peer would export, and returns the one that it exports instead. It
+is a function of a module: an engine sends it to its workers by name."""
 Experience: TypeAlias = Any
 """What peers tell each other before they finish, or None. Rounds pass it on and never read it."""
+
+
+def fine_tuned(plan: Plan, learner: Learner, model: Vector) -> Vector:
+    """Return `model` [e] after training.fine_tune more rounds of local training, alone.
+
+    [choice] They count on from T: the learning rate decays further, and under privacy they spend
+    epsilon as any round does. If one diverges, the model before it stays.
+    """
+    for t in range(plan.last + 1, plan.last + 1 + plan.training.fine_tune):
+        trained = learner.fit(model, t)
+        if not is_sound(trained, plan.network.norm_limit, learner.manifest.trainable):
+            break
+        model = trained
+    return model
+
+
+def pools(plan: Plan, t: int) -> bool:
+    """Tell whether peers pool their summaries in round t."""
+    return plan.periods.ends(t) and plan.blends and not (plan.traits.is_alone or plan.has_noise)
 
 
 class Finisher:
@@ -36,7 +65,10 @@ class Finisher:
         self, plan: Plan, t: int, pooled: Experience = None, *, own_only: bool = False
     ) -> list[Step]:
         """Return the steps that end round t. With `own_only`, the others have not helped."""
-        return final_steps(plan, t)
+        if not (plan.periods.ends(t) and plan.training.fine_tune):
+            return []
+        ending = plan if t == plan.last else plan.model_copy(update={"until": t})
+        return [partial(fine_tuned, ending)]
 
     def final_model(
         self, plan: Plan, t: int, learner: Learner, model: Vector, pooled: Experience = None

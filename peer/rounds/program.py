@@ -21,8 +21,7 @@ from peer.metrics.difference import Overall
 from peer.plan import Plan
 from peer.rounds import rules
 from peer.rounds.addends import Mean, Of
-from peer.rounds.final_step import CONSULTED, Step, pools
-from peer.rounds.finisher import PLAIN, Finisher
+from peer.rounds.finisher import CONSULTED, PLAIN, Finisher, Step, pools
 
 Program = Generator[object, Any, object]
 

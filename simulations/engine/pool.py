@@ -28,7 +28,7 @@ from peer.learning.training.tailoring import with_loaders_batch
 from peer.learning.trial import check_samples
 from peer.metrics.rows import METRICS
 from peer.plan import Plan
-from peer.rounds.final_step import Step
+from peer.rounds.finisher import Step
 from peer.rounds.rules import OWN_WEIGHT
 from simulations.engine.common_samples import common_tests
 from simulations.engine.crew import Crew, Here, Processes

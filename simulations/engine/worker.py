@@ -44,7 +44,7 @@ from peer.matching.panm.sketch import CountSketch
 from peer.plan import Plan
 from peer.plan.catalog import model_of
 from peer.rounds import rules
-from peer.rounds.final_step import Step
+from peer.rounds.finisher import Step
 from simulations.engine import trainer
 from simulations.engine.job import Job, Lent, Pairs, Rows
 from simulations.engine.matrices.distances import Distances

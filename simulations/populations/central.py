@@ -33,7 +33,7 @@ from peer.plan import Plan
 from peer.rounds.assignment import ClusterAssignment
 from peer.rounds.blending import BLENDING
 from peer.rounds.coordinated_task import Translation, best_model
-from peer.rounds.final_step import pools
+from peer.rounds.finisher import pools
 from peer.rounds.permutation import Permutation
 from simulations.populations.attacks import Models, Threat
 from simulations.populations.lockstep import Population, Row

@@ -6,7 +6,7 @@ import pytest
 from peer import Plan, load_model
 from peer.learning.build import make_learner
 from peer.plan.methods import METHODS
-from peer.rounds.final_step import fine_tuned
+from peer.rounds.finisher import fine_tuned
 from peer.storage.runs.rows import read_metrics
 from peer.storage.state import StateDirectory
 from simulations.engine.sharded import ShardedEngine

@@ -41,7 +41,7 @@ from peer.network.wire.fields import Task, Work
 from peer.network.wire.vectors import WIDTH
 from peer.rounds.blending import BLENDING
 from peer.rounds.coordinated_task import TaskResult, Translation, best_model, models_of
-from peer.rounds.final_step import pools
+from peer.rounds.finisher import pools
 from peer.rounds.live.coordinated import IDLE, QUICK, SLOWEST
 from peer.rounds.live.exchange import PULLS_AT_ONCE
 from peer.storage.checkpoint import PeerState
