@@ -13,13 +13,19 @@ from peer.learning.blend import access
 from peer.learning.blend.summary import ErrorSummary, pool
 from peer.learning.blend.weighing.weights import Advice
 from peer.learning.learner import Learner
-from peer.metrics.difference import Errors, Overall, terms_of
+from peer.metrics.difference import TERMS, Errors, Overall, terms_of
 from peer.metrics.verdict_figures import counted_errors, with_partners
 from peer.plan import Plan
 from peer.rounds import summary_messages
 from peer.rounds.addends import Mean, Of, Part
-from peer.rounds.error_parts import VERDICT_SIZES, errors_part, pooled_errors
 from peer.rounds.finisher import Finisher, Step
+
+_MOST_ROWS, _LARGEST_ERROR = 300, 10.0
+"""[choice] No site's errors count for more rows, or are larger for a row: nobody can see in a sum
+that a site is far off."""
+ERROR_SIZES = tuple(count**2 for count in range(2, 12))
+"""Of the summaries of release 0.4.0, whose peers count the same list. This is a format."""
+_ERROR_SIZES_WITH_GROUPS = (*ERROR_SIZES, 12**2, 13**2, 14**2)
 
 
 class BlendFinisher(Finisher):
@@ -48,7 +54,7 @@ class BlendFinisher(Finisher):
         """Return the errors of the peer's verdict, or those of its candidates."""
         if of is Of.VERDICTS:
             errors = _verdict_errors(learner, bag)
-            return Part(VERDICT_SIZES, None if errors is None else np.array(terms_of(errors)))
+            return Part((TERMS,), None if errors is None else np.array(terms_of(errors)))
         own = access.summary_of(learner)
         summary = own and (own if of is Of.ERRORS else own.folds)
         return errors_part(summary, with_groups=plan.finds_groups)
@@ -72,6 +78,28 @@ def _verdict_errors(learner: Learner, bag: Collection[int]) -> Errors | None:
     """Return the errors of a peer's verdict, as the verdict over all sites counts them."""
     verdict = access.at_finishing(learner, attrgetter("progress.verdict"))
     return verdict and counted_errors(with_partners(verdict, tuple(bag)))
+
+
+def errors_part(summary: ErrorSummary | None, *, with_groups: bool) -> Part:
+    """Return what a site gives of the summary of its candidates' errors."""
+    sizes = _ERROR_SIZES_WITH_GROUPS if with_groups else ERROR_SIZES
+    if summary is None or not summary.is_possible():
+        return Part(sizes)
+    g = summary.products
+    # One factor for each candidate, so that it stays the product of some errors.
+    factors = np.sqrt(_LARGEST_ERROR / g.diagonal().clip(_LARGEST_ERROR))
+    weight = min(int(summary.rows), _MOST_ROWS)
+    return Part(sizes, (g * np.outer(factors, factors)).ravel(), weight)
+
+
+def pooled_errors(mean: Mean | None, own: ErrorSummary | None) -> ErrorSummary | None:
+    """Return the summary in a mean of `errors_part`, if it is possible and of the candidates of a
+    site's `own` summary."""
+    if mean is None or own is None or mean.values.size != own.products.size:
+        return None
+    g = mean.values.reshape(own.products.shape)
+    found = ErrorSummary.of(own.names, mean.weight, (g + g.T) / 2)
+    return found if found.is_possible() else None
 
 
 BLENDING = BlendFinisher()
