@@ -25,8 +25,8 @@ from peer.network.wire.fields import Task
 from peer.network.wire.vectors import decode_vector, encode_vector
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM, FLOWER
+from peer.rounds.large_values import is_usable
 from peer.rounds.permutation import Permutation
-from peer.rounds.rules import has_diverged
 
 Sent = TypeVar("Sent")
 _NUDGE = 0.03
@@ -86,10 +86,11 @@ class Translation:
 
     def sent(self, before: Vector, trained: Vector, p: Permutation | None = None) -> Vector | None:
         """Return the vector [e] for the coordinator, of a model [e] before and after training.
-        None if the training has diverged."""
+        None if the training has diverged: the round goes on without the peer, which begins the next
+        one with its cluster's model, as always."""
         sends_updates = self.plan.traits.sends_updates
         sent = trained - before if sends_updates else trained
-        if has_diverged(sent, self.plan, self.manifest):
+        if not is_usable(sent, self.plan, self.manifest):
             return None
         return p.apply(sent) if sends_updates and p is not None else sent
 

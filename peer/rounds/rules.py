@@ -129,12 +129,6 @@ def quantised(
     return quantise(model, initial, delta, rng)
 
 
-def has_diverged(sent: Vector, plan: Plan, manifest: Manifest | None = None) -> bool:
-    """Tell whether a training gave no usable vector for a coordinator. The round goes on without
-    the peer, which begins the next one with its cluster's model, as always."""
-    return not is_usable(sent, plan, manifest)
-
-
 def compares_updates(evidence: Evidence) -> bool:
     """Tell whether a matcher compares g and h, or their sketches."""
     return evidence in (Evidence.GRADIENT, Evidence.DIRECTION)

@@ -16,7 +16,8 @@ from peer.learning.learner import Vector
 from peer.learning.training.sklearn_learner import EstimatorLearner
 from peer.metrics.rows import WENT_BACK, MetricRow, is_untrained
 from peer.plan import Plan, TrainingPlan
-from peer.rounds.rules import has_diverged, train
+from peer.rounds.large_values import is_usable
+from peer.rounds.rules import train
 from peer.storage.runs.rows import read_metrics, read_topology
 from peer.storage.state import Checkpoint, StateDirectory, newest_checkpoint
 from simulations.populations.central import CentralPopulation, LearnerClients
@@ -287,8 +288,8 @@ def test_a_model_that_nobody_would_take_has_diverged_as_well() -> None:
     small, large = np.ones(4, np.float32), np.full(4, 5.01, np.float32)
     assert not train(lambda _: 2.4 * small, small, small, plan).diverged
     assert train(lambda _: large, small, small, plan).diverged
-    assert has_diverged(large, plan)
-    assert not has_diverged(2.4 * small, plan)
+    assert not is_usable(large, plan)
+    assert is_usable(2.4 * small, plan)
 
 
 @pytest.mark.parametrize("kind", ["sklearn-mlp", "sklearn-sgd"])
