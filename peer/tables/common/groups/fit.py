@@ -10,11 +10,10 @@ import numpy as np
 from peer.masking.requests import Numbers, Program, Regrouped, Sum
 from peer.metrics.groups import Group, Grouping
 from peer.tables.common.groups.boosting import GroupGrower
-from peer.tables.common.groups.choices import Circle
+from peer.tables.common.groups.choices import Circle, after_moves, wished_group
 from peer.tables.common.groups.circle import DRAWN, Draws, product, total_of, until_dropout
 from peer.tables.common.groups.effects import differing_columns
 from peer.tables.common.groups.models import GroupModels
-from peer.tables.common.groups.moves import after_moves, wished_group
 from peer.tables.common.groups.rare_classes import weighted_rows, without_rare_classes
 from peer.tables.common.groups.search import LEAST_Z, Division
 from peer.tables.common.linear import linear_deviation

@@ -9,10 +9,10 @@ from peer.masking.requests import Meeting, in_one_place
 from peer.tables.common import trees
 from peer.tables.common.common import Common, common_models
 from peer.tables.common.groups import boosting
+from peer.tables.common.groups.choices import after_moves, wished_group
 from peer.tables.common.groups.circle import Draws
 from peer.tables.common.groups.fit import Start, found_groups
 from peer.tables.common.groups.gradients import gradients_in
-from peer.tables.common.groups.moves import after_moves, wished_group
 from peer.tables.common.groups.search import Division
 from peer.tables.common.levels import site_rows_of
 from peer.tables.common.linear import linear_model
