@@ -71,9 +71,9 @@ def _limits_of_sums() -> WarnOfLimits:
 
 
 def _stored_estimators() -> StoredEstimators:
-    from peer.tables.models import stored
+    from peer.tables.models import estimators
 
-    return stored
+    return estimators
 
 
 def _common_models() -> type[CommonModels]:

@@ -22,8 +22,7 @@ from peer.tables.common.site.summed import linear_of
 from peer.tables.encoding.inputs import inputs_of
 from peer.tables.export.stored_rules import conversions
 from peer.tables.files.rules import options_text
-from peer.tables.models.estimators import Linear
-from peer.tables.models.stored import common_linear_in
+from peer.tables.models.estimators import Linear, common_linear_in
 
 NO_WEIGHT = 1e-9
 """An input that the fit has left out has the weight 0, but for rounding."""

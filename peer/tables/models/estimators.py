@@ -1,6 +1,7 @@
 """Linear models and trees as plain arrays, and how scikit-learn fits a site's own.
 
 So they are stored without pickle, and one definition predicts with numpy and in a torch export.
+This module is the part `StoredEstimators`.
 """
 
 from __future__ import annotations
@@ -8,6 +9,7 @@ from __future__ import annotations
 import warnings
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from inspect import signature
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -15,13 +17,15 @@ import numpy as np
 from peer.base.rng import Purpose, integer_seed
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.partition import PeerData
+from peer.learning.blend.blend import COMMON, within
 from peer.learning.blend.candidates import MEAN
 from peer.learning.blend.estimator import Estimator, scores_of
+from peer.learning.learner import LocalState
 from peer.learning.training.scoring import row_weights
 from peer.plan import Plan
 from peer.tables.models.extra_trees import grow_trees
 from peer.tables.models.forward_ridge import FEWEST_ROWS, Ridge, forward_ridge
-from peer.tables.models.logarithm import Exponential, LogLabels
+from peer.tables.models.logarithm import LINK, Exponential, LogLabels
 from peer.tables.models.selection import chosen_bends, chosen_inputs
 
 MOST_ROWS = 20_000
@@ -327,3 +331,37 @@ RECIPES = {
     MEAN: Recipe(Linear, fit_mean),
 }
 """By the names in `peer.learning.blend.candidates`."""
+
+_FROM_SUMS: dict[str, type[Estimator]] = {
+    "common-linear": Linear,
+    "personal-linear": Linear,
+    "common-trees": Boosted,
+    "personal-trees": Boosted,
+    "group-linear": Linear,
+    "group-trees": Boosted,
+    "personal-group-trees": Boosted,
+}
+
+
+def estimator_in(name: str, tensors: LocalState) -> Estimator:
+    """Return the estimator of a candidate, of its stored tensors. Raises ValueError."""
+    model = _FROM_SUMS.get(name) or RECIPES[name].model
+    arrays = dict(tensors)
+    link = arrays.pop(LINK, None)
+    kind = Bent if model is Linear and "knot" in arrays else model
+    if arrays.keys() != signature(kind).parameters.keys():
+        raise ValueError(f"the tensors of the part {name} are not those of one")
+    estimator: Estimator = kind(**arrays)
+    return estimator if link is None else Exponential(estimator, link)
+
+
+def common_linear_in(tensors: LocalState, inputs: int, k: int) -> Linear | None:
+    """Return the common linear model that the blend among a model's tensors keeps, if any. Raises
+    ValueError unless it is of so many inputs and outputs."""
+    if not (arrays := within(COMMON, tensors)):
+        return None
+    if arrays.keys() != set(Linear._fields):
+        raise ValueError("the tensors of the common linear model are not those of one")
+    linear = Linear(**arrays)
+    linear.check(inputs, k)
+    return linear

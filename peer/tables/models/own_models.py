@@ -21,9 +21,8 @@ from peer.learning.blend.weighing import weights
 from peer.learning.training.folds import folds
 from peer.learning.training.schedule import Indices
 from peer.plan.tables.data import Scale
-from peer.tables.models.estimators import MOST_ROWS, RECIPES, fit_linear
+from peer.tables.models.estimators import MOST_ROWS, RECIPES, estimator_in, fit_linear
 from peer.tables.models.logarithm import LogLabels
-from peer.tables.models.stored import estimator_in
 
 log = logging.getLogger(__name__)
 
