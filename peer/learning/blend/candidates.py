@@ -19,10 +19,6 @@ class _Candidate:
     is_own: bool = False
     is_default: bool = False
 
-    def applies(self, _plan: Plan, /) -> bool:
-        """Tell whether any site can have it under a plan."""
-        return True
-
 
 @dataclass(frozen=True, kw_only=True)
 class NetworkCandidate(_Candidate):
@@ -43,10 +39,6 @@ class SummedCandidate(_Candidate):
     """An `Estimator` that is fitted from the sums of all sites, or from those `of_group`."""
 
     of_group: bool = False
-
-    def applies(self, plan: Plan, /) -> bool:
-        """Tell whether any site can have it under a plan."""
-        return plan.finds_groups if self.of_group else plan.has_sums
 
 
 FEDERATED = "federated"
@@ -85,5 +77,8 @@ OF_GROUPS = tuple(
 def summarised(plan: Plan) -> list[str]:
     """Return the names that a summary of errors can have under a plan, in their order. A site's own
     models are blended before they meet the federation's, and `NETWORK` stands for that blend."""
-    names = [name for name, entry in CANDIDATES.items() if entry.applies(plan)]
+    absent: tuple[str, ...] = ()
+    if not plan.finds_groups:
+        absent = OF_GROUPS if plan.has_sums else FROM_SUMS
+    names = [name for name in CANDIDATES if name not in absent]
     return [name for name in names if name == NETWORK or not CANDIDATES[name].is_own]
