@@ -8,12 +8,11 @@ from peer.cli.commands.cache import cache
 from peer.cli.commands.checks import doctor, health, inspect, show_config
 from peer.cli.commands.leave import leave
 from peer.cli.commands.membership import federation_app, keys_app
-from peer.cli.commands.model import export, predict
+from peer.cli.commands.model import export, predict, serve
 from peer.cli.commands.observing import status, watch
 from peer.cli.commands.report import report
 from peer.cli.commands.rollback import rollback
 from peer.cli.commands.run import run
-from peer.cli.commands.serve import serve
 from peer.cli.entry_points import make_callable
 from peer.cli.outline import OUTLINE
 from peer.cli.parsing import Commands

@@ -19,7 +19,7 @@ FAILED = 1
 
 app.arrange(OUTLINE)
 # Each registers its commands.
-for _module in ("run", "site", "study", "paper", "scenario", "data", "bench"):
+for _module in ("run", "site", "study", "scenario", "data", "bench"):
     import_module(f"simulations.cli.{_module}_commands")
 
 
