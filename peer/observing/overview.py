@@ -52,6 +52,11 @@ METHODS = {
 """What the usual methods do, as the rest of a sentence."""
 OTHER_METHOD = "decides whose networks a site averages with its own"
 SUMMED = "learns from masked sums here, so no site chooses partners for its network"
+PRECISION_AND_RECALL = (
+    "The simulation has made clusters of similar peers. Precision is the share of a peer's "
+    "partners that are of its own cluster, and recall is the share of that cluster that it has as "
+    "partners. Both are 1 at best."
+)
 _ORDER = {state: place for place, state in enumerate(Presence)}
 _PAUSES = (PAUSED, Cause.AWAITS_COMPANY, Cause.AWAITS_COORDINATOR, Cause.AWAITS_START)
 _TITLES = {"balanced": "balanced accuracy", "bag": "partners", "path": "connection"}

@@ -10,7 +10,7 @@ from pathlib import Path
 from jinja2 import PackageLoader, StrictUndefined
 
 from peer.base.files.atomic import write_atomically
-from peer.metrics.result_text import PRECISION_AND_RECALL
+from peer.observing.overview import PRECISION_AND_RECALL
 from peer.storage.run_directory import panmesh_version
 from peer.text.templates import Environment
 from simulations.reports.latex import Sheet

@@ -5,9 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 from pathlib import Path
 
-from peer.metrics.result_text import RunResult
 from peer.observing.directories import Directories
-from peer.observing.outcome import result_of
+from peer.observing.outcome import RunResult, result_of
 from simulations.reports.collection import Collection, Group, setting_name
 from simulations.reports.latex import NO_CONTESTANT
 

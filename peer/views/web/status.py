@@ -7,7 +7,6 @@ from nicegui import ui
 from peer.metrics import verdict_text
 from peer.metrics.formatting import columns_of
 from peer.metrics.remedy import remedy_lines
-from peer.metrics.result_text import PRECISION_AND_RECALL
 from peer.observing import overview
 from peer.observing.federation_log import FederationLog
 from peer.observing.fit_text import fit_lines
@@ -70,7 +69,7 @@ class Peers:
         self._log = log
         heading("Who takes part")
         self._table = PeerTable(number, _ON_PHONES)
-        self._terms = ui.label(PRECISION_AND_RECALL).classes("text-sm mt-2")
+        self._terms = ui.label(overview.PRECISION_AND_RECALL).classes("text-sm mt-2")
 
     def draw(self) -> None:
         """Show what the log has now."""

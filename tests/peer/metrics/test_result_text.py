@@ -3,7 +3,7 @@
 import pytest
 
 from peer.metrics.headline import ACCURACY, headline_named
-from peer.metrics.result_text import RunResult
+from peer.observing.outcome import RunResult
 
 RMSE, LOSS = headline_named("rmse"), headline_named("loss")
 REACHED = "The peers reached a mean"
