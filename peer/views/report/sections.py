@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -36,10 +35,9 @@ class Sections:
         """Return the subject of each test sample, if that is known."""
         return self.found.dataset.test_unit
 
-    @contextmanager
-    def unchecked(self) -> Iterator[None]:
+    def unchecked(self) -> AbstractContextManager[None]:
         """Let the model take odd samples in the block."""
-        yield
+        return nullcontext()
 
     def of_training(self, folder: Path) -> dict[str, Any]:  # noqa: ARG002
         """Return the sections on the training samples of the state in a `folder`."""

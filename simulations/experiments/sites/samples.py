@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple, Protocol
 
@@ -33,34 +34,43 @@ class SiteRows(Protocol):
         """The numbers of its test samples."""
 
 
-class SiteData(Protocol):
-    """The data of all sites, of any kind. Sites without training samples come last."""
+class SiteData(ABC):
+    """The data of all sites, of any kind."""
 
-    @property
-    def sites(self) -> Sequence[SiteRows]:
-        """The sites, in the order of their peers."""
+    sites: Sequence[SiteRows]
+    """In the order of their peers. Sites without training samples come last."""
+
+    def __init__(self, data: LocalData) -> None:
+        self._data = data
 
     @property
     def summaries(self) -> list[Summary]:
         """See `LocalData`."""
+        return self._data.summaries
 
     def dataset(self) -> Dataset:
         """Return the samples of all sites. Raises UserError."""
+        return self._data.dataset()
 
+    @abstractmethod
     def plan_keys(self, plan: Plan) -> dict[str, Any]:
         """Return the dotted keys that these data decide, such as the classes. Raises UserError."""
 
-    def with_training(self, plan: Plan, changes: Mapping[str, Any]) -> Plan:
+    def with_training(self, plan: Plan, changes: Mapping[str, Any]) -> Plan:  # noqa: ARG002
         """Return the plan with a training that suits these data, but for the user's `changes`."""
+        return plan
 
+    @abstractmethod
     def places_of_tests(self) -> list[tuple[str, object]]:
         """Return the site and the row of every test sample, as predictions.csv names them."""
 
     def dialects(self) -> list[Dialect]:
         """Return how the file of each site is written; [] if they have no such files."""
+        return []
 
     def files(self) -> dict[str, str]:
         """Return the file of each site that has one of its own."""
+        return {}
 
 
 class _SampleSite(NamedTuple):
@@ -69,11 +79,11 @@ class _SampleSite(NamedTuple):
     test: Array
 
 
-class SampleData:
+class SampleData(SiteData):
     """The `SiteData` of the plain kind. The samples of each site are numbered from 0."""
 
     def __init__(self, data: LocalData) -> None:
-        self.summaries = data.summaries
+        super().__init__(data)
         self._dataset = data.dataset()
         self.sites = [self._site(*pair) for pair in enumerate(self._dataset.groups)]
 
@@ -107,14 +117,6 @@ class SampleData:
     def places_of_tests(self) -> list[tuple[str, object]]:
         """See `SiteData`."""
         return [(site.name, int(row)) for site in self.sites for row in site.test]
-
-    def dialects(self) -> list[Dialect]:
-        """See `SiteData`."""
-        return []
-
-    def files(self) -> dict[str, str]:
-        """See `SiteData`."""
-        return {}
 
 
 def fair_metric(counts: Array, classes: int) -> str | None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shlex
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 import numpy as np
@@ -12,45 +12,33 @@ import numpy as np
 from peer.base.logs import warn_once
 from peer.base.names import printable, shown
 from peer.data.dataset.classes import one_class
-from peer.data.dataset.dataset import Dataset
 from peer.data.dataset.dialect import Dialect
 from peer.data.dataset.labels import Classes
-from peer.data.encoding.summary import Summary
 from peer.data.loading.local_data import LocalData
 from peer.errors import UserError
 from peer.plan import Plan
 from peer.tables.loading.table_data import TableData
 from peer.tables.sources.sites import Site
 from peer.wording import flag
-from simulations.experiments.sites.samples import fair_metric
+from simulations.experiments.sites.samples import SiteData, fair_metric
 
 MOST_CLASSES = 1000
 
 
-class TableSites:
-    """The `SiteData` of tables."""
+class TableSites(SiteData):
+    """The `SiteData` of tables, for which the usual training is made."""
+
+    _data: TableData
+    sites: Sequence[Site]
 
     def __init__(self, data: LocalData) -> None:
         assert isinstance(data, TableData)
-        self._data = data
+        super().__init__(data)
         self.sites = data.sites
-
-    @property
-    def summaries(self) -> list[Summary]:
-        """See `SiteData`."""
-        return self._data.summaries
-
-    def dataset(self) -> Dataset:
-        """See `SiteData`."""
-        return self._data.dataset()
 
     def plan_keys(self, plan: Plan) -> dict[str, Any]:
         """See `SiteData`."""
         return _class_keys(self.sites, plan) if self._data.targets == "classes" else {}
-
-    def with_training(self, plan: Plan, changes: Mapping[str, Any]) -> Plan:  # noqa: ARG002
-        """See `SiteData`. The usual training is made for tables."""
-        return plan
 
     def places_of_tests(self) -> list[tuple[str, object]]:
         """See `SiteData`."""

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import Any
 
@@ -47,11 +46,9 @@ class TableSections(Sections):
         # A site that is a single subject is judged for that subject, as the split does it.
         return site.unit[site.test] if np.ptp(site.unit) else None
 
-    @contextmanager
-    def unchecked(self) -> Iterator[None]:
+    def unchecked(self) -> AbstractContextManager[None]:
         """Let the model take unknown codes and empty rows."""
-        with any_rows():
-            yield
+        return any_rows()
 
     def of_training(self, folder: Path) -> dict[str, Any]:
         """Return the `differences` from other sites, and the `effects`."""
