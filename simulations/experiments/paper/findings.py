@@ -2,20 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
 from rich.table import Table
+from sklearn.metrics import adjusted_rand_score
 
+from peer.storage.run_directory import read_plan
+from peer.storage.runs.rows import final_rows, read_metrics
 from peer.text.figures import Figure
 from simulations.experiments.paper.claims import reading
-from simulations.experiments.paper.separation import separation, separation_rows, separation_table
 from simulations.experiments.paper.tables import OURS, PaperTable
+from simulations.reports.figures.cfl_splits import attempts_of, splits_of
 from simulations.reports.figures.studies import study_figure
 from simulations.reports.purity import purity, purity_figure, purity_rows, purity_table
 from simulations.reports.ranks import ranks, ranks_table
-from simulations.reports.tables import study_table, write_csv, write_rows
+from simulations.reports.tables import empty_table, study_table, write_csv, write_rows
 from simulations.running.run import changed
 from simulations.running.study import Line, Study, note_of
 
@@ -67,6 +70,30 @@ def of_purity(table: PaperTable, study: Study, lines: Sequence[Line], out: Path)
 
 def of_splits(table: PaperTable, _study: Study, lines: Sequence[Line], out: Path) -> Findings:
     """Return when each run of CFL split, and whether it found the true clusters."""
-    rows = separation_rows([separation(line.labels, run) for line in lines for run in line.runs])
+    rows = [separation_row(line.labels, run) for line in lines for run in line.runs]
     write_rows(rows, out / CSV)
-    return Findings([separation_table(rows, table.title)])
+    shown = empty_table(rows[0], [], table.title)
+    for row in rows:
+        shown.add_row(*row.values())
+    return Findings([shown])
+
+
+def separation_row(labels: Mapping[str, str], run: Path) -> dict[str, str]:
+    """Return how the run of CFL in a directory ended, as texts by column, after the `labels`.
+
+    The adjusted Rand index is 1 when the clusters found are the true ones.
+    """
+    plan, rows = read_plan(run), read_metrics(run)
+    splits = splits_of(attempts_of(rows))
+    last = final_rows(rows)
+    true = [plan.cluster_of(i) for i in range(plan.n)]
+    rand = float(adjusted_rand_score(true, [row.notes["node"] for row in last]))
+    rounds_after = max(row.t for row in last) - max(splits, default=0)
+    return {
+        **labels,
+        "seed": str(plan.seed),
+        "splits in rounds": ", ".join(map(str, splits)) or "-",
+        "rounds after": str(rounds_after),
+        "adjusted Rand": f"{rand:.3f}",
+        "as it should": "yes" if rand == 1 and len(splits) < plan.partition.clusters else "NO",
+    }

@@ -10,7 +10,7 @@ import pytest
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.plan import Plan
 from peer.storage.runs.writer import RunWriter
-from simulations.experiments.paper.separation import separation, separation_rows
+from simulations.experiments.paper.findings import separation_row
 
 
 def leave_run(out: Path, clusters: int, splits: dict[int, list[int]], nodes: list[int]) -> Path:
@@ -49,8 +49,7 @@ def test_how_a_run_ended(
     nodes: list[int],
     expected: tuple[float, int, str],
 ) -> None:
-    found = separation({"peers": "4"}, leave_run(tmp_path / "run", clusters, splits, nodes))
-    row = separation_rows([found])[0]
-    assert found.splits == tuple(splits)
-    assert (found.rand, found.rounds_after) == pytest.approx(expected[:2])
+    row = separation_row({"peers": "4"}, leave_run(tmp_path / "run", clusters, splits, nodes))
+    assert row["splits in rounds"] == (", ".join(map(str, splits)) or "-")
+    assert (row["adjusted Rand"], row["rounds after"]) == (f"{expected[0]:.3f}", str(expected[1]))
     assert (row["peers"], row["seed"], row["as it should"]) == ("4", "0", expected[2])
