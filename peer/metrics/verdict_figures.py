@@ -51,6 +51,11 @@ class PeerVerdict:
         }
 
 
+def error_figures(verdict: Verdict) -> dict[str, Any]:
+    """Return `Difference.to_json`; nothing for the verdict of an early release, which has none."""
+    return {} if verdict.error is None else of_site(verdict.error).to_json()
+
+
 def with_partners(verdict: Verdict, partners: tuple[int, ...] | None) -> Verdict:
     """Return the verdict, marked if its peer is known to have learned with nobody."""
     is_isolated = partners == () and not verdict.has_sums

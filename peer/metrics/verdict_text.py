@@ -11,12 +11,12 @@ from typing import Any
 
 from peer.base.names import printable
 from peer.metrics import difference_text
-from peer.metrics.difference import Overall, of_site
+from peer.metrics.difference import Overall
 from peer.metrics.formatting import peer_names, peer_title, site_name
 from peer.metrics.headline import Headline, headline_named, headline_of
 from peer.metrics.remedy import remedy_lines
 from peer.metrics.verdict import MOST_NEEDED, Outcome, Verdict
-from peer.metrics.verdict_figures import PeerVerdict, count_verdicts
+from peer.metrics.verdict_figures import PeerVerdict, count_verdicts, error_figures
 from peer.plan import Plan
 
 NAMED = 4
@@ -61,7 +61,7 @@ def outcome_text(verdict: Verdict) -> str:
     """Return a site's outcome, and in brackets why it is no gain."""
     if verdict.is_apart and verdict.outcome != "loss":
         return f"no gain ({OWN_ONLY if verdict.is_own_only else _ISOLATED})"
-    return _outcome(verdict.outcome, _figures(verdict))
+    return _outcome(verdict.outcome, error_figures(verdict))
 
 
 def cells(plan: Plan, told: PeerVerdict) -> dict[str, str]:
@@ -70,7 +70,7 @@ def cells(plan: Plan, told: PeerVerdict) -> dict[str, str]:
     headline, verdict = headline_of(plan), told.verdict
     is_single = verdict.alone is not None and verdict.alone_model != "blend"
     kind = f" ({verdict.alone_model})" * is_single
-    needed, figures = verdict.rows_needed, _figures(verdict)
+    needed, figures = verdict.rows_needed, error_figures(verdict)
     about = "over" if needed == MOST_NEEDED else "about"
     return {
         "peer": site_name(plan, told.index),
@@ -172,7 +172,7 @@ def gain_line(plan: Plan, told: PeerVerdict) -> str:
     parts = [said["outcome"]]
     if verdict.is_own_only:
         parts.append(scores)
-    elif figures := _figures(verdict):
+    elif figures := error_figures(verdict):
         parts += [difference_text.against(figures["measure"], figures) + interval, both]
     else:
         parts.append(both + f": {said['difference']}" * (said["difference"] != "-") + interval)
@@ -253,10 +253,6 @@ def _counted(counts: Mapping[str, Any]) -> str:
 
 def _peers(count: int) -> str:
     return f"{count} peer{'s' * (count != 1)}"
-
-
-def _figures(verdict: Verdict) -> dict[str, Any]:
-    return {} if verdict.error is None else of_site(verdict.error).to_json()
 
 
 def _outcome(outcome: Outcome, figures: Mapping[str, Any]) -> str:

@@ -35,14 +35,13 @@ from simulations.experiments.sweep_process import CellOptions, pass_on_outcome, 
 from simulations.reports.tables import terminal_table, write_rows
 from simulations.running.earlier_studies import warn_of_former_rules
 from simulations.running.jobs import Show, run_jobs
-from simulations.running.study import check_collection, line_of
+from simulations.running.study import CELLS, check_collection, line_of
 from simulations.scenarios.run_scenario import check_virtual, graph_digest
 from simulations.scenarios.spec.scenario import SCENARIO, Scenario, load
 
 if TYPE_CHECKING:
     from simulations.running.ray_cluster import RayOptions, RemoteRun
 
-CELLS = "cells"
 POLL_SECONDS = 0.2
 COLUMNS = (
     "accuracy_mean", "accuracy_worst", "precision", "recall", "bytes_received", "virtual_s",

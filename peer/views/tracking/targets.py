@@ -13,6 +13,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Literal, NamedTuple, Protocol
 
+from peer.base.flower_app import dotted
 from peer.errors import UserError, install, pip_install
 from peer.network.wire.address import without_password
 from peer.plan import Plan
@@ -101,17 +102,7 @@ _MLFLOW = re.compile(r"(https?://[^\s/]+(/\S*)?|sqlite:///\S+)")
 
 def parameters(plan: Plan) -> dict[str, Any]:
     """Return the plan's keys, dotted, and their values."""
-    found: dict[str, Any] = {}
-
-    def add(prefix: str, table: Mapping[str, Any]) -> None:
-        for key, value in table.items():
-            if isinstance(value, dict):
-                add(f"{prefix}{key}.", value)
-            else:
-                found[prefix + key] = value
-
-    add("", plan.model_dump(mode="json", exclude_none=True))
-    return found
+    return dotted(plan.model_dump(mode="json", exclude_none=True))
 
 
 class _TensorBoard:

@@ -10,12 +10,12 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from peer.metrics import difference_text, verdict_text
-from peer.metrics.difference import Overall, mean_like, of_site
+from peer.metrics.difference import Overall, mean_like
 from peer.metrics.difference_text import error_text, overall_measure
 from peer.metrics.formatting import site_name
 from peer.metrics.headline import Headline, headline_of
 from peer.metrics.verdict import ONE_CLASS, Verdict
-from peer.metrics.verdict_figures import PeerVerdict, count_verdicts, counted_errors
+from peer.metrics.verdict_figures import PeerVerdict, count_verdicts, counted_errors, error_figures
 from peer.plan import Plan
 from peer.text.markup import escape
 
@@ -91,7 +91,9 @@ def comparison(
     whole = overall.to_json() if overall else counts["federation"]
     headline = headline_of(plan).for_class(verdicts[0].verdict.positive if verdicts else None)
     shown = listed(plan, verdicts)
-    figures = [found for found in (whole, *(_figures(told.verdict) for told in shown)) if found]
+    figures = [
+        found for found in (whole, *(error_figures(told.verdict) for told in shown)) if found
+    ]
     ends = [abs(share) for found in figures for share in _shares(found)]
     reach = next((end for end in (0.05, 0.1, 0.25, 0.5) if max(ends, default=0) <= end), 1.0)
     scores = {name: headline.format(counts.get(f"{name}_mean")) for name in ("alone", "federated")}
@@ -159,11 +161,6 @@ def listed(plan: Plan, verdicts: Sequence[PeerVerdict]) -> Sequence[PeerVerdict]
     return [ranked[k * (len(ranked) - 1) // (most - 1)] for k in range(most)]
 
 
-def _figures(verdict: Verdict) -> dict[str, Any]:
-    """Return `Difference.to_json`; nothing for the verdict of an early release, which has none."""
-    return {} if verdict.error is None else of_site(verdict.error).to_json()
-
-
 def _shares(figures: Mapping[str, Any]) -> list[float]:
     """Return the change of the error, and then the ends of its interval, as far as they exist."""
     change = figures.get("change")
@@ -227,7 +224,9 @@ def _site_line(
     words = f"<b>{said['outcome']}</b>"
     words += f"; {said['needed']} test rows would tell" * (said["needed"] != "-")
     words += _change(said["difference"], said["interval"]) + _mark(verdict)
-    return _line(verdict.outcome, [name, *values.values()], _bar(_figures(verdict), reach), words)
+    return _line(
+        verdict.outcome, [name, *values.values()], _bar(error_figures(verdict), reach), words
+    )
 
 
 def _change(difference: str, interval: str) -> str:

@@ -91,13 +91,15 @@ class PaperTable:
 
 def paper_plan(full: bool) -> Plan:
     """Return what all tables start from: n = 100, l = 10, k = 5, images in four rotations."""
+    model = "lenet" if full else "mlp"
     return Plan.model_validate(
         {
             "name": "paper",
             "n": 100,
             "rounds": 100 if full else 40,
             "data": "fashion-mnist",
-            **_model("lenet" if full else "mlp"),
+            "model": model,
+            "training": {"lr": _learning_rate(model)},
             "matching": {"l": 10, "k": 5},
             "partition": {
                 "kind": "rotation",
@@ -108,8 +110,8 @@ def paper_plan(full: bool) -> Plan:
     )
 
 
-def _model(name: str) -> dict[str, Any]:
-    return {"model": name, "training": {"lr": 0.05 if name == "mlp" else 0.02}}
+def _learning_rate(model: str) -> float:
+    return 0.05 if model == "mlp" else 0.02
 
 
 ON_DIGITS: Mapping[str, Any] = {
@@ -135,8 +137,7 @@ def _above(
 def _data_sets(full: bool) -> list[StudySetting]:
     return [
         StudySetting(
-            {"data": name},
-            {"data": name, "model": model, "training.lr": 0.05 if model == "mlp" else 0.02},
+            {"data": name}, {"data": name, "model": model, "training.lr": _learning_rate(model)}
         )
         for name, model in (
             ("mnist", "lenet" if full else "mlp"),
@@ -370,11 +371,7 @@ def _everywhere(full: bool) -> list[StudySetting]:
     fashion = [
         (
             f"fashion {name}",
-            {
-                "n": 100 if full else 20,
-                "model": name,
-                "training.lr": 0.05 if name == "mlp" else 0.02,
-            },
+            {"n": 100 if full else 20, "model": name, "training.lr": _learning_rate(name)},
         )
         for name in images
     ]

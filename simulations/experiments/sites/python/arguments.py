@@ -11,6 +11,7 @@ from typing import Annotated, Any, Literal, Self
 import numpy as np
 from pydantic import BaseModel, BeforeValidator, Field, ValidationError
 
+from peer.base.flower_app import dotted
 from peer.data.sources.objects import Form, common_form, sites_in
 from peer.data.sources.spec import ROLES
 from peer.errors import UserError
@@ -26,17 +27,13 @@ def _listed(value: Any) -> Any:
     return [value] if isinstance(value, int | np.integer) else value
 
 
-def _dotted(plan: Any, prefix: str = "") -> Any:
+def _dotted(plan: Any) -> Any:
     """Return the keys that a plan or nested dicts set, written as training.lr."""
     if isinstance(plan, Plan):
         plan = plan.model_dump(exclude_unset=True)
     if not isinstance(plan, Mapping):
         return {} if plan is None else plan
-    keys: dict[str, Any] = {}
-    for key, value in plan.items():
-        name = f"{prefix}{key}"
-        keys |= _dotted(value, f"{name}.") if isinstance(value, Mapping) else {name: value}
-    return keys
+    return dotted(plan)
 
 
 class Arguments(BaseModel):
