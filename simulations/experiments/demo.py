@@ -31,14 +31,13 @@ def run_demo(
     rounds: int | None = None,
     seed: int | None = None,
     overwrite: bool = False,
-    console: Console | None = None,
 ) -> list[Path]:
     """Run the demo into `out`, and return the files of its report, the page first.
 
     An earlier demo in `out` is replaced, another finished run if told to `overwrite` it. Raises
     UserError for numbers that make no plan, FederationError when a process fails.
     """
-    console = console or Console(highlight=False)
+    console = Console(highlight=False)
     plan = changed(demo_plan(), {"n": peers, "rounds": rounds, "seed": seed})
     overwrite = overwrite or read_json(out / SUMMARY).get("demo") is True
     check_out(out, overwrite=overwrite)

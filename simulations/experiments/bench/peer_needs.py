@@ -30,7 +30,7 @@ _KINDS = 100
 _PEER = "simulations.experiments.bench.measured_peer"
 
 
-def large_plan(k: int, *, method: str = "panm-grad", rounds: int = ROUNDS) -> Plan:
+def large_plan(k: int, *, method: str = "panm-grad") -> Plan:
     """Return the plan of k + 2 peers that average with k others, a few digits each.
 
     The plan's network is the default one but for the time in which a model must have arrived.
@@ -38,7 +38,7 @@ def large_plan(k: int, *, method: str = "panm-grad", rounds: int = ROUNDS) -> Pl
     return Plan.model_validate(
         {
             "n": k + 2,
-            "rounds": rounds,
+            "rounds": ROUNDS,
             "method": method,
             "model": CUSTOM,
             "matching": {"l": k + 1, "k": k},
@@ -50,12 +50,7 @@ def large_plan(k: int, *, method: str = "panm-grad", rounds: int = ROUNDS) -> Pl
 
 
 def run_peers(
-    megabytes: int,
-    ks: Iterable[int],
-    *,
-    method: str = "panm-grad",
-    rounds: int = ROUNDS,
-    timeout: float = 3600.0,
+    megabytes: int, ks: Iterable[int], *, method: str = "panm-grad", timeout: float = 3600.0
 ) -> Iterator[Row]:
     """Yield a row for every peer of a federation with models of so many MB, for each k.
 
@@ -64,7 +59,7 @@ def run_peers(
     loop), `suspected` and `dead` (wrong beliefs: all live), and `round_s` (mean seconds a round).
     """
     for k in ks:
-        plan = large_plan(k, method=method, rounds=rounds)
+        plan = large_plan(k, method=method)
         check_processes(plan, plan.n, COPIES * megabytes * 10**6, forked=False)
         announce(f"{method}, {megabytes} MB, n = {plan.n}, k = {k}")
         flags = ["--model", f"{_PEER}:mlp_of_{megabytes}_mb"]

@@ -25,7 +25,7 @@ from peer.plan import Plan
 from peer.storage.runs.rows import final_rows
 from peer.text.figures import Figure
 from simulations.reports.curves import Measure, over_rounds, over_rounds_by_cluster
-from simulations.reports.figures.single_run import by_cluster, peer_order
+from simulations.reports.figures.single_run import clusters_with, peer_order
 from simulations.reports.figures.sites import name_ring, ring
 from simulations.reports.figures.style import (
     FAINT,
@@ -162,7 +162,7 @@ def matching_figure(
             expected = (theory.precision, theory.recall, theory.purity)
             for axes, values in zip(panels, expected, strict=True):
                 draw_theory(axes, values)
-        clusters = sorted(by_cluster(rows, "precision"))
+        clusters = clusters_with(rows, "precision")
         mean = Line2D([], [], color=INK, lw=2.4, label="all peers")
         told = [] if theory is None else [theory_mark(f"{theory.name} in theory")]
         cluster_legend(panels[0], clusters, "lower right", [mean, *told], lines=True)

@@ -70,7 +70,7 @@ def accuracy_figure(
     """
     headline = headline_of(plan)
     text = f"{headline.capitalised} on each peer's own test set"
-    clusters = by_cluster(rows, headline)
+    clusters = clusters_with(rows, headline)
     named = bool(plan.partition.names) and plan.n <= MAX_NUMBERS
     with styled_figure(7.6, 4.6) as figure:
         axes = run_panel(figure, plan, text)
@@ -96,9 +96,7 @@ def accuracy_figure(
         if scenario is not None:
             mark_rounds(axes, scenario, rows)
         label_ends(axes, ends)
-        cluster_legend(
-            axes, sorted(clusters), "lower right" if headline.maximise else "upper right"
-        )
+        cluster_legend(axes, clusters, "lower right" if headline.maximise else "upper right")
         return figure
 
 
@@ -113,7 +111,7 @@ def perplexity_figure(
     """Return perplexity over rounds: each peer thin, that of all peers' test words thick."""
     with styled_figure(7.6, 4.6) as figure:
         axes = run_panel(figure, plan, "Perplexity on each peer's own test set")
-        clusters = by_cluster(rows, "loss")
+        clusters = clusters_with(rows, "loss")
         for _, cluster, losses in stretches(rows, "loss"):
             draw_stretch(axes, Curve(losses.x, np.exp(losses.y)), colour_of(cluster))
         curve = over_rounds(rows, "loss")
@@ -125,7 +123,7 @@ def perplexity_figure(
         round_axis(axes, round_limits(plan, rows))
         if scenario is not None:
             mark_rounds(axes, scenario, rows)
-        cluster_legend(axes, sorted(clusters), loc="upper right")
+        cluster_legend(axes, clusters, loc="upper right")
         return figure
 
 
@@ -213,16 +211,9 @@ def _clusters(plan: Plan, topology: Sequence[TopologyRow]) -> dict[int, int]:
     return {index: plan.cluster_of(index) for index in sorted(named)}
 
 
-def by_cluster(
-    rows: Sequence[MetricRow], measure: Measure | Headline = "accuracy"
-) -> dict[int, dict[int, list[tuple[float, float]]]]:
-    """Return {cluster: {index: points (t, value)}} of the rows that have the measure."""
-    groups: dict[int, dict[int, list[tuple[float, float]]]] = {}
-    for row in rows:
-        if (value := value_of(row, measure)) is not None:
-            group = groups.setdefault(row.cluster or 0, {})
-            group.setdefault(row.index, []).append((row.t, value))
-    return groups
+def clusters_with(rows: Sequence[MetricRow], measure: Measure | Headline) -> list[int]:
+    """Return the true clusters of the rows that have the measure, in order."""
+    return sorted({row.cluster or 0 for row in rows if value_of(row, measure) is not None})
 
 
 def _draw_mean(axes: Axes, method: str, curve: Curve, headline: Headline) -> tuple[float, str, Any]:
