@@ -188,9 +188,10 @@ class Directories:
         baseline = read_json(found[0] / COMPARISON).get(ALONE, {})
         self.log.alone = dict(baseline.get("curve", ()))
 
-    def look(self) -> None:
-        """Take in what is new."""
+    def look(self) -> FederationLog:
+        """Take in what is new, and return the log."""
         self._take(self._read())
+        return self.log
 
     async def run(self) -> None:
         """Follow the files until cancelled."""

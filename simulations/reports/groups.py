@@ -29,9 +29,7 @@ def groups_among(runs: Iterable[Path]) -> FoundGroups | None:
         return None
     from peer.observing.directories import Directories
 
-    observer = Directories(states)
-    observer.look()
-    return observer.log.groups()
+    return Directories(states).look().groups()
 
 
 def bag_groups_of(run: Path) -> BagGroups | None:

@@ -13,9 +13,7 @@ from simulations.reports.latex import NO_CONTESTANT
 
 def result_in(run: Path) -> RunResult:
     """Return the result of a run directory, as its live page has it. Raises UserError."""
-    observer = Directories([run])
-    observer.look()
-    return result_of(observer.log)
+    return result_of(Directories([run]).look())
 
 
 def best_result(collection: Collection) -> RunResult:

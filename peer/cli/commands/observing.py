@@ -148,8 +148,7 @@ def _own_record(settings: PeerSettings, source: Flags) -> FederationLog | None:
         stored = Directories([state])
     except (UserError, StateError):  # the others can be asked without a record
         return None
-    stored.look()
-    return stored.log
+    return stored.look()
 
 
 def _is_member(state: Path) -> bool:

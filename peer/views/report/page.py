@@ -64,9 +64,8 @@ def site_report(
     state, and StateError for a damaged one.
     """
     folder = directory_in_use(state)
-    records_of = Directories([folder])
-    records_of.look()
-    seen, plan = records_of.log, records_of.log.plan
+    seen = Directories([folder]).look()
+    plan = seen.plan
     page: dict[str, Any] = {"notes": [], "why_not": "the peer has not finished a round yet"}
     with suppress(OSError):
         page["notes"] = (folder / NOTES).read_text("utf-8", "replace").splitlines()
