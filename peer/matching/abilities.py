@@ -6,7 +6,8 @@ A matcher shows an ability by having its attributes. A method of one's own needs
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
-from typing import NamedTuple, Protocol, TypeGuard
+from dataclasses import dataclass
+from typing import Protocol, TypeGuard
 
 from peer.matching.base import Matcher, PulledModels, Vector
 
@@ -14,7 +15,8 @@ Mixer = Callable[[Sequence[int], Collection[int]], Vector]
 """Returns the mean [e] of some pulled networks, whose head is the mean of those in a bag."""
 
 
-class Networks(NamedTuple):
+@dataclass(frozen=True)
+class Networks:
     """`PulledModels.model` with what the round knows of these networks. It is no further field of
     `PulledModels`, since users' methods may unpack its five.
 

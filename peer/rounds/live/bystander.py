@@ -5,7 +5,8 @@ from __future__ import annotations
 from peer.base.condition import Cause
 from peer.errors import RefusedError
 from peer.network.wire.coding import split
-from peer.network.wire.messages import Collect, Posted, Reason, Response
+from peer.network.wire.fields import Reason
+from peer.network.wire.messages import Collect, Posted, Response
 from peer.rounds.live.context import PeerContext
 from peer.rounds.live.service import Service
 
