@@ -9,8 +9,7 @@ from peer.base.names import shown
 from peer.cli.table_options import table_spec
 from peer.data.dataset.dialect import Dialect
 from peer.data.encoding.summary import merge
-from peer.data.loading.loading import read_data
-from peer.data.loading.task import infer_task
+from peer.data.loading.loading import infer_task, read_data
 from peer.errors import UserError
 from peer.plan import Plan
 from peer.plan.catalog import OWN

@@ -28,9 +28,13 @@ from peer.plan.tables.common import LEAST_MEMBERS
 from peer.runtime.health.diagnosis import Finding, Level, check_network, known_plan
 from peer.runtime.owner.floors import Floors
 from peer.runtime.owner.guard import Guard
-from peer.runtime.owner.last_data import spare_of, warn_of_lost_omissions, with_last_data
+from peer.runtime.owner.last_data import (
+    spare_of,
+    warn_of_columns_let_in,
+    warn_of_lost_omissions,
+    with_last_data,
+)
 from peer.runtime.owner.limits import with_kept_limits
-from peer.runtime.owner.omissions import warn_of_columns_let_in
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import CHECKPOINTS, newest_checkpoint
 from peer.storage.kept_models import MOST_KEPT, kept_models

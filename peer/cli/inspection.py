@@ -14,8 +14,7 @@ from peer.data.dataset.dataset import Array
 from peer.data.encoding.layout import UNSEEN, width_of
 from peer.data.encoding.summary import CLIP, LEAST_ROWS, ColumnSummary, Moments, merge
 from peer.data.encoding.votes import Logs
-from peer.data.loading.loading import read_data
-from peer.data.loading.task import infer_task
+from peer.data.loading.loading import infer_task, read_data
 from peer.errors import UserError
 from peer.learning.task_check import task_kind
 from peer.learning.training.tasks import task_for

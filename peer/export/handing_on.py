@@ -6,7 +6,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import NoReturn
 
-from peer.data.dataset.shared_card import card_for_others
+from peer.data.dataset.card import card_for_others
 from peer.errors import UserError
 from peer.export.inputs.table_tools import table_tools
 from peer.export.learned import LearnedModel, model_of_tensors

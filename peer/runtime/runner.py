@@ -32,7 +32,7 @@ from peer.rounds.result import Result
 from peer.runtime.health.file_limit import allow_open_files, warn_of_few_files
 from peer.runtime.node import LearnerFactory, Peer
 from peer.runtime.python.hosted import Hosted, hosted_for
-from peer.runtime.python.news import device_news
+from peer.runtime.python.progress import device_news
 from peer.settings import PeerSettings
 from peer.wording import flag
 

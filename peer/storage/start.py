@@ -15,8 +15,7 @@ from typing import Final, NamedTuple
 from safetensors import SafetensorError, safe_open
 
 from peer.base.files.tensor_file import tensor_file
-from peer.data.dataset.card import ModelCard, card_text, read_card
-from peer.data.dataset.shared_card import card_for_others
+from peer.data.dataset.card import ModelCard, card_for_others, card_text, read_card
 from peer.errors import UserError
 from peer.learning.learner import FINAL, LocalState
 from peer.learning.task_check import task_kind

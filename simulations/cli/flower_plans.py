@@ -10,7 +10,7 @@ from peer.errors import UserError
 from peer.learning.flower.planning import app_changes, stated_keys
 from peer.plan import Plan
 from peer.plan.catalog import FLOWER
-from peer.runtime.python.federation import plan_of
+from peer.runtime.python.hosted import plan_of
 from simulations.experiments.grid import combinations, parse_grid
 from simulations.running.maker import ComputeOptions
 

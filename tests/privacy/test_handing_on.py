@@ -87,8 +87,8 @@ def test_a_start_has_nothing_of_the_sites_files_and_code():
 
 
 def test_each_field_of_a_card_is_known_to_leave_or_to_stay():
-    """List a new field in shared_card.py if others need it, and else here."""
-    from peer.data.dataset.shared_card import SHARED, SHARED_OF_BASE
+    """List a new field in SHARED if others need it, and else here."""
+    from peer.data.dataset.card import SHARED, SHARED_OF_BASE
 
     staying = ["left_out", "with_identifiers", "lacking", "site", "threshold", "own", "code"]
     rebuilt = ["factory", "dialect", "base"]

@@ -8,13 +8,14 @@ from __future__ import annotations
 import json
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Final, Literal
 
 import pydantic
 from pydantic import SerializerFunctionWrapHandler, TypeAdapter, model_serializer
 
 from peer.base.files.formats import CARD
 from peer.base.sources import Sources
+from peer.base.user_code import BARE, HELD
 from peer.data.dataset.calling import Calling
 from peer.data.dataset.dialect import Dialect
 from peer.data.dataset.fields import Field
@@ -27,6 +28,12 @@ from peer.plan.tables.pretrained import LoraPlan, PretrainedPlan
 Reads = Literal["text", "images"]
 _NOT_STORED = pydantic.Field(exclude=True)
 _NOT_READ = pydantic.BeforeValidator(lambda _: None)
+SHARED: Final = (
+    "model", "seed", "task", "schema", "encoding", "statistics", "fields", "labels", "data_version",
+    "calling",
+)  # fmt: skip
+"""The fields of a card without which nobody could tell what inputs and outputs mean."""
+SHARED_OF_BASE: Final = ("name", "digest", "reads", "options", "lora", "columns")
 
 
 @dataclass(frozen=True)
@@ -234,3 +241,25 @@ def read_card(text: bytes | str, source: Path) -> ModelCard:
     colour = COLOURS.get(old.shape[0]) if len(old.shape) == 3 else None
     schema = Schema(old.shape, old.classes, old.labels, None, colour, old.scale, old.text)
     return ModelCard(old.model, old.factory, old.seed, schema, old.left_out, data_version=1)
+
+
+def card_for_others(card: ModelCard, *, with_folder: bool = False) -> ModelCard:
+    """Return a card that says how to use the model, and nothing else of its site.
+
+    It is for a model that leaves: the common one, or one to start a federation from. It is built
+    from lists of allowed fields, so a new field stays at the site until `SHARED` lists it.
+    `with_folder` keeps the path of a pretrained model, for a file that must find that by itself.
+    """
+    base = None
+    if card.base is not None:
+        of_base = {name: getattr(card.base, name) for name in SHARED_OF_BASE}
+        base = BaseCard(folder=card.base.folder if with_folder else None, **of_base)
+    factory = None
+    if card.factory is not None:
+        # Whoever opens the file brings the code, and must know only how it is called.
+        factory = f"{HELD}model" + BARE * card.factory.endswith(BARE)
+    dialect = None
+    if card.dialect is not None and card.dialect.header == "no":
+        dialect = Dialect(header="no")  # the names of the columns are then their places
+    shared = {name: getattr(card, name) for name in SHARED}
+    return ModelCard(factory=factory, base=base, dialect=dialect, left_out=card.labels, **shared)

@@ -1,13 +1,15 @@
-"""The mean and the deviation that a summary tells of some values, which give no single one away."""
+"""What a site tells of the mean and the spread of some values, without giving one of them away."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 import numpy as np
 import numpy.typing as npt
 
 from peer.data.encoding.summary import LEAST_ROWS, Moments
+from peer.plan.tables.common import MANY_MEMBERS
 
 Array = npt.NDArray[Any]
 
@@ -18,6 +20,9 @@ _FENCE = 3.0
 LARGE = 10.0
 SMALL = 0.01
 """Means and standard deviations up to `LARGE` are taken for unit scale, if one is over `SMALL`."""
+_ROUND_OFFSETS = (1, 3, 10)
+_ROUND_DISTANCES = (1, 1.2, 1.5, 2, 2.5, 3, 4, 5, 6, 8, 10)
+"""[choice] An offset is the secret, and gets wide steps. The scale needs finer ones."""
 
 
 def moments_of(x: Array) -> list[Moments | None]:
@@ -60,3 +65,28 @@ def _sample(values: Array) -> Array:
     # Steps of the golden ratio fall in with no period of the rows, such as hours or channels.
     sample: Array = values[(np.arange(_SAMPLE) * 0.6180339887498949 % 1 * len(values)).astype(int)]
     return sample
+
+
+def distance_from_centre(
+    offset: npt.ArrayLike, deviation: npt.ArrayLike, givers: npt.ArrayLike
+) -> npt.NDArray[np.float64]:
+    """Return the root mean square distance of a site's values from the common mean.
+
+    The site's own mean lies `offset` from that one, its values have a standard `deviation`, and so
+    many `givers` take part in the sum. The arguments and the result have one shape.
+
+    The members know the sum of their means already, so among few this sum would be the second
+    equation for them. They therefore give only the rough size of their offsets. They round the
+    result, too: a deviation has two digits, and a member could try them all against an exact total.
+    """
+    rough_offset = _rounded(np.abs(offset), _ROUND_OFFSETS)
+    rough = _rounded(np.hypot(rough_offset, deviation), _ROUND_DISTANCES)
+    return np.where(np.less(givers, MANY_MEMBERS), rough, np.hypot(offset, deviation))
+
+
+def _rounded(sizes: npt.NDArray[np.float64], steps: Sequence[float]) -> npt.NDArray[np.float64]:
+    """Return for each size the nearest of the `steps` times a power of ten. 0 and NaN stay."""
+    is_positive = sizes > 0
+    exponent, fraction = np.divmod(np.log10(np.where(is_positive, sizes, 1)), 1)
+    nearest = np.abs(np.subtract.outer(fraction, np.log10(steps))).argmin(axis=-1)
+    return np.where(is_positive, np.take(steps, nearest) * 10**exponent, sizes)

@@ -20,7 +20,7 @@ import numpy.typing as npt
 from peer.base.names import name_key
 from peer.data.encoding import summed_tails
 from peer.data.encoding.column import is_yes_no, truth_of
-from peer.data.encoding.distance import distance_from_centre
+from peer.data.encoding.moments import distance_from_centre
 from peer.data.encoding.summary import ColumnSummary, Moments, Summary, category_key, merge
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM

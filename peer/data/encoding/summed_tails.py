@@ -13,7 +13,7 @@ import numpy as np
 import numpy.typing as npt
 
 from peer.base.names import name_key
-from peer.data.encoding.distance import distance_from_centre
+from peer.data.encoding.moments import distance_from_centre
 from peer.data.encoding.summary import Summary
 from peer.data.encoding.votes import Logs, Tail, Votes, adapted
 from peer.plan import Plan

@@ -19,8 +19,7 @@ from peer.data.encoding.column import Column
 from peer.data.encoding.moments import moments_of
 from peer.data.encoding.summary import ColumnSummary, Summary
 from peer.data.loading.array_classes import ArrayClasses
-from peer.data.loading.by_row.classes import check_classes
-from peer.data.loading.by_row.split import held_by_row, sample_units
+from peer.data.loading.by_row import check_classes, held_by_row, sample_units
 from peer.data.loading.disclosure import Disclosure
 from peer.data.loading.local_data import (
     LocalData,

@@ -22,25 +22,29 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from peer.base.sources import Sources
+from peer import wording
+from peer.base.sources import Sources, as_sources
+from peer.base.user_code import HELD
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.classes import ClassPlan
 from peer.data.dataset.dataset import Dataset, Samples
-from peer.data.loading.by_row.split import check_draw
+from peer.data.loading.by_row import check_draw
 from peer.data.loading.kinds import read_raw
 from peer.data.loading.local_data import LocalData
 from peer.data.loading.reading import Reading, takes_changes
 from peer.data.pretrained.base import uses_base
 from peer.data.sources.arrays import npz_parts, read_npz
 from peer.data.sources.functions import for_own_module
-from peer.data.sources.registry import parse_spec
+from peer.data.sources.objects import has_folders, read_object
+from peer.data.sources.registry import parse_spec, reader_of
 from peer.data.sources.spec import Request, flag, fraction, shard
+from peer.data.sources.tabular import table_files
 from peer.data.sources.version_1 import former_reader
 from peer.plan import Plan
-from peer.plan.catalog import CUSTOM, LANGUAGE_MODEL
-from peer.plan.tables.data import Encoding, Targets
+from peer.plan.catalog import CUSTOM, HUB, LANGUAGE_MODEL
+from peer.plan.tables.data import Encoding, TablePlan, Targets
 
-__all__ = ["LocalData", "data_key", "load_dataset", "read_data"]
+__all__ = ["LocalData", "data_key", "infer_task", "load_dataset", "read_data"]
 
 
 def read_data(
@@ -156,3 +160,22 @@ def load_dataset(
     given = {"seed": seed, "classes": classes, "class_names": class_names}
     plan = Plan(n=2, model=CUSTOM).model_copy(update=given)
     return read_data(spec, plan, dealt=True).dataset(quiet=True).in_memory()
+
+
+def infer_task(data: Sources | str, roles: TablePlan, device: str = "cpu") -> tuple[str, str]:
+    """Return classification or regression for sources or a spec, and the reason in words.
+
+    That is for commands without a plan file. Raises UserError.
+    """
+    sources = as_sources(data)
+    spec = sources.texts.data or ""
+    if spec.startswith("images:") or has_folders(sources.data):
+        return "classification", "a folder a class"
+    if roles.positive:
+        return "classification", wording.flag("positive") + " makes two classes"
+    _, request = reader_of(sources)
+    request = replace(request, roles=roles.model_copy(update={"text": ()}), targets="number")
+    read = read_object if spec.startswith(HELD) else table_files
+    is_own = sources.model is not None and not str(sources.texts.model).startswith(HUB)
+    request = replace(request, model=CUSTOM, as_written=is_own, infers_task=True, device=device)
+    return read_raw(read, request, quiet=True).task()

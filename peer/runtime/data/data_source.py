@@ -40,7 +40,7 @@ from peer.settings import PeerSettings
 from peer.storage.checkpoint import Checkpoint
 from peer.storage.generations import holds_model
 from peer.storage.owner.consent import Consent
-from peer.storage.owner.known_table import KnownTable, Size
+from peer.storage.owner.known_table import KnownTable, Size, check_size
 from peer.storage.state import CARD_COPY, MODEL_CARD, StateDirectory
 from peer.wording import flag
 
@@ -247,8 +247,6 @@ class DataSource:
             raise OtherInputsError(error.message, error.hint) from None
 
     def _check_size(self, local: LocalData) -> None:
-        from peer.runtime.owner.size import check_size
-
         rows, labelled = local.size
         size = Size(rows=rows, labelled=labelled)
         # A start without a model forgets the size, and its trial must foresee that.

@@ -6,7 +6,7 @@ import logging
 
 from peer.data.dataset.dataset import Dataset
 from peer.data.dataset.use import Use
-from peer.data.loading.by_row.classes import no_classes
+from peer.data.loading.by_row import no_classes
 from peer.data.loading.local_data import LocalData
 from peer.data.sources.spec import omitted_by_owner
 from peer.errors import ConsentError, UserError

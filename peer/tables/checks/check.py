@@ -21,11 +21,10 @@ from peer.plan.tables.data import ColumnEncoding, Encoding, TablePlan
 from peer.tables.checks import label, names, numbers
 from peer.tables.checks.clipping import range_notes
 from peer.tables.checks.left_out import UNSHARED, why_left_out
-from peer.tables.checks.notes import MOST_COLUMNS, Note, Wording, quoted, sampled, tell
-from peer.tables.checks.remedies import adding
+from peer.tables.checks.notes import MOST_COLUMNS, Note, Wording, adding, quoted, sampled, tell
+from peer.tables.checks.numbers import zero_notes
 from peer.tables.checks.sides import check_no_side_lacks, side_notes
 from peer.tables.checks.units import has_no_scale, scaleless_notes, unit_notes
-from peer.tables.checks.zeros import zero_notes
 from peer.tables.encoding.columns import as_numbers
 from peer.tables.files.rules import rules_of
 from peer.tables.files.table import Table

@@ -15,8 +15,7 @@ from peer.data.encoding.layout import UNSEEN, category_places
 from peer.data.encoding.summary import LEAST_ROWS, MOST_CATEGORIES, category_key
 from peer.errors import UserError
 from peer.plan.tables.data import ColumnEncoding, Encoding
-from peer.tables.checks.notes import Note, Wording, quoted, sampled
-from peer.tables.checks.remedies import adding
+from peer.tables.checks.notes import Note, Wording, adding, quoted, sampled
 from peer.tables.encoding.columns import as_numbers, is_named_as_identifier
 from peer.tables.files.table import Table
 from peer.tables.sources.labels import near, recoding, shift_of

@@ -9,8 +9,7 @@ from peer.data.encoding.cells import is_missing
 from peer.data.encoding.column import Column
 from peer.errors import UserError
 from peer.plan.tables.data import Encoding, TablePlan
-from peer.tables.checks.notes import MOST_COLUMNS, Note, quoted
-from peer.tables.checks.remedies import column_option
+from peer.tables.checks.notes import MOST_COLUMNS, Note, column_option, quoted
 from peer.tables.files.table import Table
 from peer.tables.sources.mending import mending_option
 from peer.tables.sources.sites import SIDES, Site

@@ -12,9 +12,8 @@ import numpy as np
 from peer.data.dataset.dataset import Array
 from peer.data.encoding.summary import CLIP, Moments
 from peer.plan.tables.data import ColumnEncoding, LogScale, Scale
-from peer.tables.checks.notes import SKEWED, Note, quoted, sampled
+from peer.tables.checks.notes import SKEWED, Note, adding, quoted, sampled
 from peer.tables.checks.numbers import NEVER_ZERO, missing_codes
-from peer.tables.checks.remedies import adding
 from peer.tables.encoding.tails import skew_of
 from peer.tables.sources.mending import mending_option
 

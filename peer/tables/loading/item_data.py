@@ -26,7 +26,7 @@ from peer.data.pretrained.base import Base, predicted_tokens
 from peer.errors import UserError
 from peer.plan.catalog import LANGUAGE_MODEL
 from peer.plan.tables.data import Encoding, TablePlan
-from peer.tables.checks.remedies import column_option
+from peer.tables.checks.notes import column_option
 from peer.tables.encoding.columns import is_identifier
 from peer.tables.files.table import Table
 from peer.tables.loading.split.by_row import text_keys

@@ -10,7 +10,7 @@ from peer.data.dataset.labels import Classes, positives
 from peer.data.encoding.cells import canonical, is_missing, whole
 from peer.data.encoding.column import distinct
 from peer.data.encoding.summary import category_key
-from peer.data.loading.by_row.classes import LIST_THEM, no_classes
+from peer.data.loading.by_row import LIST_THEM, no_classes
 from peer.data.loading.reading import Reading
 from peer.errors import UserError
 from peer.plan.tables.data import TablePlan

@@ -1,9 +1,9 @@
-"""Finds the tails of a site's table, and the labels in it that seem mistyped."""
+"""Finds what is unusual in a site's table: its tails, mistyped labels, and rare values."""
 
 from __future__ import annotations
 
 import math
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from typing import NamedTuple
 
 import numpy as np
@@ -12,13 +12,14 @@ from peer.base.logs import warn_once
 from peer.base.names import name_key
 from peer.data.dataset.dataset import Array
 from peer.data.encoding.column import Rows
-from peer.data.encoding.layout import width_of
-from peer.data.encoding.summary import CLIP
+from peer.data.encoding.layout import Layout, width_of
+from peer.data.encoding.summary import CLIP, LEAST_ROWS
 from peer.data.encoding.votes import Tail, Votes, adapted
 from peer.plan.tables.data import Encoding
-from peer.tables.checks.notes import MOST_COLUMNS, quoted
-from peer.tables.encoding.inputs import cells_of
+from peer.tables.checks.notes import MOST_COLUMNS, Note, quoted
+from peer.tables.encoding.inputs import cells_of, inputs_of
 from peer.tables.encoding.own import own_columns, scale_of
+from peer.tables.encoding.ridge import ridge
 from peer.tables.encoding.tails import SKEWED, Tails, skew_of, tails_of
 from peer.tables.sources.sites import Site
 
@@ -29,6 +30,10 @@ _MOST_MISTYPED = 0.02
 """[choice] The share of a site's labels that may be mistyped. One always may."""
 _GAP = 6.0
 """[choice] A mistyped label is so many times as far from the median as any other."""
+_EXPLAINED = 0.25
+"""[choice] A value matters if it explains this share of the error that a linear model leaves."""
+_LEAST_EFFECT = 3.0
+"""[choice] It must also move the label by so many usual errors, and by twice its rows' own."""
 
 
 class Sample(NamedTuple):
@@ -40,7 +45,7 @@ class Sample(NamedTuple):
     labels: Array
 
 
-def sample_of(site: Site, keep: Collection[str]) -> Sample | None:
+def _sample_of(site: Site, keep: Collection[str]) -> Sample | None:
     """Return a sample of a site's training rows; None if it has too few, or no own encoding.
     Columns in `keep` are read as they are."""
     features = [column for column in site.features if column.name not in site.identifiers]
@@ -59,7 +64,7 @@ def sample_of(site: Site, keep: Collection[str]) -> Sample | None:
 
 def site_tails(site: Site, keep: Collection[str]) -> Tails:
     """Return the tails of a site's training rows. Columns in `keep` are read as they are."""
-    sample = sample_of(site, keep)
+    sample = _sample_of(site, keep)
     return Tails() if sample is None else tails_of(*sample)
 
 
@@ -141,3 +146,51 @@ def _has_far_category(site: Site, rows: Rows, is_far: Array) -> Array:
                 shares = np.bincount(cells, is_far[every]) / counts.clip(1)
                 is_explained |= shares[column.values[rows]] > 0.5
     return is_explained
+
+
+def rare_value_notes(site: Site, keep: Collection[str], tails: Tails) -> Iterator[Note]:
+    """Yield a note of each rare value that moves a site's numeric label much, but is too rare to be
+    learned together. Columns in `keep` are read as they are, and `tails` are the site's."""
+    if (sample := _sample_of(site, keep)) is None or len(sample.labels) < len(site.train):
+        return
+    encoding = with_tails(sample.encoding, tails)
+    layout = Layout.of(encoding)
+    x = inputs_of(sample.cells, encoding).astype(np.float64)
+    usual = np.median(x, axis=0)
+    counts = (x != usual).sum(axis=0)
+    is_rare = (counts > 1) & (counts < min(LEAST_ROWS, len(x) / 10))
+    is_rare[len(usual) - len(layout.indicators) - len(layout.logs) :] = False
+    if not is_rare.any():
+        return
+    y = (
+        sample.labels
+        if tails.label is None
+        else np.log(sample.labels + tails.label.as_scale().shift)
+    )
+    fit = ridge(x, y[:, None])
+    first_category = len(layout.numbers) + len(layout.dates)
+    for place in np.flatnonzero(is_rare).tolist():
+        rows = x[:, place] != usual[place]
+        # All inputs of the column count, because a category's weight means nothing by itself.
+        inputs = layout.sources == layout.sources[place]
+        parts = x[:, inputs] @ fit.weights[inputs, 0]
+        effect = np.square(parts[rows] - np.median(parts)).mean()
+        own_error = np.square(fit.residuals[rows]).mean()
+        is_clear = effect > max(_LEAST_EFFECT**2 * fit.error / len(x), 4 * own_error)
+        if not is_clear or effect * rows.sum() < _EXPLAINED * fit.error:
+            continue
+        column = encoding.columns[layout.sources[place]]
+        value = "differ from its usual value"
+        if column.categories:
+            value = f"are {quoted(column.categories[int(layout.code[place - first_category])])}"
+        text = f"training cells of {quoted(column.name)} {value}, which moves the label much; what "
+        text += "is so rare may stay out of the federation's models, and then a site learns it "
+        text += "from its own rows alone; more such rows would mend that"
+        yield Note(
+            "rare values",
+            site.name or site.table.source,
+            column.name,
+            int(rows.sum()),
+            len(x),
+            text,
+        )

@@ -40,15 +40,12 @@ from peer.tables.encoding.tails import Tails
 from peer.tables.files.table import Table
 from peer.tables.loading.disclosure import TableDisclosure
 from peer.tables.loading.lacking import lacking_columns
-from peer.tables.loading.mended_sides import mended_sides
 from peer.tables.loading.own_inputs import with_own_encodings
 from peer.tables.loading.planned_labels import planned_classes, planned_labels
-from peer.tables.loading.rare_values import rare_value_notes
 from peer.tables.loading.site_table import site_table_of
-from peer.tables.loading.site_tails import site_tails, without_mistyped
+from peer.tables.loading.site_tails import rare_value_notes, site_tails, without_mistyped
 from peer.tables.loading.split.by_row import check_no_row_numbers, input_keys
-from peer.tables.loading.split.notes import warn_of_split
-from peer.tables.loading.split.sides import split_site
+from peer.tables.loading.split.sides import mended_sides, split_site, warn_of_split
 from peer.tables.sources.labels import RowLabels, read_labels, respelling_hint
 from peer.tables.sources.mending import of_site
 from peer.tables.sources.roles import check_not_omitted, without_omitted

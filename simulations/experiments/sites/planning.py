@@ -11,8 +11,7 @@ from peer.base.names import printable, shown
 from peer.base.sources import Sources, as_sources
 from peer.data.encoding.summary import merge
 from peer.data.loading.array_data import ArrayData
-from peer.data.loading.loading import read_data
-from peer.data.loading.task import infer_task
+from peer.data.loading.loading import infer_task, read_data
 from peer.errors import UserError
 from peer.learning.task_check import task_kind
 from peer.learning.training.tasks import task_for

@@ -6,25 +6,25 @@ The batch as the loader gives it comes first. A conversion is tried only after t
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import cache, partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import torch
 from torch import Tensor, nn
 from torch.nn.parameter import is_lazy
 
+from peer.base.names import shown
 from peer.base.user_code import user_code_errors
 from peer.compute.seeding import seeded
 from peer.compute.steps import has_training_step
-from peer.data.dataset.calling import Calling, Conversion
+from peer.data.dataset.calling import Calling, Conversion, Passing
 from peer.data.dataset.fields import Field
 from peer.data.sources.own_module import batches
 from peer.data.sources.own_module.labels import LabelPart, Reading
-from peer.data.sources.own_module.layouts import Layout, layouts, passings
-from peer.data.sources.own_module.scan import Scan
+from peer.data.sources.own_module.scan import Column, Scan
 from peer.data.sources.own_module.step_checks import (
     as_the_step_has_it,
     check_distance,
@@ -43,6 +43,69 @@ _OF_TYPES: Final[tuple[tuple[Conversion, ...], ...]] = (
     ("numbers",),
 )
 _BY_OWN_LOSS: Final = Reading("loss", False, "that is not the plain cross-entropy of its labels")
+
+
+class Layout(NamedTuple):
+    """The names of the parts that are inputs, and that of the label."""
+
+    inputs: tuple[str, ...]
+    label: str
+
+
+def _layouts(
+    columns: Mapping[str, Column], label: str | None, omitted: Sequence[str]
+) -> list[Layout]:
+    """Return the layouts to try, the most usual one first. Raises UserError.
+
+    `label` is the part that the user has named. The inputs are all other parts. Where the module
+    does not take these, they are the first ones, so that a weight, an index or a path may follow
+    the label.
+    """
+    names = [name for name in columns if name not in omitted]
+    if label is not None and label not in names:
+        raise UserError(
+            f"a batch has no part {label!r}", f"it has {shown(names)}", option="label", value=label
+        )
+    places = [name for name in names if name.isdecimal()]
+    keys = [name for name in LABELS if name in names]
+    labels = keys if places == ["0"] else places or keys or names
+    found = []
+    for chosen in [label] if label is not None else labels:
+        others = [name for name in names if name != chosen]
+        numbers = [name for name in others if columns[name].has_numbers]
+        firsts = [numbers[:count] for count in range(len(numbers), 0, -1)]
+        for inputs in filter(None, (*firsts[:1], others, *firsts[1:], others[:1])):
+            found.append(Layout(tuple(inputs), chosen))
+
+    def oddness(layout: Layout) -> tuple[bool, bool, int, int]:
+        is_text = not columns[layout.label].has_numbers  # more often a path than a class
+        is_label_between = names.index(layout.label) < names.index(layout.inputs[-1])
+        used = sum(columns[name].has_numbers for name in layout.inputs)
+        return (
+            is_text,
+            is_label_between and layout.label not in LABELS,
+            -used,
+            names.index(layout.label),
+        )
+
+    return sorted(dict.fromkeys(found), key=oddness)
+
+
+def _passings(module: nn.Module, inputs: Sequence[str], *, is_tuple: bool) -> Iterator[Passing]:
+    """Yield the ways in which the module may take these inputs; the only one may be a tuple."""
+    usual = batches.usual_passing(module, inputs)
+    filled = [*batches.parameters_of(module).values()][1 : len(inputs)]
+    if usual == "in order" and any(own.name in LABELS and own.default is None for own in filled):
+        return  # forward(x, labels=None) must not get its label as an input
+    yield usual
+    if usual == "as a dict" and len(batches.parameters_of(module)) >= len(inputs):
+        yield "in order"
+    elif usual == "in order" and not inputs[0].isdecimal():
+        yield "as a dict"
+    if usual == "in order" and is_tuple:
+        yield "spread"
+    if usual != "by name" and not inputs[0].isdecimal():
+        yield "by name"  # as forward(**inputs) takes them
 
 
 class _CannotTakeError(UserError):
@@ -68,7 +131,7 @@ class Probe:
         failures: list[UserError] = []
         of_module: list[UserError] = []
         doubtful: list[Found] = []
-        candidates = layouts(columns, options.get("label"), split_list(options.get("omit", "")))
+        candidates = _layouts(columns, options.get("label"), split_list(options.get("omit", "")))
         first = next(iter(columns))
         with seeded(0), torch.enable_grad():
             for layout in [*candidates, Layout((first,), first)]:
@@ -273,7 +336,7 @@ class Probe:
         failures = []
         names = [field.name for field in calling.inputs]
         is_tuple = [field.dtype for field in calling.inputs] == ["object"]
-        for passing in passings(module, names, is_tuple=is_tuple):
+        for passing in _passings(module, names, is_tuple=is_tuple):
             calling = replace(calling, passing=passing)
             try:
                 with user_code_errors(f"the model cannot take inputs of shape {shape}"):

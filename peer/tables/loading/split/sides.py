@@ -1,16 +1,29 @@
-"""Which of a site's rows are for training, and which for testing."""
+"""Which of a site's rows are for training and which for testing, and the notes on that."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 
 import numpy as np
 
+from peer.base.logs import warn_once
 from peer.base.names import name_key, printable
 from peer.data.dataset.dataset import Array
-from peer.data.dataset.splits import DEFAULT_TEST, Keys, mixed, shard_indices, some_units
+from peer.data.dataset.dialect import FORMS
+from peer.data.dataset.splits import (
+    DEFAULT_TEST,
+    Keys,
+    Sides,
+    hashes,
+    mixed,
+    renamed,
+    shard_indices,
+    some_units,
+)
 from peer.data.dataset.units import (
+    SUBJECT,
     Content,
     Evidence,
     by_keys,
@@ -22,19 +35,22 @@ from peer.data.dataset.units import (
 )
 from peer.data.encoding.cells import is_missing
 from peer.data.encoding.column import Column, Rows, distinct
-from peer.data.loading.by_row.split import held_by_row
+from peer.data.loading.by_row import held_by_row
 from peer.data.loading.reading import Reading
-from peer.data.loading.splitting import drawn, may_overlap
+from peer.data.loading.splitting import drawn, may_overlap, warn_of_copies
 from peer.data.sources.spec import shard
 from peer.errors import UserError
 from peer.plan.tables.data import TablePlan
+from peer.tables.checks.notes import column_option
+from peer.tables.encoding.inputs import cells_of, inputs_of
 from peer.tables.encoding.subjects import Subjects, subject_among, tied
 from peer.tables.files.rules import Rule, factor_and_offset, rules_of
 from peer.tables.files.spellings import month_number
 from peer.tables.files.table import Table
 from peer.tables.loading.split.by_row import held_from, units_by_row
+from peer.tables.sources.forms import tables_again
 from peer.tables.sources.sites import SIDES, Site
-from peer.tables.sources.tables import JoinedTable, column_of
+from peer.tables.sources.tables import JoinedTable, column_of, joined
 
 _CALENDAR = ("year", "quarter", "month", "week", "day", "hour")
 _TIME = re.compile(rf"\b({'|'.join(_CALENDAR)}|yr|date|time|timestamp|period|wave)\b")
@@ -262,3 +278,58 @@ def _latest(table: Table, names: Sequence[str], rows: Rows, share: float) -> Row
     if not len(cuts):
         return rows[:0]
     return rows[order[cuts[np.abs(cuts - (1 - share) * len(rows)).argmin()] :]]
+
+
+def warn_of_split(source: str, sites: Sequence[Site], roles: TablePlan) -> None:
+    """Warn of the copies and the subjects of all sites that were read together."""
+    found = [site.evidence for site in sites if site.evidence is not None]
+    warn_of_copies(source, found)
+    for column in dict.fromkeys(own.column for own in found if own.column):
+        named = [(own.held, own.subjects) for own in found if own.column == column]
+        parts = [(held[keys > 0], keys[keys > 0]) for held, keys in named if keys is not None]
+        name = repr(printable(column))
+        if shared := sum(known(*part) for part in parts):
+            warn_once(
+                f"{source}: {shared:,} test rows share their {name} with training rows, so the "
+                "scores hold for known subjects only; a newly drawn split keeps them apart"
+            )
+        elif roles.subject is None:
+            rows, count = np.sum([(len(keys), count_of(keys)) for _, keys in parts], axis=0)
+            warn_once(
+                f"{source}: {name} names {count:,} subjects in {rows:,} rows, and the rows "
+                "of each stay on one side of the split; "
+                + column_option("subject", column)
+                + " ends this note, and "
+                + column_option("keep", column)
+                + " makes the column a plain feature"
+            )
+    for name in roles.omit if not any(own.column for own in found) else ():
+        if SUBJECT.fullmatch(words_of(name)):
+            warn_once(
+                f"{source}: the omitted column {printable(name)!r} is not read; if it "
+                "repeats, " + column_option("subject", name) + " keeps a subject's rows on one side"
+            )
+
+
+def mended_sides(table: Table, reading: Reading, stored: Sides) -> Sides:
+    """Return the `stored` sides of a table's rows as they are hashed by today's rules.
+
+    A state knows its rows by hashes of their inputs, and a new rule that mends the table changes
+    these. Else all rows would be drawn anew, and most test rows would have been trained on.
+    """
+    card, request = reading.card, reading.request
+    if card is None or card.dialect is None:
+        return stored
+    encoding = card.encoding
+    if not (encoding and encoding.columns) or rules_of(table.dialect) == rules_of(card.dialect):
+        return stored
+    request = replace(request, options={k: v for k, v in request.options.items() if k not in FORMS})
+    try:
+        found = tables_again(reading.spec, request)
+        before, now = (
+            hashes(inputs_of(cells_of(own, np.arange(len(own)), encoding), encoding))
+            for own in (joined(found.tables), table)
+        )
+    except UserError:  # the file has changed too, and the new rules give the inputs of before
+        return stored
+    return renamed(stored, before, now) if len(before) == len(now) else stored

@@ -7,9 +7,8 @@ from typer.testing import CliRunner
 
 from peer.cli.main import app
 from peer.errors import UserError
-from peer.runtime.owner.size import check_size
 from peer.storage.checkpoint import USABLE
-from peer.storage.owner.known_table import KnownTable, ShrunkError, Size
+from peer.storage.owner.known_table import KnownTable, ShrunkError, Size, check_size
 from simulations.running.launcher import free_port
 from tests.support.invited import Terminal, table_plan, write_site
 

@@ -10,8 +10,7 @@ import pytest
 from peer.base.logs import collected_warnings, warn_once
 from peer.cli.inspection import inspect
 from peer.data.encoding.summary import merge
-from peer.data.loading.loading import read_data
-from peer.data.loading.task import infer_task
+from peer.data.loading.loading import infer_task, read_data
 from peer.errors import UserError
 from peer.plan import Plan
 from peer.plan.tables.data import TablePlan
