@@ -10,6 +10,7 @@ other. A kind answers for itself at each stage, so nobody else needs to know whi
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from typing import NamedTuple, Protocol
 
 import numpy as np
@@ -42,26 +43,30 @@ class LabelHints(NamedTuple):
     rows: int
 
 
-class RawData(Protocol):
+class RawData(ABC):
     """What a source has read, before labels are numbered and rows are split.
 
     Every method raises UserError for data that cannot be used.
     """
 
-    roles: TablePlan
+    roles: TablePlan = TablePlan()
     """The columns that have a role, by the plan and by the options of the spec."""
 
+    @abstractmethod
     def local(self, reading: Reading) -> LocalData:
         """Return the data checked and split, for the peers of a reading."""
 
+    @abstractmethod
     def task(self) -> tuple[str, str]:
         """Return classification or regression, as the labels suggest, and the reason in words."""
 
     def label_hints(self) -> LabelHints | None:
         """Return what a device tells the node about its labels; None if it takes no side."""
+        return None
 
-    def site_names(self, column: str, partition: PartitionPlan) -> list[str]:
+    def site_names(self, column: str, partition: PartitionPlan) -> list[str]:  # noqa: ARG002
         """Return the sites that a column names, in the order of their peers; [] without columns."""
+        return []
 
 
 class TableReader(Protocol):
@@ -81,12 +86,11 @@ def read_raw(read: Reader, request: Request, *, quiet: bool = False) -> RawData:
     return read_tables(found, request, quiet=quiet)
 
 
-class RawSamples:
+class RawSamples(RawData):
     """The `RawData` of the plain kind. Samples have no columns."""
 
     def __init__(self, samples: Samples) -> None:
         self._samples = samples
-        self.roles = TablePlan()
 
     def local(self, reading: Reading) -> LocalData:
         """See `RawData`."""
@@ -109,13 +113,6 @@ class RawSamples:
         if y.dtype.kind != "f" or y.size != len(y):
             return "classification", "the labels are classes"
         return task_of_numbers("the label", y.ravel().astype(np.float64))
-
-    def label_hints(self) -> None:
-        """See `RawData`."""
-
-    def site_names(self, column: str, partition: PartitionPlan) -> list[str]:  # noqa: ARG002
-        """See `RawData`."""
-        return []
 
     def _for_base(self, reading: Reading) -> Samples:
         """Return the images as the inputs of a pretrained model."""

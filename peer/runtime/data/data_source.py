@@ -300,10 +300,6 @@ class DataSource:
             return False
         return True
 
-    def read_again(self, index: int, card: ModelCard) -> tuple[Dataset, Sides | None]:
-        """Return what `take` does, of the data of `read_by`."""
-        return keep_sides(self.read_by(index, card), self._state.sides())
-
     def encode(self, encoding: Encoding | None) -> None:
         """Encode the data; None reads them as earlier releases do."""
         assert self._local is not None

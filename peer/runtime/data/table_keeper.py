@@ -20,6 +20,7 @@ from peer.base.sources import Sources, is_object
 from peer.base.user_code import HELD, with_place
 from peer.data.dataset.card import ModelCard, with_order_of
 from peer.data.dataset.dataset import Dataset
+from peer.data.dataset.splits import keep_sides
 from peer.data.loading.reading import takes_changes
 from peer.data.sources.growth import forget_reading, has_other_samples, watch
 from peer.data.sources.objects import Form, form_of
@@ -191,7 +192,7 @@ class TableKeeper:
         """
 
         def renewed() -> Learner:
-            dataset, sides = source.read_again(self._index, card)
+            dataset, sides = keep_sides(source.read_by(self._index, card), self._state.sides())
             newer, newer_card = make(dataset)
             if newer.manifest != learner.manifest:
                 raise UserError("they would change the model's layout")

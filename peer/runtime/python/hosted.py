@@ -70,13 +70,13 @@ def hosted_for(plan: Any, arguments: Mapping[str, Any]) -> Iterator[Hosted]:
         if sites is not None and not is_whole:
             raise UserError("data has several sites, and a device is one", "give that site's data")
         if sites is not None:
-            plan = with_sites(plan, list(sites))
+            plan = _with_sites(plan, list(sites))
             data = {name: sites[name] for name in plan.partition.names}
             given["dealt"] = True
         given["sources"] = sources_of(data, options, model=model, task=task, step=step)
         settings = PeerSettings.gather(config=None, **given)
         if is_whole:
-            plan = with_site_column(plan, settings)
+            plan = _with_site_column(plan, settings)
             settings = PeerSettings.gather(config=None, **given, index=0, replicas=_size(plan))
         if plan is None:
             joins = settings.bootstrap or settings.is_invited or settings.plan or settings.mqtt
@@ -143,7 +143,7 @@ def plan_of(keys: dict[str, Any]) -> Plan:
         raise UserError("plan: " + describe(error), meant_key(error, Plan)) from None
 
 
-def with_sites(plan: Plan, names: list[str]) -> Plan:
+def _with_sites(plan: Plan, names: list[str]) -> Plan:
     """Return the plan with a peer for each of these sites. Raises UserError."""
     partition = plan.partition
     if partition.makes_clusters:
@@ -161,7 +161,7 @@ def with_sites(plan: Plan, names: list[str]) -> Plan:
     return with_keys(plan, data=OWN, partition=sites, **keys)
 
 
-def with_site_column(plan: Plan, settings: PeerSettings) -> Plan:
+def _with_site_column(plan: Plan, settings: PeerSettings) -> Plan:
     """Return the plan with a peer for each site that a column of the data names, and warn where
     peers do not get rows of their own. Raises UserError."""
     is_decided = settings.dealt or plan.partition.kind != "none"
@@ -172,7 +172,7 @@ def with_site_column(plan: Plan, settings: PeerSettings) -> Plan:
     stored = map(stored_plan, replica_states(settings.state))
     goes_on = any(before and before.partition == plan.partition for before in stored)
     if column and not goes_on and (names := _site_names(settings.sources, plan, column)):
-        return with_sites(plan, names)
+        return _with_sites(plan, names)
     remedy = "name the sites by site='COLUMN' or in a dict, or divide the rows by dealt=True"
     if column and goes_on:
         remedy = f"with a new state, each gets one site of {printable(column)!r}"

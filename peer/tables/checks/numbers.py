@@ -86,13 +86,13 @@ def code_notes(where: str, name: str, values: Array, known: tuple[float, ...] = 
     if 0 not in codes and (zeros := int((seen == 0).sum())):
         others = np.unique(seen[~np.isin(seen, [0, *codes]) & ~np.isnan(seen)])
         codes += [0.0] * _is_unmeasured(name, zeros, others)
-    return code_note(where, name, values, codes)
+    return _code_note(where, name, values, codes)
 
 
 def _is_unmeasured(name: str, zeros: int, others: Array) -> bool:
     """Tell whether a column's `zeros` seem to be missing, given its other distinct values [n]."""
     if len(others) > 10:
-        return bool(NEVER_ZERO.search(name)) and is_far_from_zero(others)
+        return bool(NEVER_ZERO.search(name)) and _is_far_from_zero(others)
     if zeros < LEAST_ROWS or _FLAG.search(name):
         return False
     if len(others):  # [choice] small numbers may be grades
@@ -100,12 +100,12 @@ def _is_unmeasured(name: str, zeros: int, others: Array) -> bool:
     return bool(NEVER_ZERO.search(name) or _MEASURED.search(name))
 
 
-def is_far_from_zero(values: Array) -> bool:
+def _is_far_from_zero(values: Array) -> bool:
     """Tell whether sorted distinct values [n] are many, and all well above 0."""
     return bool(len(values) > 10 and 10 * values[0] > np.median(values) > 0)
 
 
-def code_note(where: str, name: str, values: Array, codes: list[float]) -> list[Note]:
+def _code_note(where: str, name: str, values: Array, codes: list[float]) -> list[Note]:
     """Return the note that some `codes` among values [m] may stand for a missing one."""
     if not codes:
         return []
@@ -198,7 +198,7 @@ def zero_notes(sites: Sequence[Site], encoding: Encoding) -> Iterator[Note]:
                 continue  # its own table has got the note already
             values = column.values[np.concatenate([site.train, site.test])]
             where = site.name if is_shared else site.table.source
-            yield from code_note(where, column.name, values, [0.0])
+            yield from _code_note(where, column.name, values, [0.0])
 
 
 def _numbers(site: Site, name: str) -> Array:
@@ -216,7 +216,7 @@ def _is_measured(sites: Sequence[Array], wanted: ColumnEncoding, encoding: Encod
         # An area that is often 0 elsewhere may really be 0 at a whole site.
         others = [own for own in sites if own.any()]
         is_rare = 2 * sum(bool(own.all()) for own in others) >= len(others)
-        return is_rare and any(is_far_from_zero(np.unique(own)) for own in others)
+        return is_rare and any(_is_far_from_zero(np.unique(own)) for own in others)
     # [choice] Yes and no have a centre below 1. The zeros of a third of the sites bring the centre
     # of a measurement down to about 1.4 times its scale.
     return bool(encoding.clip) and wanted.centre > max(1.1, 1.2 * wanted.scale)

@@ -50,6 +50,7 @@ class ItemData(TableData):
         self._places: dict[int, tuple[Table, int]] = {}
         """Each table, by its `id`, and where its items begin."""
         super().__init__(read, reading)
+        self.item_columns = () if read.images else self._columns
         if self.standardise:
             raise UserError("a pretrained model scales its inputs itself", "leave out standardise=")
 
@@ -84,11 +85,6 @@ class ItemData(TableData):
         from peer.data.sources.images import picture_keys
 
         return picture_keys(texts)
-
-    @property
-    def item_columns(self) -> tuple[str, ...]:
-        """The columns whose texts the base reads."""
-        return () if self.read.images else self._columns
 
     def _features(self, table: Table) -> tuple[tuple[Column, ...], frozenset[str]]:  # noqa: ARG002
         return (), frozenset()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import numpy as np
 
 from peer.data.encoding.column import Column
-from peer.data.loading.kinds import LabelHints, base_for
+from peer.data.loading.kinds import LabelHints, RawData, base_for
 from peer.data.loading.local_data import LocalData
 from peer.data.loading.reading import Reading
 from peer.data.sources.spec import Request
@@ -19,7 +19,7 @@ from peer.tables.sources.sites import groups_of
 from peer.tables.sources.tables import column_of, joined
 
 
-class RawTables:
+class RawTables(RawData):
     """The `RawData` of tables."""
 
     def __init__(self, given: Tabular, request: Request, *, quiet: bool) -> None:

@@ -62,6 +62,9 @@ class TableData(LocalData):
     A site is split and summarised by itself, so that the laboratory equals the live peers.
     """
 
+    item_columns: tuple[str, ...] = ()
+    """The columns whose texts a pretrained model reads."""
+
     def __init__(self, read: Tables, reading: Reading) -> None:
         """Raises UserError for labels, sites or a split that cannot be used."""
         super().__init__(reading)
@@ -102,11 +105,6 @@ class TableData(LocalData):
         site = self.sites[0]
         label = "|".join(map(name_key, self.roles.labels))
         return len(site.table), {label: len(site.train) + len(site.test)}
-
-    @property
-    def item_columns(self) -> tuple[str, ...]:
-        """The columns whose texts a pretrained model reads."""
-        return ()
 
     @property
     def disclosure(self) -> TableDisclosure:

@@ -108,7 +108,7 @@ class KeptSamples:
         return value.clone() if isinstance(value, Tensor) else copy.copy(value)
 
 
-def streamed(dataset: Any, loader: Any, name: str) -> Iterator[Any]:
+def _streamed(dataset: Any, loader: Any, name: str) -> Iterator[Any]:
     """Yield the samples of an IterableDataset, or of a `loader` whose batch_size is None."""
     if isinstance(dataset, torch_data.IterableDataset):
         items = iterated(dataset, loader, name)
@@ -186,7 +186,7 @@ class UserLoader:
 
     def stream(self) -> Iterator[Any]:
         """Yield the samples of a stream."""
-        return streamed(self.dataset, self._loader, self.name)
+        return _streamed(self.dataset, self._loader, self.name)
 
     @property
     def tensors(self) -> tuple[torch.Tensor, ...]:
