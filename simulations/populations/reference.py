@@ -41,19 +41,15 @@ if TYPE_CHECKING:
 def make_learners(
     plan: Plan,
     *,
-    data: str | None = None,
-    model: str | None = None,
     threat: Threat | None = None,
-    task: str | None = None,
     device: str = "cpu",
     sources: Sources | None = None,
     dataset: Dataset | None = None,
 ) -> list[Learner]:
     """Return every peer's learner.
 
-    `data`: a data set instead of the plan's. `model`: import path of the factory of a custom model.
-    `threat` may poison the data of some. `task`: what --task says. `sources` and `dataset` are as
-    in `prepare`. Raises UserError.
+    `threat` may poison the data of some. `sources` and `dataset` are as in `prepare`. Raises
+    UserError.
     """
     from peer.learning.build import prepare
 
@@ -64,10 +60,7 @@ def make_learners(
         prepare(
             plan,
             i,
-            data=data,
             dealt=True,
-            model=model,
-            task=task,
             sources=sources,
             dataset=dataset,
             device=device,

@@ -9,7 +9,7 @@ from __future__ import annotations
 import time
 from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 import numpy.typing as npt
@@ -37,7 +37,7 @@ class StackedPopulation(Lockstep):
     """Peers whose models are the rows of an engine's matrices.
 
     `seconds` are the wall time spent so far on train, match, aggregate and evaluate. With `exact`
-    the rows and weights are bit by bit those of live peers in lockstep. A given engine, which may
+    the rows and weights are bit by bit those of live peers in lockstep. The engine, which may
     be on several nodes, starts from its w_0, and stays open; it may serve several populations of
     the same data, model and training, one after another.
     """
@@ -47,34 +47,16 @@ class StackedPopulation(Lockstep):
         plan: Plan,
         method: str,
         *,
-        workers: int | None = None,
+        engine: Engine | ShardedEngine,
         exact: bool = False,
-        device: str = "cpu",
-        precision: str = "float32",
-        data: str | None = None,
-        model: str | None = None,
-        engine: Engine | ShardedEngine | None = None,
         threat: Threat | None = None,
-        task: str | None = None,
     ) -> None:
-        """Build the peers, and an engine unless one is given (see `Engine` for its arguments).
+        """Build the peers. Raises UserError for a method that there is not.
 
-        `threat` says who attacks, and how; an engine that is given has its poisoned data already.
-        Raises UserError for a method, model, data or device that cannot be used.
+        `threat` says who attacks, and how; the engine has its poisoned data already.
         """
         super().__init__(plan, method)
-        self._owns = engine is None
-        self.engine = engine or Engine(
-            plan,
-            data=data,
-            model=model,
-            task=task,
-            workers=workers,
-            exact=exact,
-            device=device,
-            precision=precision,
-            holdings=poisoned_holdings(plan, threat),
-        )
+        self.engine = engine
         self.engine.begin()
         self.manifest = self.engine.manifest
         self.seconds = dict.fromkeys(("train", "match", "aggregate", "evaluate"), 0.0)
@@ -176,17 +158,6 @@ class StackedPopulation(Lockstep):
         self.engine.synchronize()
         last, self._lapped = self._lapped, time.perf_counter()
         self.seconds[part] += self._lapped - last
-
-    def close(self) -> None:
-        """End the engine, unless it was given."""
-        if self._owns:
-            self.engine.close()
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
 
     def _pull(self, i: int, neighbours: list[int]) -> PulledModels:
         losses = partial(self.engine.losses_of, i, t=self.t)

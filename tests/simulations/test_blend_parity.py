@@ -6,7 +6,6 @@ import pytest
 from peer.plan.methods import METHODS
 from peer.storage.runs.rows import read_metrics
 from simulations.engine.sharded import ShardedEngine
-from simulations.populations.stacked import StackedPopulation
 from simulations.running.maker import ComputeOptions
 from tests.simulations.engine.test_sharded import LocalShards
 from tests.simulations.test_roles_parity import (
@@ -16,6 +15,7 @@ from tests.simulations.test_roles_parity import (
     laboratory,
     virtual,
 )
+from tests.support.stacked import Laboratory
 
 KEYS = {"training.prior": True, "final.blend": True, "partition.skew": "dirichlet"}
 PLAIN = KEYS | {"model": "mlp", "training.personal": []}
@@ -68,7 +68,7 @@ def test_stacks_agree_to_rounding(sharded, tmp_path):
     plan = four("auto", PLAIN | {"network.quantisation": 0})
     _, expected = laboratory(plan, tmp_path, ComputeOptions(reference=True))
     engine = ShardedEngine(plan, LocalShards(plan, (0, 1, 4)), exact=False) if sharded else None
-    with StackedPopulation(plan, plan.method, workers=0, engine=engine) as population:
+    with Laboratory(plan, plan.method, workers=0, engine=engine) as population:
         assert population.engine.stacked
         *_, last = population.run()
         for i, model in enumerate(population.exported):

@@ -11,13 +11,13 @@ from peer.storage.runs.rows import read_metrics
 from peer.storage.state import StateDirectory
 from simulations.engine.sharded import ShardedEngine
 from simulations.populations.reference import ReferencePopulation
-from simulations.populations.stacked import StackedPopulation
 from simulations.running.maker import ComputeOptions
 from simulations.running.run import changed
 from tests.simulations.engine.test_sharded import LocalShards
 from tests.simulations.test_roles_parity import check_live, check_simulations, four, laboratory
 from tests.support.bootstrapped import federate
 from tests.support.hosted import run
+from tests.support.stacked import Laboratory
 
 TUNED = {"training.fine_tune": 2}
 PLAIN = {"model": "mlp", "training.personal": []}
@@ -66,7 +66,7 @@ def test_other_engines_do_it_too(where):
     engine = None
     if where == "shards":
         engine = ShardedEngine(plan, LocalShards(plan, (0, 1, 4)), exact=False)
-    with StackedPopulation(plan, plan.method, workers=2, engine=engine) as population:
+    with Laboratory(plan, plan.method, workers=2, engine=engine) as population:
         list(population.run())
         np.testing.assert_allclose(population.exported, reference.exported, atol=1e-4)
         population.engine.close()

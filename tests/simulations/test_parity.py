@@ -20,18 +20,19 @@ import pytest
 from torch import nn
 
 from peer import Plan, Result, run
+from peer.base.sources import Sources
 from peer.metrics.rows import MetricRow
 from peer.plan import PrivacyPlan
 from peer.rounds import rules
 from peer.storage.runs.rows import read_metrics, read_topology
 from simulations.populations.lockstep import Row
 from simulations.populations.reference import ReferencePopulation, make_learners
-from simulations.populations.stacked import StackedPopulation
 from simulations.running.run import changed
 from simulations.scenarios.run_scenario import make_federation
 from simulations.scenarios.spec.scenario import Scenario
 from tests.support.learners_training import LearnersLearning
 from tests.support.notes import said
+from tests.support.stacked import Laboratory
 
 Script = Sequence[dict[str, Any]]
 
@@ -87,9 +88,11 @@ def check_quantised(plan: Plan, model: str | None = None, workers: int = 0) -> N
     spreads that. So the tolerance is in steps: 0.05 as a root mean square. Other draws or no
     rounding give about 0.4, and the last bits alone about 0.01 after ten rounds.
     """
-    reference = ReferencePopulation(plan, plan.method, learners=make_learners(plan, model=model))
+    reference = ReferencePopulation(
+        plan, plan.method, learners=make_learners(plan, sources=Sources(model=model))
+    )
     with (
-        StackedPopulation(plan, plan.method, model=model, workers=workers) as laboratory,
+        Laboratory(plan, plan.method, model=model, workers=workers) as laboratory,
         mock.patch.object(rules, "quantise", wraps=rules.quantise) as quantise,
     ):
         assert laboratory.engine.stacked
@@ -117,7 +120,7 @@ def check_virtual(
     scenario = Scenario.model_validate(
         {"plan": plan.model_dump(exclude_none=True), "script": list(script)}
     )
-    learning = LearnersLearning(make_learners(plan, model=model))
+    learning = LearnersLearning(make_learners(plan, sources=Sources(model=model)))
     federation = make_federation(scenario, learning)
     rows = sorted(federation.run(), key=lambda pair: pair[0].t)
     last = min((event["round"] for event in script), default=plan.rounds + 1)
@@ -141,7 +144,7 @@ def simulated(
     plan: Plan, model: str | None, *, exact: bool
 ) -> tuple[list[list[Row]], npt.NDArray[np.float32]]:
     """Return every peer's rows in the laboratory, and the models [n, e] that it ends with."""
-    with StackedPopulation(plan, plan.method, model=model, exact=exact, workers=0) as laboratory:
+    with Laboratory(plan, plan.method, model=model, exact=exact, workers=0) as laboratory:
         rounds = list(laboratory.run())
         assert laboratory.engine.stacked != exact
         return [list(own) for own in zip(*rounds, strict=True)], laboratory.exported.copy()
@@ -193,7 +196,7 @@ def test_running_statistics_are_averaged_or_stay_everywhere(
     plan = plan.model_copy(update={"training": training})
     model = f"{__name__}:norm_factory"
     check(plan, tmp_path, model)
-    with StackedPopulation(plan, plan.method, model=model, workers=0) as laboratory:
+    with Laboratory(plan, plan.method, model=model, workers=0) as laboratory:
         list(laboratory.run())
         kept = slice(laboratory.engine.manifest.trainable, None)
         alike = laboratory.engine.trained[:, kept] == laboratory.models[:, kept]
@@ -310,7 +313,7 @@ def test_the_engine_defends_by_its_own_sums() -> None:
     table = eight("panm-grad").model_dump(exclude_none=True)
     plan = Plan.model_validate(table | {"defence": {"gate": True, "gate_ratio": 1, "clip": 0.5}})
     population = ReferencePopulation(plan, plan.method)
-    with StackedPopulation(plan, plan.method, workers=0) as laboratory:
+    with Laboratory(plan, plan.method, workers=0) as laboratory:
         for expected, rows in zip(population.run(), laboratory.run(), strict=True):
             for one, other in zip(expected, rows, strict=True):
                 for key in ("neighbours", "bag", "payload_received"):

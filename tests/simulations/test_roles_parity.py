@@ -9,13 +9,13 @@ from peer import Plan, load_model
 from peer.plan.methods import METHODS
 from peer.storage.runs.rows import read_metrics
 from simulations.engine.sharded import ShardedEngine
-from simulations.populations.stacked import StackedPopulation
 from simulations.running.maker import ComputeOptions, PopulationMaker
 from simulations.running.run import changed, run_population
 from simulations.scenarios.run_scenario import run_scenario
 from simulations.scenarios.spec.scenario import Scenario
 from tests.simulations.engine.test_sharded import LocalShards
 from tests.support.bootstrapped import federate, power_cut
+from tests.support.stacked import Laboratory
 
 MODEL = f"{__name__}:three_roles"
 EXACT = ComputeOptions(model=MODEL, exact=True)
@@ -124,7 +124,7 @@ def test_the_engines_own_sums_agree_to_rounding(sharded, tmp_path):
     engine = None
     if sharded:
         engine = ShardedEngine(plan, LocalShards(plan, (0, 1, 4), model=MODEL), exact=False)
-    with StackedPopulation(plan, plan.method, model=MODEL, workers=0, engine=engine) as population:
+    with Laboratory(plan, plan.method, model=MODEL, workers=0, engine=engine) as population:
         list(population.run())
         for i, model in enumerate(population.exported):
             found = population.tensors(i, model)

@@ -6,13 +6,13 @@ import pytest
 from peer import Plan
 from peer.storage.runs.rows import read_metrics
 from simulations.populations.attacks import Threat
-from simulations.populations.stacked import StackedPopulation
 from simulations.running.launcher import FederationProcesses
 from simulations.running.maker import ComputeOptions, PopulationMaker
 from simulations.running.run import changed
 from simulations.scenarios.run_scenario import run_scenario
 from simulations.scenarios.spec.scenario import Scenario
 from tests.support.live_federation import finished, rows
+from tests.support.stacked import Laboratory
 
 PLAN = Plan(
     n=4, rounds=20, method="auto", training={"batch": 10},
@@ -22,7 +22,7 @@ PLAN = Plan(
 
 def last_rows(changes, threat=None):
     plan = changed(PLAN, changes)
-    with StackedPopulation(plan, plan.method, workers=0, threat=threat) as population:
+    with Laboratory(plan, plan.method, workers=0, threat=threat) as population:
         *_, last = population.run(evaluate_every=plan.rounds)
     return last
 

@@ -19,10 +19,10 @@ from peer.plan import Plan
 from peer.rounds import rules
 from simulations.engine.sharded import ShardedEngine
 from simulations.populations.reference import ReferencePopulation
-from simulations.populations.stacked import StackedPopulation
 from simulations.running.run import changed
 from tests.simulations.engine.test_sharded import LocalShards
 from tests.support.pulled import pulled
+from tests.support.stacked import Laboratory
 
 SETTINGS = MatcherSettings(index=0, n=6, seed=3, l=3, k=2, t1=2, tau=1, rounds=10)
 
@@ -209,9 +209,7 @@ def test_the_laboratory_and_shards_average_as_the_reference_does(plan: Plan) -> 
         calls = LocalShards(plan, (0, 2, 6), exact=exact)
         sharded = ShardedEngine(plan, calls, exact=exact)
         for engine in (sharded, None):
-            with StackedPopulation(
-                plan, plan.method, workers=0, exact=exact, engine=engine
-            ) as population:
+            with Laboratory(plan, plan.method, workers=0, exact=exact, engine=engine) as population:
                 rows = list(population.run())
                 assert [[row["neighbours"] for row in own] for own in rows] == [
                     [row["neighbours"] for row in own] for own in expected

@@ -8,6 +8,7 @@ from typing import Any
 import numpy as np
 import pytest
 
+from peer.base.sources import Sources
 from peer.plan import Plan
 from simulations.engine.dual import DualLinear, is_cheaper
 from simulations.engine.pool import Engine
@@ -34,7 +35,7 @@ def test_it_agrees_with_plain_sgd(
     plan = changed(Plan(n=3, method="random", data="own"), keys | changes)
     finish, rounds = DualLinear.finish, []
     monkeypatch.setattr(DualLinear, "finish", lambda layer: rounds.append(finish(layer)))
-    learners = make_learners(plan, data=data)
+    learners = make_learners(plan, sources=Sources(data=data))
     with Engine(plan, data=data, workers=0) as engine:
         for t in (1, 2):
             expected = [own.fit(w, t) for own, w in zip(learners, engine.models, strict=True)]

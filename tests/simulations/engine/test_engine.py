@@ -30,6 +30,7 @@ from simulations.experiments.bench.engine_speed import bench_data
 from simulations.populations.reference import ReferencePopulation
 from simulations.populations.stacked import StackedPopulation
 from tests.support.notes import said
+from tests.support.stacked import Laboratory
 
 HERE = 0
 """Workers: none but this process."""
@@ -156,7 +157,7 @@ def test_a_round_of_mixed_precision_is_one_of_float32_within_rounding(model: str
 def test_mixed_precision_learns_as_much(pair: Engine) -> None:
     plan = pair.plan
     (full,) = deque(StackedPopulation(plan, "panm-grad", engine=pair).run(), maxlen=1)
-    with StackedPopulation(plan, "panm-grad", precision="bfloat16", workers=2) as laboratory:
+    with Laboratory(plan, "panm-grad", precision="bfloat16", workers=2) as laboratory:
         (mixed,) = deque(laboratory.run(), maxlen=1)
     means = [np.mean([row["accuracy"] for row in rows]) for rows in (full, mixed)]
     assert means[0] > 0.8
@@ -237,7 +238,7 @@ def test_another_model_takes_the_devices_path(caplog: pytest.LogCaptureFixture) 
 
 def test_an_estimator_is_trained_too() -> None:
     plan = make_plan(n=3, model="sklearn-sgd", rounds=1)
-    with StackedPopulation(plan, "random", workers=HERE) as laboratory:
+    with Laboratory(plan, "random", workers=HERE) as laboratory:
         rows = laboratory.step()
     reference = ReferencePopulation(plan, "random")
     assert [row["accuracy"] for row in rows] == [row["accuracy"] for row in reference.step()]
@@ -315,7 +316,7 @@ def test_the_laboratory_is_the_population(method: str, pair: Engine) -> None:
 )
 def test_other_plans_in_this_process(method: str, changes: dict[str, Any]) -> None:
     plan = make_plan(**changes)
-    with StackedPopulation(plan, method, workers=HERE) as laboratory:
+    with Laboratory(plan, method, workers=HERE) as laboratory:
         check_against_population(laboratory, plan, method)
 
 
@@ -334,7 +335,7 @@ def test_the_laboratory_on_a_gpu_is_the_population(
     method: str, changes: dict[str, Any], exact: bool
 ) -> None:
     plan = make_plan(**changes)
-    with StackedPopulation(plan, method, device="cuda", exact=exact) as laboratory:
+    with Laboratory(plan, method, device="cuda", exact=exact) as laboratory:
         check_against_population(laboratory, plan, method)
 
 
@@ -345,7 +346,7 @@ def test_the_laboratory_on_a_gpu_is_the_population(
 def test_exact_is_bit_by_bit(method: str, changes: dict[str, Any]) -> None:
     plan = make_plan(rounds=5, **changes)
     reference = ReferencePopulation(plan, method)
-    with StackedPopulation(plan, method, workers=2, exact=True) as laboratory:
+    with Laboratory(plan, method, workers=2, exact=True) as laboratory:
         assert list(laboratory.run()) == list(reference.run())
         assert np.array_equal(laboratory.models, reference.models)
 
@@ -425,7 +426,7 @@ def test_a_thousand_peers_of_the_cnn_fit_in_eight_gigabytes() -> None:
 
 def test_mistakes() -> None:
     with pytest.raises(UserError, match="no method magic"):
-        StackedPopulation(make_plan(), "magic")
+        Laboratory(make_plan(), "magic", workers=HERE)
     with pytest.raises(UserError, match="too few"):
         Engine(make_plan(n=5000, partition={"train_per_peer": None}), workers=HERE)
     with pytest.raises(UserError, match="device"):

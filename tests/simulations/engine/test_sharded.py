@@ -17,6 +17,7 @@ from simulations.engine import sharded
 from simulations.engine.shard import Shard
 from simulations.engine.sharded import ShardedEngine
 from simulations.populations.stacked import StackedPopulation
+from tests.support.stacked import Laboratory
 
 
 class LocalShards:
@@ -99,7 +100,7 @@ def test_shards_choose_as_one_engine_does(
     plan = PLANS[name]
     # A model of room: every loss is computed by parts, and models cross in many columns.
     monkeypatch.setattr(sharded, "LENT", 3000)
-    with StackedPopulation(plan, plan.method, workers=0, exact=exact) as whole:
+    with Laboratory(plan, plan.method, workers=0, exact=exact) as whole:
         here = list(whole.run())
         models = np.array(whole.models)
     with engine(plan, exact=exact) as shards:

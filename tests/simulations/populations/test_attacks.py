@@ -32,9 +32,10 @@ from simulations.populations.attacks import (
 )
 from simulations.populations.central import ClientsUnderAttack, LearnerClients
 from simulations.populations.reference import ReferencePopulation, make_learners
-from simulations.populations.stacked import StackedPopulation, poisoned_holdings
+from simulations.populations.stacked import poisoned_holdings
 from simulations.running.maker import ComputeOptions, PopulationMaker
 from simulations.running.run import run_population
+from tests.support.stacked import Laboratory
 
 
 def make_plan(**changes: Any) -> Plan:
@@ -193,7 +194,7 @@ def test_evidence_agrees_with_the_model_that_is_sent_unless_g_is_feigned() -> No
 def test_the_exact_laboratory_does_what_the_reference_does(method: str, threat: Threat) -> None:
     plan = make_plan(defence={"gate": True, "clip": 1.0})
     population = ReferencePopulation(plan, method, threat=threat)
-    with StackedPopulation(plan, method, workers=0, exact=True, threat=threat) as laboratory:
+    with Laboratory(plan, method, workers=0, exact=True, threat=threat) as laboratory:
         for expected, rows in zip(population.run(), laboratory.run(), strict=True):
             assert rows == expected
         np.testing.assert_array_equal(laboratory.models, np.stack(population.models))

@@ -23,12 +23,12 @@ from peer.storage.state import Checkpoint, StateDirectory, newest_checkpoint
 from simulations.populations.central import CentralPopulation, LearnerClients
 from simulations.populations.lockstep import Row
 from simulations.populations.reference import ReferencePopulation
-from simulations.populations.stacked import StackedPopulation
 from simulations.running.divergence import tell_divergence
 from simulations.scenarios.run_scenario import make_federation
 from simulations.scenarios.spec.scenario import Scenario
 from tests.support.learners_training import LearnersLearning
 from tests.support.softmax_learner import Softmax
+from tests.support.stacked import Laboratory
 
 MIXED = {(0, 3), (1, 3), (1, 4), (2, 6)}
 """Peer and round of trainings that diverge unless they begin with the peer's own model."""
@@ -134,7 +134,7 @@ def test_real_models_with_huge_values_diverge_alike_in_every_engine(evidence: st
     assert [row["diverged"] for row in expected] == [i == 1 for i in range(4)]
     assert expected[1]["notes"][WENT_BACK]
     for exact in (True, False):
-        with StackedPopulation(plan, plan.method, workers=0, exact=exact) as laboratory:
+        with Laboratory(plan, plan.method, workers=0, exact=exact) as laboratory:
             rounds = laboratory.run()
             next(rounds), next(rounds)
             laboratory.models[1] = 1e30

@@ -9,8 +9,8 @@ import pytest
 
 import simulations
 from peer.plan import Plan
-from simulations.populations.stacked import StackedPopulation
 from simulations.running.run import changed
+from tests.support.stacked import Laboratory
 
 DEMO = Path(simulations.__file__).parent / "plans" / "demo.toml"
 
@@ -18,7 +18,7 @@ DEMO = Path(simulations.__file__).parent / "plans" / "demo.toml"
 def least_precision(fade: float) -> float:
     """Return the least mean precision of rounds 20 to 120 of the demo, one seed."""
     plan = changed(Plan.load(DEMO), {"rounds": 120, "matching.fade": fade})
-    with StackedPopulation(plan, "panm-grad", workers=0) as laboratory:
+    with Laboratory(plan, "panm-grad", workers=0) as laboratory:
         rounds = list(laboratory.run(evaluate_every=120))[19:]
     return min(fmean(row["precision"] for row in rows) for rows in rounds)
 

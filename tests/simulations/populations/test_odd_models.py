@@ -11,6 +11,7 @@ import numpy as np
 import pytest
 from torch import nn
 
+from peer.base.sources import Sources
 from peer.errors import UserError
 from peer.learning import build
 from peer.learning.build import prepare
@@ -25,6 +26,7 @@ from simulations.scenarios.run_scenario import run_real, run_scenario
 from simulations.scenarios.spec.scenario import Scenario
 from tests.support import odd_models
 from tests.support.odd_models import REFUSED, WORKING
+from tests.support.stacked import Laboratory
 
 
 def make_plan(**changes: Any) -> Plan:
@@ -53,11 +55,13 @@ def models_of(population: Any) -> Any:
 def test_the_laboratory_trains_as_devices_do(factory: Any) -> None:
     plan, path = make_plan(), f"tests.support.odd_models:{factory.__name__}"
     reference = models_of(
-        ReferencePopulation(plan, plan.method, learners=make_learners(plan, model=path))
+        ReferencePopulation(
+            plan, plan.method, learners=make_learners(plan, sources=Sources(model=path))
+        )
     )
-    with StackedPopulation(plan, plan.method, workers=0, exact=True, model=path) as laboratory:
+    with Laboratory(plan, plan.method, workers=0, exact=True, model=path) as laboratory:
         assert np.array_equal(models_of(laboratory), reference)
-    with StackedPopulation(plan, plan.method, workers=0, model=path) as laboratory:
+    with Laboratory(plan, plan.method, workers=0, model=path) as laboratory:
         assert np.allclose(models_of(laboratory), reference, atol=1e-4)
 
 
@@ -69,9 +73,9 @@ def twice(shape: tuple[int, ...], classes: int) -> nn.Module:
 
 def test_a_layer_without_weights_that_is_used_twice_is_stacked_twice() -> None:
     plan, path = make_plan(), f"{__name__}:twice"
-    with StackedPopulation(plan, plan.method, workers=0, exact=True, model=path) as laboratory:
+    with Laboratory(plan, plan.method, workers=0, exact=True, model=path) as laboratory:
         exact = models_of(laboratory)
-    with StackedPopulation(plan, plan.method, workers=0, model=path) as laboratory:
+    with Laboratory(plan, plan.method, workers=0, model=path) as laboratory:
         assert laboratory.engine.stacked
         assert np.allclose(models_of(laboratory), exact, atol=1e-4)
 
@@ -84,7 +88,7 @@ def test_the_laboratory_refuses_what_devices_refuse(factory: Any) -> None:
         prepare(plan, 0, model=path)
     for exact in (True, False):
         with pytest.raises(UserError) as refused:
-            StackedPopulation(plan, plan.method, workers=0, exact=exact, model=path)
+            Laboratory(plan, plan.method, workers=0, exact=exact, model=path)
         told.append((refused.value.message, refused.value.hint))
     assert told == 2 * [(live.value.message, live.value.hint)]
 
@@ -95,7 +99,7 @@ def test_a_gate_without_samples_is_refused_for_the_peer_that_lacks_them(*, exact
     with pytest.raises(UserError) as live:
         prepare(plan, 0)
     with pytest.raises(UserError) as refused:
-        StackedPopulation(plan, plan.method, workers=0, exact=exact)
+        Laboratory(plan, plan.method, workers=0, exact=exact)
     assert str(refused.value) == str(live.value)
     with pytest.raises(UserError) as reference:
         make_learners(plan)
@@ -107,15 +111,15 @@ def test_a_factory_that_makes_another_model_each_time_is_refused(
 ) -> None:
     plan, path = make_plan(), "tests.support.odd_models:another_each_time"
     with pytest.raises(UserError, match="makes another model every time") as refused:
-        make_learners(plan, model=path)
+        make_learners(plan, sources=Sources(model=path))
     assert "torch's generator" in refused.value.hint
     # A large model is not built twice to find that out: then peers differ.
     monkeypatch.setattr(build, "_LARGE", 0)
     with pytest.raises(UserError, match="peer 1's model has the digest") as refused:
-        make_learners(plan, model=path)
+        make_learners(plan, sources=Sources(model=path))
     assert "torch's generator" in refused.value.hint
     with pytest.raises(UserError, match="peer 0's model has the digest"):
-        StackedPopulation(plan, plan.method, workers=0, model=path)
+        Laboratory(plan, plan.method, workers=0, model=path)
 
 
 def test_a_run_that_cannot_begin_leaves_an_earlier_one_where_it_was(tmp_path: Path) -> None:

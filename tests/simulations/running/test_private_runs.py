@@ -15,12 +15,12 @@ from peer.storage.run_directory import SUMMARY, read_json
 from peer.storage.runs.rows import read_metrics
 from simulations.engine.pool import Engine
 from simulations.populations.reference import ReferencePopulation
-from simulations.populations.stacked import StackedPopulation
 from simulations.running.maker import ComputeOptions, PopulationMaker
 from simulations.running.run import changed, run_population
 from simulations.running.run import compare as compare_in_reference
 from simulations.scenarios.run_scenario import run_scenario
 from simulations.scenarios.spec.scenario import Scenario
+from tests.support.stacked import Laboratory
 
 
 def private(**changes: Any) -> Plan:
@@ -93,7 +93,7 @@ def test_epsilon_is_that_of_live_peers_everywhere(tmp_path: Path) -> None:
     live = {own.index: read_metrics(own.state) for own in run(plan, state=tmp_path / "live")}
     spent = {i: [row.epsilon for row in rows] for i, rows in live.items()}
     population = [row for rows in ReferencePopulation(plan, plan.method).run() for row in rows]
-    with StackedPopulation(plan, plan.method, workers=0) as laboratory:
+    with Laboratory(plan, plan.method, workers=0) as laboratory:
         engine = [row for rows in laboratory.run() for row in rows]
     for rows in (population, engine):
         assert {i: [r["epsilon"] for r in rows if r["index"] == i] for i in range(3)} == spent

@@ -16,7 +16,6 @@ from simulations.cli.main import app
 from simulations.engine.pool import Engine
 from simulations.experiments.grid import parse_grid
 from simulations.experiments.sweep import SweepCell, make_cells, run_sweep
-from simulations.populations.stacked import StackedPopulation
 from simulations.reports.curves import over_time
 from simulations.reports.figures.timelines import moments
 from simulations.running.maker import ComputeOptions
@@ -25,6 +24,7 @@ from simulations.scenarios.run_scenario import run_scenario
 from simulations.scenarios.spec.scenario import Scenario, find, load, shipped
 from simulations.scenarios.virtual.deferred_training import EngineLearning, Training
 from simulations.scenarios.virtual.gossip_federation import GossipFederation
+from tests.support.stacked import Laboratory
 
 HERE = 0
 """Workers: none but this process."""
@@ -65,7 +65,7 @@ def test_lockstep_is_the_laboratory(method: str, exact: bool) -> None:
     compute = ComputeOptions(exact=exact)
     with (
         EngineLearning(scenario, compute, workers=HERE) as learning,
-        StackedPopulation(scenario.plan, method, workers=HERE, exact=exact) as laboratory,
+        Laboratory(scenario.plan, method, workers=HERE, exact=exact) as laboratory,
     ):
         federation = GossipFederation(scenario, learning, evaluate_every=6)
         choices = {(c.t, c.index): c for _, c in federation.run()}

@@ -18,10 +18,10 @@ from peer.learning.build import prepare
 from peer.plan import Plan
 from peer.storage.checkpoint import Checkpoint
 from peer.storage.state import StateDirectory, newest_checkpoint
-from simulations.populations.stacked import StackedPopulation
 from tests.support import odd_models
 from tests.support.hosted import run
 from tests.support.odd_models import REFUSED
+from tests.support.stacked import Laboratory
 
 
 def make_plan(**changes: Any) -> Plan:
@@ -81,7 +81,7 @@ def test_live_peers_and_the_laboratory_reach_the_same_weights(name: str, tmp_pat
     path = f"tests.support.odd_models:{name}"
     results = run(plan, state=tmp_path, model=path)
     torch.set_num_threads(1)  # as a device does
-    with StackedPopulation(plan, plan.method, workers=0, exact=True, model=path) as laboratory:
+    with Laboratory(plan, plan.method, workers=0, exact=True, model=path) as laboratory:
         for _ in laboratory.run():
             pass
         for result in results:

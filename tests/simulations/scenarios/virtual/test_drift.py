@@ -15,6 +15,7 @@ from simulations.scenarios.run_scenario import make_federation
 from simulations.scenarios.spec.scenario import Scenario
 from simulations.scenarios.virtual.deferred_training import EngineLearning
 from tests.simulations.engine.test_sharded import LocalShards
+from tests.support.stacked import Laboratory
 
 PLAN = Plan.model_validate(
     {
@@ -46,7 +47,7 @@ def test_a_peer_whose_data_turn_has_its_new_cluster_within_ten_rounds(i: int) ->
 
 @pytest.mark.study
 def test_nobody_moves_in_400_quiet_rounds() -> None:
-    with StackedPopulation(changed(PLAN, {"rounds": 400}), "kith", workers=0) as population:
+    with Laboratory(changed(PLAN, {"rounds": 400}), "kith", workers=0) as population:
         rows = [row for own in population.run(evaluate_every=400) for row in own]
     assert not any("took_over" in row["notes"] for row in rows)
     assert {(row["precision"], row["recall"]) for row in rows if row["t"] >= 10} == {(1.0, 1.0)}
