@@ -113,47 +113,29 @@ class EngineClients(LearnerClients):
         return self._engine.evaluate()
 
 
-class ClientsUnderAttack(LearnerClients):
-    """Clients of which some attack: they send the coordinator what the threat forges."""
-
-    def __init__(self, clients: LearnerClients, plan: Plan, threat: Threat) -> None:
-        """Take over clients that have the threat's poisoned data already."""
-        super().__init__(clients.learners)
-        self._clients, self._plan, self.threat = clients, plan, threat
-        self.samples = clients.samples
-
-    def fit(self, models: Models, peers: Sequence[int], t: int) -> Models:
-        """Return what peers send: what they trained, or what attackers make of that."""
-        sent = list(self._clients.fit(models, peers, t))
-        forged = self.threat.forge(self._plan, t, models, sent, present=peers)
-        for i, w in forged.items():
-            sent[i] = w
-        return sent
-
-    def losses(self, models: Sequence[Vector], peers: Sequence[int], t: int) -> list[list[float]]:
-        """Return the losses [peers][models]."""
-        return self._clients.losses(models, peers, t)
-
-    def evaluate(self, models: Models) -> list[Scores]:
-        """Return every peer's scores of its model."""
-        return self._clients.evaluate(models)
-
-
 class CentralPopulation(Population):
     """The peers of `plan` and their coordinator, by the central method `method`.
 
     The rounds are those of `bootstrap.methods.exchanges`, as a live coordinator runs them;
     each exchange is answered at once. `t` is the last finished round. A peer is evaluated with the
     model of its place, which it would use. With a `secret`, peers permute what they send, as live
-    ones do where the plan says so.
+    ones do where the plan says so. `threat` says who attacks, and how; the clients have its
+    poisoned data already.
     """
 
     def __init__(
-        self, plan: Plan, method: str, clients: LearnerClients, *, secret: bytes | None = None
+        self,
+        plan: Plan,
+        method: str,
+        clients: LearnerClients,
+        *,
+        secret: bytes | None = None,
+        threat: Threat | None = None,
     ) -> None:
         """Raises UserError when there are more models than peers, or the secret is too short."""
         self.plan = plan.model_copy(update={"method": method})
         self.clients = clients
+        self._threat = threat
         self._exported: Models = []
         if self.plan.c > plan.n:
             raise UserError(
@@ -202,8 +184,7 @@ class CentralPopulation(Population):
         """Run the next round and return every peer's row, by index."""
         self.t += 1
         plan, everyone = self.plan, range(self.plan.n)
-        threat = self.clients.threat if isinstance(self.clients, ClientsUnderAttack) else None
-        renew_sums(plan, self.t, among(self.clients.learners), threat)
+        renew_sums(plan, self.t, among(self.clients.learners), self._threat)
         self._trainings.clear()
         self._diverged.clear()
         taking_part = fedavg.participants(everyone, plan.central.fraction, plan.seed, self.t)
@@ -222,8 +203,8 @@ class CentralPopulation(Population):
 
     def _pooled(self) -> ErrorSummary | None:
         summaries = [*map(summary_of, self.clients.learners)]
-        if isinstance(self.clients, ClientsUnderAttack):
-            summaries = self.clients.threat.summaries(self.plan, summaries)
+        if self._threat is not None:
+            summaries = self._threat.summaries(self.plan, summaries)
         return pool(summaries)
 
     def _answer(self, exchange: Exchange) -> Answers:
@@ -244,7 +225,11 @@ class CentralPopulation(Population):
     def _train(self, tasks: Mapping[int, Task]) -> dict[int, Vector | None]:
         """Return what arrives of the peers' trainings; None of one that diverged or is refused."""
         before = self.models
-        trained = self.clients.fit(before, list(tasks), self.t)
+        trained = list(self.clients.fit(before, list(tasks), self.t))
+        if self._threat is not None:
+            forged = self._threat.forge(self.plan, self.t, before, trained, present=list(tasks))
+            for i, model in forged.items():
+                trained[i] = model
         self._trainings.update(tasks.keys())
         if self._weights is not None:
             self._weights.update({i: self.clients.samples[i] for i in tasks})

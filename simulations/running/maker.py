@@ -20,12 +20,7 @@ from peer.plan.tables.protection import UNDEFENDED
 from peer.runtime.start.plan_check import check_plan, warn_of_choice
 from peer.wording import flag
 from simulations.populations.attacks import Threat
-from simulations.populations.central import (
-    CentralPopulation,
-    ClientsUnderAttack,
-    EngineClients,
-    LearnerClients,
-)
+from simulations.populations.central import CentralPopulation, EngineClients, LearnerClients
 from simulations.populations.lockstep import Population
 from simulations.running.plans import simulated
 
@@ -194,7 +189,7 @@ class PopulationMaker:
             return self._of_learners(plan, threat)
         check_memory(plan, engine.manifest.size, 0, 0)  # its matrices are there already
         if plan.traits.is_central:
-            return _coordinated(plan, EngineClients(engine), threat)
+            return CentralPopulation(plan, plan.method, EngineClients(engine), threat=threat)
         return StackedPopulation(
             plan, plan.method, exact=self.compute.exact, engine=engine, threat=threat
         )
@@ -207,7 +202,7 @@ class PopulationMaker:
             plan, sources=own.sources, dataset=self._dataset, threat=threat, device=own.device
         )
         if plan.traits.is_central:
-            return _coordinated(plan, LearnerClients(learners), threat)
+            return CentralPopulation(plan, plan.method, LearnerClients(learners), threat=threat)
         return ReferencePopulation(plan, plan.method, learners=learners, threat=threat)
 
     def export_marks(self, plan: Plan) -> dict[str, str]:
@@ -312,10 +307,3 @@ class PopulationMaker:
             )
             self._serves = serves
         return self._engine
-
-
-def _coordinated(plan: Plan, clients: LearnerClients, threat: Threat | None) -> Population:
-    """Return the population of a method that a coordinator runs."""
-    if threat is not None:
-        clients = ClientsUnderAttack(clients, plan, threat)
-    return CentralPopulation(plan, plan.method, clients)

@@ -30,7 +30,7 @@ from simulations.populations.attacks import (
     backdoor_success,
     triggered,
 )
-from simulations.populations.central import ClientsUnderAttack, LearnerClients
+from simulations.populations.central import CentralPopulation, LearnerClients
 from simulations.populations.reference import ReferencePopulation, make_learners
 from simulations.populations.stacked import poisoned_holdings
 from simulations.running.maker import ComputeOptions, PopulationMaker
@@ -232,13 +232,16 @@ def test_honest_peers_train_on_what_they_had_beside_poisoners() -> None:
             np.testing.assert_array_equal(engine.trained[i], expected)
 
 
-def test_a_coordinator_gets_what_attackers_send() -> None:
+def test_a_coordinator_gets_what_attackers_send(monkeypatch: pytest.MonkeyPatch) -> None:
     plan = make_plan()
     clients = LearnerClients(make_learners(plan))
     threat = Threat("sign-flip", 0.25)
     models = np.stack([clients.initial] * 8)
     honest = clients.fit(models, range(8), 1)
-    hostile = ClientsUnderAttack(clients, plan, threat).fit(models, range(8), 1)
+    population = CentralPopulation(plan, "fedavg", clients, threat=threat)
+    hostile = {}
+    monkeypatch.setattr(population, "_arriving", lambda i, _, sent: hostile.setdefault(i, sent))
+    population.step(evaluate=False)
     for i in range(8):
         expected = 2 * models[i] - honest[i] if i in threat.attackers(plan) else honest[i]
         np.testing.assert_allclose(hostile[i], expected, atol=1e-6)
