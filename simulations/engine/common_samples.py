@@ -27,7 +27,7 @@ def has_own_tests(plan: Plan) -> bool:
 
 
 def common_tests(
-    dataset: Dataset, plan: Plan, holdings: Sequence[Holding] | None
+    dataset: Dataset, plan: Plan, holdings: Sequence[Holding]
 ) -> dict[int, CommonTest]:
     """Return the same test samples for each cluster of the `holdings`, if there are any.
 
@@ -40,7 +40,7 @@ def common_tests(
     inputs, labels = dataset.test_x[rows], dataset.test_y[rows]
     transform = TRANSFORMS[plan.partition.kind]
     tests = {}
-    for number in {own.cluster for own in holdings or Holding.of_all(plan)}:
+    for number in {own.cluster for own in holdings}:
         x, y = transform(inputs, labels, Cluster.of(plan, number, dataset.classes))
         tests[number] = CommonTest(
             x if makes_batches(x) else np.ascontiguousarray(x),

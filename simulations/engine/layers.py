@@ -71,6 +71,7 @@ class Layer:
         """Return the loss's gradient by the input, if `inputs`, given that by the output.
 
         Velocities become momentum * velocity + gradient; a momentum of 0 overwrites them.
+        A layer without parameters is only asked with `inputs`.
         """
         raise NotImplementedError
 
@@ -198,7 +199,7 @@ class ReLU(Layer):
     @override
     def backward(self, dy: Tensor, momentum: float, *, inputs: bool) -> Tensor | None:
         """The gradient passes where the output is positive."""
-        return _aten.threshold_backward(dy, self._y, 0) if inputs else None
+        return _aten.threshold_backward(dy, self._y, 0)  # type: ignore[no-any-return]
 
 
 class MaxPool2d(Layer):
@@ -222,8 +223,6 @@ class MaxPool2d(Layer):
     @override
     def backward(self, dy: Tensor, momentum: float, *, inputs: bool) -> Tensor | None:
         """Send every gradient to where the maximum was."""
-        if not inputs:
-            return None
         return _aten.max_pool2d_with_indices_backward(  # type: ignore[no-any-return]
             dy, self._x, *self._geometry, self._places
         )
@@ -252,8 +251,8 @@ class Flatten(Layer):
     @override
     def backward(self, dy: Tensor, momentum: float, *, inputs: bool) -> Tensor | None:
         """Return the gradient in channels-last memory."""
-        if not inputs or len(self._shape) == 1:
-            return dy if inputs else None
+        if len(self._shape) == 1:
+            return dy
         c, b = dy.shape[:2]
         return image_batch(dy.view(c, b, *self._shape), dy.dtype)
 
@@ -279,8 +278,6 @@ class Dropout(Layer):
     @override
     def backward(self, dy: Tensor, momentum: float, *, inputs: bool) -> Tensor | None:
         """Return the gradient behind the same mask."""
-        if not inputs:
-            return None
         return dy if self._noise is None else dy * self._noise
 
     def _draw(self, x: Tensor, context: Context) -> Tensor:
@@ -372,7 +369,7 @@ class Cast(Layer):
     @override
     def backward(self, dy: Tensor, momentum: float, *, inputs: bool) -> Tensor | None:
         """Return the gradient in the precision of the layers before."""
-        return dy.to(self._given) if inputs else None
+        return dy.to(self._given)
 
 
 def image_batch(x: Tensor, dtype: torch.dtype) -> Tensor:

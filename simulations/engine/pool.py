@@ -129,8 +129,8 @@ class Engine(Commands):
         """
         self.plan = plan
         self.peers = range(plan.n) if shard is None else shard
-        if shard is not None:
-            holdings = [Holding(i, plan.cluster_of(i)) for i in shard]
+        if holdings is None or shard is not None:
+            holdings = [Holding(i, plan.cluster_of(i)) for i in self.peers]
         sources = sources or Sources(data, model, task)
         dataset = load_data(plan, sources, dealt=True, device=device)
         self.card = card_of(plan, dataset, sources)
@@ -138,7 +138,7 @@ class Engine(Commands):
         held: list[PeerData] = []
         if makes_batches(dataset.train_x) and most is None and shard is None:
             # The user's loaders make the batches, and no shared memory can hold a loader.
-            held = [own.data_in(dataset, plan) for own in holdings or Holding.of_all(plan)]
+            held = [own.data_in(dataset, plan) for own in holdings]
             shares = shares.without_inputs()
             workers = 0
         shares.check_held(most)
@@ -369,14 +369,6 @@ class Engine(Commands):
             cuts = np.linspace(lent.start, lent.stop, self._crew.count + 1).astype(int).tolist()
             parts = list(itertools.pairwise(cuts))
         self._crew.ask("mix", [(mixture, *part, lent) for part in parts])
-
-    def lend(self, models: Sequence[Vector]) -> None:
-        """Put models of other engines' peers, each [columns], where `losses` and `mix_columns` find
-        them."""
-        start = 0
-        for model in models:
-            self._arena["lent"][start : start + len(model)] = model
-            start += len(model)
 
     def evaluate(self, peers: Sequence[int] | None = None) -> list[Scores]:
         """Return every peer's scores of `exported` on its test set, earlier ones beyond `peers`."""

@@ -150,7 +150,11 @@ class Shard(Engine):
 
     def _take(self, sent: Sequence[Bytes]) -> None:
         """Put what others sent where the engine's workers find it."""
-        self.lend([self._widened(part) for part in sent])
+        precision, start = self.plan.network.precision, 0
+        for part in sent:
+            stop = start + part.size // WIDTH[precision]
+            widen(part.data, precision, out=self._arena["lent"][start:stop])
+            start = stop
 
     def _decoded(
         self, lent: Sequence[Indices], sent: Sequence[Bytes], size: int
@@ -174,8 +178,3 @@ class Shard(Engine):
     def _encoded(self, values: npt.NDArray[np.float32]) -> Bytes:
         sent = encode_vector(values.ravel(), self.plan.network.precision)
         return np.frombuffer(sent, np.uint8)
-
-    def _widened(self, sent: Bytes) -> Vector:
-        values = np.empty(sent.size // WIDTH[self.plan.network.precision], np.float32)
-        widen(sent.data, self.plan.network.precision, out=values)
-        return values

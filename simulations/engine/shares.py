@@ -145,11 +145,6 @@ class Holding:
     part: float = 1.0
     poison: Poison | None = None
 
-    @classmethod
-    def of_all(cls, plan: Plan) -> list[Holding]:
-        """Return what each peer of a plan holds, if nothing else is said."""
-        return [cls(i, plan.cluster_of(i)) for i in range(plan.n)]
-
     def data_in(self, dataset: Dataset, plan: Plan) -> PeerData:
         """Return these samples as a device has them."""
         how: dict[str, Any] = {"poison": self.poison, "cluster": self.cluster, "part": self.part}
@@ -167,15 +162,11 @@ class Shares:
     poisoned: tuple[Holding, ...]
 
     @classmethod
-    def deal(
-        cls, dataset: Dataset, plan: Plan, holdings: Sequence[Holding] | None = None
-    ) -> Shares:
+    def deal(cls, dataset: Dataset, plan: Plan, holdings: Sequence[Holding]) -> Shares:
         """Deal the data set: holding i is that of an engine's peer i, those behind for later use.
 
-        Without holdings it is all peers'. Raises UserError when the data do not fit the partition.
+        Raises UserError when the data do not fit the partition.
         """
-        if holdings is None:
-            holdings = Holding.of_all(plan)
         dealer = Dealer(dataset, plan)
         dealt = {i: dealer.share(i) for i in {own.index for own in holdings}}
         count = plan.partition.clusters

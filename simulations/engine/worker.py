@@ -71,10 +71,9 @@ class Worker(Distances, Mixer):
         self._held = [*job.held]
         self._rows: list[Rows] = rows_of(arena.arrays, "train")
         self._test_rows: list[Rows] = rows_of(arena.arrays, "test")
-        trainable = job.manifest.trainable
-        self._sketch: CountSketch | None = None
-        if "sketches" in arena.arrays:
-            self._sketch = CountSketch(trainable, arena["sketches"].shape[2], job.plan.seed)
+        self._sketch = CountSketch(
+            job.manifest.trainable, arena["sketches"].shape[2], job.plan.seed
+        )
         self._learners: dict[int, Learner] = {}
         self._progress: dict[int, Progress] = defaultdict(Progress)
         if not job.stacked and self._own(None):  # beside a large site, a worker may have no peer
@@ -239,7 +238,6 @@ class Worker(Distances, Mixer):
 
     def sketch(self, peers: Sequence[int] | None = None) -> None:
         """CountSketches of g_i and h_i of the worker's peers, or of those of `peers`."""
-        assert self._sketch is not None
         initial, trainable = self._arena["initial"][0], self._job.manifest.trainable
         for i in self._own(peers):
             w, before = self.fetch("trained", i), self.fetch("models", i)
