@@ -44,7 +44,7 @@ LOST = 255
 
 
 class Fork:
-    """A process of a `ForkServer`, with the part of `subprocess.Popen` that ends and awaits one."""
+    """A process of a `ForkServer`, with the part of `subprocess.Popen` that awaits one."""
 
     def __init__(self, pid: int, status: socket.socket, args: Sequence[str]) -> None:
         self.pid, self.args = pid, [*args]
@@ -72,20 +72,6 @@ class Fork:
             self.returncode = int(told or LOST)
             self._close()
         return self.returncode
-
-    def send_signal(self, number: int) -> None:
-        """Send a signal, unless the process has ended."""
-        if self.poll() is None:
-            with suppress(ProcessLookupError):
-                os.kill(self.pid, number)
-
-    def terminate(self) -> None:
-        """Send SIGTERM."""
-        self.send_signal(signal.SIGTERM)
-
-    def kill(self) -> None:
-        """Send SIGKILL."""
-        self.send_signal(signal.SIGKILL)
 
 
 class ForkServer:

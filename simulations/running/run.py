@@ -107,18 +107,13 @@ def check_out(out: Path, *, overwrite: bool = False) -> None:
     if not out.exists():
         return
     plans = (out / PLAN, out / PROCESSES / PLAN)
+    hint = "name another with " + flag("out")
     if not out.is_dir() or (not any(plan.is_file() for plan in plans) and any(out.iterdir())):
-        raise UserError(
-            f"{out} exists and is not a run directory", "name another with " + flag("out")
-        )
+        raise UserError(f"{out} exists and is not a run directory", hint)
     if (out / SITES).exists():
-        raise UserError(
-            f"{out} holds the results of simulate sites", "name another with " + flag("out")
-        )
+        raise UserError(f"{out} holds the results of simulate sites", hint)
     if any((out / file).exists() for file in STATES):
-        raise UserError(
-            f"{out} is the state directory of a node", "name another with " + flag("out")
-        )
+        raise UserError(f"{out} is the state directory of a node", hint)
     if not overwrite and is_finished(out):
         was = read_json(out / SUMMARY)
         raise UserError(
@@ -168,7 +163,6 @@ def run_processes(
     plan: Plan,
     out: Path,
     *,
-    peers: int | None = None,
     inputs: ProcessInputs = NO_INPUTS,
     overwrite: bool = False,
     extra: Mapping[str, Any] | None = None,
@@ -192,12 +186,11 @@ def run_processes(
             on_row(row)
 
     with closing(started_forks(plan, out / PROCESSES, inputs.data)) as forks:
-        inputs.check(plan, peers=peers)
+        inputs.check(plan)
         clear_run(out, overwrite=overwrite)
         federation = FederationProcesses(
             plan,
             out / PROCESSES,
-            peers=peers,
             peer_flags=inputs.peer_flags,
             bootstrap_flags=inputs.bootstrap_flags,
             forks=forks,

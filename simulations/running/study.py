@@ -7,9 +7,10 @@ digests and no run is made twice: `local` does not use l or k.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
+from itertools import product
 from pathlib import Path
 from statistics import fmean, stdev
 from typing import TYPE_CHECKING, Any, TypedDict, Unpack
@@ -263,7 +264,16 @@ def _as_begun(compute: ComputeOptions, out: Path) -> ComputeOptions:
 
 def study_lines(study: Study, out: Path, compute: ComputeOptions) -> list[Line]:
     """Return the lines of a study whose runs in `out` are finished, by setting and variant."""
-    return [_line(group, out, compute, study.baseline) for group in _grouped(study)]
+    lines = []
+    for setting, variant in product(study.settings, study.variants):
+        cells = [
+            cell for cell in study.cells if cell.setting is setting and cell.variant is variant
+        ]
+        runs = [cell_folder(out, cell.plan, compute) for cell in cells]
+        baselines = map(_baseline, cells) if study.baseline else ()
+        alone = [cell_folder(out, plan, compute) for plan in baselines]
+        lines.append(line_of(setting.labels, variant.name, runs, alone))
+    return lines
 
 
 def _plans(study: Study) -> dict[str, Plan]:
@@ -294,21 +304,6 @@ def cell_folder(out: Path, plan: Plan, compute: ComputeOptions) -> Path:
 
 def _baseline(cell: Cell) -> Plan:
     return canonical(cell.plan.model_copy(update={"method": ALONE}))
-
-
-def _grouped(study: Study) -> Iterator[list[Cell]]:
-    """Yield the cells of each setting and variant, which differ in their seed."""
-    for setting in study.settings:
-        for variant in study.variants:
-            yield [
-                cell for cell in study.cells if cell.setting is setting and cell.variant is variant
-            ]
-
-
-def _line(cells: Sequence[Cell], out: Path, compute: ComputeOptions, baseline: bool) -> Line:
-    runs = [cell_folder(out, cell.plan, compute) for cell in cells]
-    alone = [cell_folder(out, _baseline(cell), compute) for cell in cells] if baseline else []
-    return line_of(cells[0].setting.labels, cells[0].variant.name, runs, alone)
 
 
 def line_of(
