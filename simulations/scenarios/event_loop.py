@@ -16,7 +16,6 @@ class EventLoop:
 
     def __init__(self) -> None:
         self.now = 0.0
-        self.events = 0
         self._planned: list[tuple[float, int, Callable[..., None], tuple[Any, ...]]] = []
         self._sequence = 0
 
@@ -48,6 +47,5 @@ class EventLoop:
         if not self._planned:
             return False
         self.now, _, act, arguments = heapq.heappop(self._planned)
-        self.events += 1
         act(*arguments)
         return True

@@ -67,13 +67,6 @@ class Namespaces:
         self._shape(i, "eth0", up)
         self._shape(None, f"port{i}", down)
 
-    def move(self, i: int, address: str) -> None:
-        """Give peer i, or its router, another address of the `NETWORK`; its connections die."""
-        name, prefix = self._outside(i), NETWORK.prefixlen
-        _run(["ip", "-n", name, "address", "del", f"{self.addresses[i]}/{prefix}", "dev", "eth0"])
-        self._bring_up(name, "eth0", address)
-        self.addresses[i] = address
-
     def part(self, sides: Sequence[int]) -> None:
         """Drop what would go between peers of different sides [n], and between the bridge's own
         address and those that are not on the side of peer 0."""

@@ -188,7 +188,7 @@ async def act(scenario: Scenario, settings: PeerSettings, aspects: frozenset[Asp
 def main() -> None:
     """Run one peer of a scenario."""
     parser = argparse.ArgumentParser(description="One peer of a scenario; started by simulate.")
-    parser.add_argument("--bootstrap", required=True)
+    parser.add_argument("--bootstrap", nargs=1, required=True)
     parser.add_argument("--scenario", type=Path, required=True)
     parser.add_argument("--index", type=int, required=True)
     parser.add_argument("--state", type=Path, required=True)
@@ -205,31 +205,17 @@ def main() -> None:
     parser.add_argument("--run-config", action="append")
     parser.add_argument("--node-config", action="append")
     parser.add_argument("--import", dest="modules", action="append", default=[])
-    given = parser.parse_args()
-    for module in given.modules:
+    flags = vars(parser.parse_args())
+    scenario_file = flags.pop("scenario")
+    emulated = flags.pop("emulate")
+    for module in flags.pop("modules"):
         import_module(module, "--import")
     configure_logging()
     return_freed_memory()
-    settings = PeerSettings.gather(
-        config=None,
-        bootstrap=[given.bootstrap],
-        index=given.index,
-        state=given.state,
-        data=given.data,
-        dealt=given.dealt,
-        model=given.model,
-        task=given.task,
-        train=given.train,
-        flower=given.flower,
-        run_config=given.run_config,
-        node_config=given.node_config,
-        listen=given.listen,
-        advertise=given.advertise,
-        relay=given.relay,
-        insecure=True,
-    )
-    aspects = frozenset(Aspect(name) for name in given.emulate.split(",") if name)
-    end_on_signal(act(load(given.scenario), settings, aspects))
+    # The other flags are those of any peer, and have the names of its settings.
+    settings = PeerSettings.gather(config=None, insecure=True, **flags)
+    aspects = frozenset(Aspect(name) for name in emulated.split(",") if name)
+    end_on_signal(act(load(scenario_file), settings, aspects))
 
 
 if __name__ == "__main__":

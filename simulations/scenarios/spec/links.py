@@ -142,7 +142,7 @@ class Conditions:
         self._up, self._down = up, down
         self.seed = seed
         self._by_edge = {pair(*b.edge): b for b in links.between if b.edge is not None}
-        self._by_class = {pair_of(b.classes): b for b in links.between if b.classes is not None}
+        self._by_class = {frozenset(b.classes): b for b in links.between if b.classes is not None}
         self._drawn: dict[tuple[int, Distribution], npt.NDArray[np.float64]] = {}
         self._degraded: dict[int, tuple[float, float, float | None]] = {}
         self._known: dict[tuple[int, int], Link] = {}
@@ -222,7 +222,7 @@ class Conditions:
         """[choice] What is said of an edge goes before what is said of its class."""
         if not self._by_edge and not self._by_class:
             return None
-        classes = pair_of((self._people.classes[i], self._people.classes[j]))
+        classes = frozenset((self._people.classes[i], self._people.classes[j]))
         return self._by_edge.get(pair(i, j)) or self._by_class.get(classes)
 
     def _latency(self, spread: Distribution, i: int, j: int) -> float:
@@ -233,12 +233,6 @@ class Conditions:
             shares = rng.uniform(1e-12, 1.0, size=self._people.n + 1)
             self._drawn[low, spread] = spread.quantiles(shares)
         return float(self._drawn[low, spread][high])
-
-
-def pair_of(classes: tuple[str, str]) -> tuple[str, str]:
-    """Return two classes in their order."""
-    a, b = classes
-    return (a, b) if a <= b else (b, a)
 
 
 def stall(link: Link, rng: np.random.Generator) -> float:

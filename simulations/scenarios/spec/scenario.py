@@ -161,7 +161,8 @@ class Scenario(SpecTable):
 
     @cached_property
     def states(self) -> list[tuple[int, int, str | None]]:
-        """(peer, cluster, attack) of all that the script may make of a peer, beside what it is."""
+        """(peer, cluster, attack) of every peer, and then of all that the script may make of one."""
+        first = [(i, self.plan.cluster_of(i), own.attack) for i, own in enumerate(self.devices)]
         clusters = [{c} for c in self.people.clusters]
         attacks: list[set[str | None]] = [{own.attack} for own in self.devices]
         for event in self.script:
@@ -171,7 +172,7 @@ class Scenario(SpecTable):
                         clusters[i].add(event.cluster)
                     else:
                         attacks[i].add(event.attack)
-        return [
+        return first + [
             (i, c, attack)
             for i in range(self.plan.n)
             if len(clusters[i]) + len(attacks[i]) > 2

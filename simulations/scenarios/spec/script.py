@@ -8,7 +8,7 @@ an edge; one that is added or removed is so for each peer from that round on.
 
 from __future__ import annotations
 
-from typing import Annotated, ClassVar, Literal, Self
+from typing import Annotated, ClassVar, Literal, Self, get_args
 
 from pydantic import Field, model_validator
 
@@ -224,7 +224,4 @@ Event = Annotated[
     Field(discriminator="do"),
 ]
 
-EVENTS: tuple[type[Happening], ...] = (
-    Partition, Heal, Kill, Restart, Join, LeaveEvent, Slow, Degrade, Drift, BecomeMalicious,
-    AddEdge, RemoveEdge, ChangeEdge,
-)  # fmt: skip
+EVENTS: tuple[type[Happening], ...] = get_args(get_args(Event)[0])

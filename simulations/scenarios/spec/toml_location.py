@@ -59,9 +59,8 @@ def line_of(text: str, key: Key) -> int:
     """
     best, depth = 1, 0
     for line, found in _definitions(text):
-        common = _common(found, key)
-        if common == len(found) and common > depth:
-            best, depth = line, common
+        if key[: len(found)] == found and len(found) > depth:
+            best, depth = line, len(found)
     return best
 
 
@@ -96,13 +95,3 @@ def _enter(parts: Sequence[str], counts: dict[Key, int], *, array: bool) -> Key:
 
 def _parts(dotted: str) -> list[str]:
     return [part.strip().strip("\"'") for part in dotted.split(".")]
-
-
-def _common(found: Key, key: Key) -> int:
-    """Return how many parts two paths share at their beginning."""
-    count = 0
-    for a, b in zip(found, key, strict=False):
-        if a != b:
-            break
-        count += 1
-    return count

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Literal, get_args
 
 import networkx as nx
 from pydantic import Field
@@ -228,7 +228,10 @@ class Edges(Shape):
         for edge in self.edges or ():
             values = edge[2].model_dump(exclude_none=True) if len(edge) == 3 else {}
             graph.add_edge(edge[0], edge[1], **values)
-        _check_vertices(graph, n, "edges")
+        for vertex in graph:
+            if not 0 <= vertex < n:
+                problem = f"there is no peer {vertex}: the last is {n - 1}"
+                raise MistakeError(("topology", "edges"), problem)
         graph = numbered(graph, {i: i for i in range(n)}, "topology", strict=False)
         graph.graph.pop(MAY_BE_LENGTHS, None)  # here, `weight` has never meant anything else
         return graph
@@ -293,10 +296,7 @@ class GraphSequence(Shape):
 
 Topology = Annotated[Fixed | GraphSequence, Field(discriminator="kind")]
 
-KINDS: tuple[type[Shape], ...] = (
-    Complete, Ring, Star, KRegular, ErdosRenyi, WattsStrogatz, BarabasiAlbert, Geometric, Clustered,
-    Hierarchical, Edges, GraphML, GraphSequence,
-)  # fmt: skip
+KINDS: tuple[type[Shape], ...] = (*get_args(Fixed), GraphSequence)
 
 
 def build_graphs(topology: Shape, n: int, seed: int) -> list[nx.Graph[int]]:
@@ -414,9 +414,3 @@ def _check_degree(degree: int, n: int) -> None:
         raise MistakeError(
             ("topology", "degree"), f"{degree} is too many: {n} peers have {n - 1} others"
         )
-
-
-def _check_vertices(graph: nx.Graph[int], n: int, key: str) -> None:
-    for vertex in graph:
-        if not 0 <= vertex < n:
-            raise MistakeError(("topology", key), f"there is no peer {vertex}: the last is {n - 1}")

@@ -23,8 +23,7 @@ read them, so each model costs a call at each of them, and only a peer's last mo
 def check_app_scenario(scenario: Scenario) -> None:
     """Raise UserError if a scenario changes the peers' data, which only their app can."""
     plan = scenario.plan
-    states = [(i, plan.cluster_of(i), own.attack) for i, own in enumerate(scenario.devices)]
-    states += scenario.states
+    states = scenario.states
     changes = {
         "gives peers only a part of their data": any(own.data != 1 for own in scenario.devices),
         "moves peers to other clusters": any(c != plan.cluster_of(i) for i, c, _ in states),

@@ -109,8 +109,7 @@ class EngineLearning:
 
         plan = scenario.plan
         devices = scenario.devices
-        states = [(i, plan.cluster_of(i), own.attack) for i, own in enumerate(devices)]
-        states += scenario.states
+        states = scenario.states
         self._places = {state: place for place, state in enumerate(states)}
         holdings = [
             Holding(i, c, devices[i].data, poison_of(attack, plan, i)) for i, c, attack in states

@@ -21,24 +21,22 @@ from simulations.scenarios.spec.links import Conditions, Link, stall
 class Lane:
     """One direction of a peer's connection: one payload at a time, first come first served.
 
-    `free`: when it has carried all that came so far; `busy`: for how long it has carried; seconds.
+    `free`: when it has carried all that came so far, in seconds.
     """
 
     def __init__(self) -> None:
-        self.free = self.busy = 0.0
+        self.free = 0.0
 
     def upload(self, now: float, seconds: float) -> float:
         """Carry a payload that is ready now for `seconds`; return when its first byte leaves."""
         start = max(now, self.free)
         self.free = start + seconds
-        self.busy += seconds
         return start
 
     def download(self, now: float, seconds: float, last: float) -> float:
         """Carry for `seconds` a payload whose first byte is here now, and its last byte not before
         `last`; return when all of it has been carried."""
         self.free = max(max(now, self.free) + seconds, last)
-        self.busy += seconds
         return self.free
 
 

@@ -70,8 +70,8 @@ class NetworkView:
         self._whole = not absent
         self._views: dict[int, tuple[list[int], list[int]]] = {}
         """Of each node, the last neighbours asked for, and those that it takes to be there."""
-        self.on_believed: Callable[[], None] = _nothing
-        self.on_reachable: Callable[[], None] = _nothing
+        self.on_believed: Callable[[], None] = lambda: None
+        self.on_reachable: Callable[[], None] = lambda: None
 
     def reaches(self, i: int, j: int) -> bool:
         """Tell whether a message from i would arrive at j now."""
@@ -164,7 +164,3 @@ class NetworkView:
         self._views.clear()
         self._whole = all(self._present) and len(set(self._believed_side)) == 1
         self.on_believed()
-
-
-def _nothing() -> None:
-    pass

@@ -15,7 +15,7 @@ from peer.errors import UserError
 from peer.network.reach.board import Routes
 from peer.storage.admission import Admission
 from peer.storage.runs.rows import read_metrics, read_topology
-from simulations.scenarios.real.namespaces import Namespaces
+from simulations.scenarios.real.namespaces import NETWORK, Namespaces
 from simulations.scenarios.run_scenario import Isolation, run_real, run_scenario
 from simulations.scenarios.spec.scenario import Scenario
 from tests.simulations.scenarios.real.test_namespaces import needs_root
@@ -153,6 +153,14 @@ def test_a_dead_relay_is_no_dead_peer(tmp_path, fault):
                 assert not any(row.missing for row in read_metrics(tmp_path / name))
 
 
+def move(made, i, address):
+    """Give peer i, or its router, another address of the `NETWORK`; its connections die."""
+    name, former = made._outside(i), f"{made.addresses[i]}/{NETWORK.prefixlen}"
+    subprocess.run(["ip", "-n", name, "address", "del", former, "dev", "eth0"], check=True)
+    made._bring_up(name, "eth0", address)
+    made.addresses[i] = address
+
+
 @needs_root
 @pytest.mark.system
 def test_a_changed_address_is_known_within_15_seconds(tmp_path):
@@ -164,7 +172,7 @@ def test_a_changed_address_is_known_within_15_seconds(tmp_path):
         start(terminal, made, f"{made.host}:7700", dict.fromkeys(names, ()))
         for i, name in ((2, "phone"), (0, "open")):  # the router's address, and a device's own
             address = f"10.203.0.{100 + i}"
-            made.move(i, address)
+            move(made, i, address)
             told = f"{name} has moved to {address}"
             others = [other for other in names if other != name]
             seconds = terminal.wait(lambda: all(told in terminal.log(n) for n in others), 15)  # noqa: B023

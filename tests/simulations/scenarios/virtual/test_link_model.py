@@ -47,7 +47,7 @@ def test_events_come_by_time_and_then_as_they_were_planned() -> None:
     for name, time in (("c", 2.0), ("a", 1.0), ("d", 2.0), ("b", 1.0)):
         clock.at(time, told.append, name)
     run(clock)
-    assert (told, clock.now, clock.events) == (["a", "b", "c", "d"], 2.0, 4)
+    assert (told, clock.now) == (["a", "b", "c", "d"], 2.0)
     for past in (1.9, math.nan):
         with pytest.raises(ValueError, match="is before"):
             clock.at(past, told.append, "e")
@@ -80,7 +80,7 @@ def test_a_sender_carries_one_message_at_a_time() -> None:
         wire.carry(0, j, 1_000_000, note, f"to {j}")
     run(clock)
     assert seen == pytest.approx({"to 1": 1.1, "to 2": 2.1, "to 3": 3.1})
-    assert wire.up[0].busy == pytest.approx(3.0)
+    assert wire.up[0].free == pytest.approx(3.0)
 
 
 def test_a_receiver_takes_one_message_at_a_time_by_their_coming() -> None:
