@@ -441,8 +441,7 @@ class FederationProcesses:
             if worker.process is not None:
                 with suppress(subprocess.TimeoutExpired):
                     worker.process.wait(max(0.0, deadline - time.monotonic()))
-        self.kill_processes()
-        self.forks.close()
+        self._kill_all()
 
     def kill_processes(self) -> None:
         """End the node and every peer at once, and wait until they are gone."""

@@ -270,7 +270,7 @@ def study_lines(study: Study, out: Path, compute: ComputeOptions) -> list[Line]:
             cell for cell in study.cells if cell.setting is setting and cell.variant is variant
         ]
         runs = [cell_folder(out, cell.plan, compute) for cell in cells]
-        baselines = map(_baseline, cells) if study.baseline else ()
+        baselines = [*map(_baseline, cells)] if study.baseline else []
         alone = [cell_folder(out, plan, compute) for plan in baselines]
         lines.append(line_of(setting.labels, variant.name, runs, alone))
     return lines

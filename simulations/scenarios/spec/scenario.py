@@ -161,7 +161,7 @@ class Scenario(SpecTable):
 
     @cached_property
     def states(self) -> list[tuple[int, int, str | None]]:
-        """(peer, cluster, attack) of every peer, and then of all that the script may make of one."""
+        """(peer, cluster, attack) of every peer, and then all that the script may make of one."""
         first = [(i, self.plan.cluster_of(i), own.attack) for i, own in enumerate(self.devices)]
         clusters = [{c} for c in self.people.clusters]
         attacks: list[set[str | None]] = [{own.attack} for own in self.devices]

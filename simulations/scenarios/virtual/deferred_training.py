@@ -96,7 +96,7 @@ class DeferredTraining(Protocol):
 
 
 class EngineLearning:
-    """The engine: all that is to be trained at once, on every core. Close it, or use a `with`."""
+    """The engine: all that is to be trained at once, on every core. Use it in a `with`."""
 
     def __init__(
         self, scenario: Scenario, compute: ComputeOptions, *, workers: int | None = None
@@ -169,15 +169,11 @@ class EngineLearning:
         self._clusters[i] = cluster
         self._engine.hold(i, self._places[i, cluster, attack])
 
-    def close(self) -> None:
-        """End the engine."""
-        self._engine.close()
-
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.close()
+        self._engine.close()
 
 
 @dataclass

@@ -15,7 +15,8 @@ from peer.errors import UserError
 from peer.network.reach.board import Routes
 from peer.storage.admission import Admission
 from peer.storage.runs.rows import read_metrics, read_topology
-from simulations.scenarios.real.namespaces import NETWORK, Namespaces
+from simulations.scenarios.real import namespaces
+from simulations.scenarios.real.namespaces import Namespaces
 from simulations.scenarios.run_scenario import Isolation, run_real, run_scenario
 from simulations.scenarios.spec.scenario import Scenario
 from tests.simulations.scenarios.real.test_namespaces import needs_root
@@ -154,8 +155,8 @@ def test_a_dead_relay_is_no_dead_peer(tmp_path, fault):
 
 
 def move(made, i, address):
-    """Give peer i, or its router, another address of the `NETWORK`; its connections die."""
-    name, former = made._outside(i), f"{made.addresses[i]}/{NETWORK.prefixlen}"
+    """Give peer i, or its router, another address on the bridge; its connections die."""
+    name, former = made._outside(i), f"{made.addresses[i]}/{namespaces.NETWORK.prefixlen}"
     subprocess.run(["ip", "-n", name, "address", "del", former, "dev", "eth0"], check=True)
     made._bring_up(name, "eth0", address)
     made.addresses[i] = address
