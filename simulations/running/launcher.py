@@ -242,7 +242,6 @@ class FederationProcesses:
         plan: what to run.
         directory: where logs and state go: `bootstrap/`, `peer-0/`, ... and a .log beside each.
         peers: number of peer processes, the plan's n if not given.
-        data: each peer's `--data`; the plan's data set if not given.
         peer_flags: more flags of every peer.
         one_peer_flags: more flags of single peers, by process number.
         bootstrap_flags: more flags of the bootstrap node.
@@ -261,7 +260,6 @@ class FederationProcesses:
         directory: Path,
         *,
         peers: int | None = None,
-        data: str | None = None,
         peer_flags: Sequence[str] = (),
         one_peer_flags: Mapping[int, Sequence[str]] | None = None,
         bootstrap_flags: Sequence[str] = (),
@@ -279,12 +277,12 @@ class FederationProcesses:
         plan_file = directory / PLAN
         plan_file.write_text(plan.to_toml(), encoding="utf-8")
         # Other modules measure or emulate a device, and start as on one.
-        self.forks = forks or ForkServer("peer", preloaded(plan, data), directory)
+        self.forks = forks or ForkServer("peer", preloaded(plan), directory)
         self.bootstrap = self._worker(
             "bootstrap",
             ["bootstrap", "--plan", str(plan_file), "--listen", self.address, *bootstrap_flags],
         )
-        common = [module, "--bootstrap", self.address, *(["--data", data] if data else [])]
+        common = [module, "--bootstrap", self.address]
         if plan.permutes:
             secret = directory / "secret.txt"
             write_atomically(secret, secrets.token_hex(32), mode=0o600)

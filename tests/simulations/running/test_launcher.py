@@ -102,7 +102,7 @@ def test_a_peer_that_does_not_end_is_named_and_killed(tmp_path: Path) -> None:
 def test_killed_processes_are_no_failure_and_start_again(tmp_path: Path) -> None:
     rows: list[MetricRow] = []
     run = tmp_path / "run"
-    with FederationProcesses(PLAN, run, data="slow") as federation:
+    with FederationProcesses(PLAN, run, peer_flags=["--data", "slow"]) as federation:
         federation.wait_for(lambda: len(rows) == 3, 30, lambda _, row: rows.append(row))
         federation.peers[1].kill()
         federation.bootstrap.kill()
@@ -119,7 +119,7 @@ def test_killed_processes_are_no_failure_and_start_again(tmp_path: Path) -> None
 
 
 def test_ctrl_c_leaves_nothing_behind(tmp_path: Path) -> None:
-    federation = FederationProcesses(PLAN, tmp_path / "run", data="slow")
+    federation = FederationProcesses(PLAN, tmp_path / "run", peer_flags=["--data", "slow"])
     with pytest.raises(KeyboardInterrupt), federation:
         os.kill(os.getpid(), signal.SIGINT)
         time.sleep(10)
