@@ -13,12 +13,12 @@ from pathlib import Path
 
 import pytest
 
-from peer.network.swarm.duplicates import Duplicates
+from peer.network.swarm.reputation import Reputation
 from tests.support.clocks import real
 
 
 def test_the_product_has_the_clock_of_the_tests() -> None:
-    assert inspect.signature(Duplicates).parameters["clock"].default is time.monotonic is not real
+    assert inspect.signature(Reputation).parameters["clock"].default is time.monotonic is not real
 
 
 async def test_a_loop_that_is_blocked_takes_time() -> None:

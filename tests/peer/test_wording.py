@@ -96,6 +96,7 @@ PLAIN = {
     "consent.command",
     "contacts._take",
     "coordinated._refused",
+    "disclosure.readable_names",
     "duplicates._meet",
     "enrolment._SILENCES",
     "enrolment.why_silent",

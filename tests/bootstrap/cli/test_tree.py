@@ -15,6 +15,7 @@ from bootstrap.methods.cfl.tree_picture import tree_figure
 from bootstrap.methods.cfl.tree_store import INDEX, TREE, TreeStore, read_index
 from peer.errors import StateError, UserError
 from peer.plan import Plan
+from tests.support.parameter_trees import members_at
 
 PLAN = Plan.model_validate(
     {"n": 12, "method": "fedavg", "partition": {"kind": "rotation", "clusters": 4}}
@@ -38,7 +39,7 @@ def write_run(run: Path, big: bool = False) -> None:
         ]
 
     for v, t, k in ((0, 6, 0), (1, 9, 1), (2, 14, 1)):
-        planted.split(v, t, halves(present if v == 0 else planted.members(v), k))
+        planted.split(v, t, halves(present if v == 0 else members_at(planted, v), k))
     TreeStore(run / TREE, PLAN.digest).save(planted, 20)
 
 
