@@ -1,1 +1,1 @@
-"""The meeting point of a federation: it hands out the plan and indices, and lists present peers."""
+"""The meeting point of a federation, which can also coordinate it: CFL is in `methods.cfl`."""
