@@ -14,10 +14,11 @@ from peer.learning.blend.blend import shares_of, within
 from peer.learning.build import rebuild
 from peer.learning.learner import MAKING, LocalState, frozen_tensors, local_state
 from peer.plan import Plan
+from peer.storage.checkpoint import stored_tensors
 from peer.storage.generations import directory_in_use, earlier_models, stored_plan
 from peer.storage.run_directory import PLAN
 from peer.storage.runs.rows import read_metrics
-from peer.storage.sums import HELD, stored_sums
+from peer.storage.sums import HELD
 
 _COMMON = "peer export --common writes the federation's common model alone"
 
@@ -74,7 +75,7 @@ def stored_fit(learned: LearnedModel, state: Path) -> LocalState:
     if learned.is_made_alone:
         return {}
     state = _directory_of(learned, state)
-    newest = within("common/", stored_sums(state / HELD, Plan.load(state / PLAN).digest))
+    newest = within("common/", stored_tensors(state / HELD, Plan.load(state / PLAN).digest))
     return newest or within(f"{MAKING}common/", learned.checkpoint.local)
 
 

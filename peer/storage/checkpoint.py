@@ -12,6 +12,7 @@ import hashlib
 import json
 import logging
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass, field, replace
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol, runtime_checkable
@@ -21,7 +22,7 @@ from pydantic import BaseModel, ConfigDict
 from safetensors import SafetensorError, safe_open
 
 from peer.base.code_probe import Probes
-from peer.base.files.atomic import Part
+from peer.base.files.atomic import Part, write_atomically
 from peer.base.files.formats import STATE
 from peer.base.files.tensor_file import raw, tensor_file
 from peer.data.dataset.schema import Schema
@@ -242,6 +243,34 @@ def checksum(meta: str, tensors: LocalState) -> str:
         sha.update(json.dumps([name, value.dtype.str, value.shape]).encode())
         sha.update(raw(value))
     return sha.hexdigest()
+
+
+def keep_tensors(file: Path, tensors: LocalState, plan: str = "") -> None:
+    """Write tensors beside the checkpoints. Their checksum ties them to the digest of a `plan`, if
+    one is given. Raises StateError."""
+    metadata = STATE.metadata | {"sha256": checksum(plan, tensors)}
+    try:
+        write_atomically(file, tensor_file(tensors, metadata))
+    except OSError as error:
+        raise StateError(f"cannot write {file}: {error.strerror}") from None
+
+
+def stored_tensors(file: Path, plan: str = "") -> LocalState:
+    """Return the last of `keep_tensors`; nothing if it is absent, damaged or of another plan."""
+    if not file.exists():
+        return {}
+    with (
+        suppress(OSError, SafetensorError, TypeError, ValueError),
+        safe_open(file, framework="numpy") as opened,
+    ):
+        metadata = opened.metadata() or {}
+        STATE.check(metadata, file)
+        tensors = {name: opened.get_tensor(name) for name in opened.keys()}  # noqa: SIM118
+        if metadata.get("sha256") == checksum(plan, tensors):
+            return tensors
+    fault = "damaged or of another plan, and is not used" if plan else "damaged, and is ignored"
+    log.warning("%s is %s", file, fault)
+    return {}
 
 
 def read_checkpoint(path: Path) -> Checkpoint | None:

@@ -3,23 +3,14 @@ files, so a damaged one counts as none."""
 
 from __future__ import annotations
 
-import logging
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from safetensors import SafetensorError, safe_open
-
 from peer.base.code_probe import CodeProbe
-from peer.base.files.atomic import write_atomically
 from peer.base.files.checksummed import Checksummed
-from peer.base.files.formats import STATE
-from peer.base.files.tensor_file import tensor_file
 from peer.errors import StateError
-from peer.learning.learner import LocalState, Manifest
-from peer.storage.checkpoint import checksum
-
-log = logging.getLogger(__name__)
+from peer.learning.learner import Manifest
 
 INITIAL: Final = "initial.safetensors"
 """The last digits of the federation's w_0, if this machine computes others."""
@@ -76,29 +67,3 @@ class CodeAtUpgrade(Checksummed):
                 self.write(state / CODE_AT_UPGRADE)
         except OSError as error:
             raise StateError(f"cannot write {state / CODE_AT_UPGRADE}: {error.strerror}") from None
-
-
-def keep_tensors(file: Path, tensors: LocalState) -> None:
-    """Write tensors with their checksum. Raises StateError."""
-    metadata = STATE.metadata | {"sha256": checksum("", tensors)}
-    try:
-        write_atomically(file, tensor_file(tensors, metadata))
-    except OSError as error:
-        raise StateError(f"cannot write {file}: {error.strerror}") from None
-
-
-def stored_tensors(file: Path) -> LocalState:
-    """Return what `keep_tensors` has written, by name; nothing unless the file is whole."""
-    if not file.exists():
-        return {}
-    with (
-        suppress(OSError, SafetensorError, TypeError, ValueError),
-        safe_open(file, framework="numpy") as opened,
-    ):
-        metadata = opened.metadata() or {}
-        STATE.check(metadata, file)
-        tensors = {name: opened.get_tensor(name) for name in opened.keys()}  # noqa: SIM118
-        if metadata.get("sha256") == checksum("", tensors):
-            return tensors
-    log.warning("%s is damaged, and is ignored", file)
-    return {}

@@ -8,7 +8,8 @@ from peer.errors import UserError
 from peer.learning.training.torch_learner import TorchLearner
 from peer.runtime.module.new_code import last_network
 from peer.runtime.start.preparation import Preparation
-from peer.storage.module_files import CARRIED, stored_tensors
+from peer.storage.checkpoint import stored_tensors
+from peer.storage.module_files import CARRIED
 from peer.storage.state import stored_sides
 from tests.support.simulator.own_code import Net
 from tests.support.simulator.seams import simulated

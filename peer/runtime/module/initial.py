@@ -22,7 +22,8 @@ from peer.network.wire.coding import shared
 from peer.network.wire.fields import MAX_SHARED, PeerRecord, Reason, State
 from peer.network.wire.messages import FetchStart, Members, Response
 from peer.plan import Plan
-from peer.storage.module_files import INITIAL, keep_tensors, stored_tensors
+from peer.storage.checkpoint import keep_tensors, stored_tensors
+from peer.storage.module_files import INITIAL
 
 log = logging.getLogger(__name__)
 

@@ -19,10 +19,10 @@ from peer.runtime.module import new_code
 from peer.runtime.module.new_code import Fit
 from peer.runtime.module.probes import ProbeMaker
 from peer.settings import PeerSettings
-from peer.storage.checkpoint import CHECKPOINTS, Checkpoint
+from peer.storage.checkpoint import CHECKPOINTS, Checkpoint, stored_tensors
 from peer.storage.generations import earlier_models, model_directory, stand_in, stored_plan
 from peer.storage.made_alone import STAND_IN, drop_models_alone, end_stand_in_at, models_alone
-from peer.storage.module_files import CARRIED, Layout, stored_tensors
+from peer.storage.module_files import CARRIED, Layout
 from peer.storage.state import StateDirectory, stored_card
 
 log = logging.getLogger(__name__)

@@ -20,9 +20,9 @@ from peer.learning.learner import Learner, LocalState, Vector, local_state, rest
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM
 from peer.plan.digests import digest_of
-from peer.storage.checkpoint import newest_checkpoint
+from peer.storage.checkpoint import keep_tensors, newest_checkpoint, stored_tensors
 from peer.storage.generations import earlier_models
-from peer.storage.module_files import CARRIED, Layout, keep_tensors, stored_tensors
+from peer.storage.module_files import CARRIED, Layout
 from peer.storage.state import stored_sides
 from peer.wording import flag
 

@@ -20,7 +20,8 @@ from peer.metrics import group_text
 from peer.metrics.found_groups import FoundGroups
 from peer.network.security.member_list import ListedCredentials
 from peer.rounds.live.context import PeerContext
-from peer.storage.sums import HELD, PAID, keep_sums, stored_sums
+from peer.storage.checkpoint import keep_tensors, stored_tensors
+from peer.storage.sums import HELD, PAID
 from peer.tables.common.common import Common
 from peer.tables.common.editions import Edition, Succession
 from peer.tables.common.paid import Paid
@@ -99,7 +100,7 @@ class Holding:
         """Take up what the state has, also the sums of a private fit that a crash broke off."""
         self.given = Given.of(site)
         since = None
-        stored = await asyncio.to_thread(stored_sums, self._folder / HELD, self._plan.digest)
+        stored = await asyncio.to_thread(stored_tensors, self._folder / HELD, self._plan.digest)
         with suppress(ValueError, KeyError):
             self.models = Models.of(stored, site)
             self.given = Given(*stored["given"].tolist())
@@ -111,7 +112,7 @@ class Holding:
             self.given = self.given._replace(checksum=candidates.progress.checksum)
         self._show(since)
         await self.hand_to_learner()
-        stored = await asyncio.to_thread(stored_sums, self._folder / PAID, self._plan.digest)
+        stored = await asyncio.to_thread(stored_tensors, self._folder / PAID, self._plan.digest)
         await self.salvage(site, Paid.of(stored))
 
     def described(self, common: Common, asked: Collection[int] = (), **history: object) -> Models:
@@ -134,7 +135,7 @@ class Holding:
         """Return the sums that a private fit goes on from, which stores each further one."""
 
         def keep(paid: Paid) -> None:
-            keep_sums(self._folder / PAID, self._plan.digest, paid.tensors())
+            keep_tensors(self._folder / PAID, paid.tensors(), self._plan.digest)
 
         return Paid([] if self.models is None else list(self.models.paid.sums), keep)
 
@@ -182,7 +183,7 @@ class Holding:
         since = time.time()
         self._show(since)
         tensors = models.tensors() | {"given": np.array(self.given), "since": np.array([since])}
-        await asyncio.to_thread(keep_sums, self._folder / HELD, self._plan.digest, tensors)
+        await asyncio.to_thread(keep_tensors, self._folder / HELD, tensors, self._plan.digest)
         (self._folder / PAID).unlink(missing_ok=True)
         try:
             async with asyncio.timeout(self._plan.network.request_timeout):
