@@ -21,7 +21,7 @@ from typing import Annotated, Final
 from pydantic import BaseModel, ConfigDict, Field
 
 from bootstrap.registry.device_log import DeviceLog
-from peer.base.files.atomic import open_lock
+from peer.base.files.atomic import open_lock, storing
 from peer.base.files.checksummed import Checksummed
 from peer.base.names import shown
 from peer.errors import DeniedError, StateError, UserError
@@ -306,12 +306,9 @@ class Invitations:
 
     @contextmanager
     def _locked(self) -> Iterator[Saved]:
-        try:
-            with open_lock(self.path.with_suffix(".lock")) as lock:
-                fcntl.flock(lock, fcntl.LOCK_EX)
-                yield self.read()
-        except OSError as error:
-            raise StateError(f"cannot write {self.path}: {error.strerror}") from None
+        with storing(self.path), open_lock(self.path.with_suffix(".lock")) as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            yield self.read()
 
     def _put(self, saved: Saved, invitation: Invitation) -> None:
         self._write(saved.with_invitation(invitation))

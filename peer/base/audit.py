@@ -22,7 +22,7 @@ from typing import Literal, NamedTuple
 
 from pydantic import TypeAdapter, ValidationError
 
-from peer.base.files.atomic import OWNER_ONLY, write_atomically
+from peer.base.files.atomic import OWNER_ONLY, storing, write_atomically
 from peer.base.files.formats import AUDIT
 from peer.base.files.full_disk import is_disk_full, note_failed_write, watching_disk
 from peer.errors import StateError
@@ -174,12 +174,10 @@ class Audit:
             )
         entries = folded(entries) if self._room < 0 or len(entries) > KEPT else entries
         text = f"{json.dumps(AUDIT.fields)}\n{''.join(map(_line, entries))}"
-        try:
+        with storing(self._path):
             write_atomically(self._path, text, mode=OWNER_ONLY)
             self._close()
             self._file, self._room = os.open(self._path, os.O_WRONLY | os.O_APPEND), GROWTH
-        except OSError as error:
-            raise StateError(f"cannot write {self._path}: {error.strerror}") from None
 
 
 def record(to: str, kind: str, size: int) -> Callable[[], None]:

@@ -14,9 +14,9 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final, NoReturn
 
-from peer.base.files.atomic import write_atomically
+from peer.base.files.atomic import storing, write_atomically
 from peer.base.files.looking import pause_since
-from peer.errors import DeniedError, StateError, UserError
+from peer.errors import DeniedError, UserError
 from peer.network.reach import calls
 from peer.network.reach.calls import Verb
 from peer.network.reach.reminder import remind
@@ -36,12 +36,10 @@ LOOK: Final = 1.0
 
 def mark_left(state: Path) -> None:
     """Mark a state as that of a device that has left. Raises StateError."""
-    try:
+    with storing(state / LEFT):
         if not (state / LEFT).exists():
             text = f"This device left its federation on {datetime.now(UTC):%Y-%m-%d}.\n"
             write_atomically(state / LEFT, text)
-    except OSError as error:
-        raise StateError(f"cannot write {state / LEFT}: {error.strerror}") from None
 
 
 async def tell_node(state: Path, admission: Admission) -> None:

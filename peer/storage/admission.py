@@ -7,6 +7,7 @@ from typing import Annotated, Self
 
 from pydantic import Field
 
+from peer.base.files.atomic import storing
 from peer.base.files.checksummed import Checksummed
 from peer.errors import ProtocolError, StateError
 from peer.network.reach.board import News, Places
@@ -42,10 +43,8 @@ class Admission(Checksummed):
 
     def keep(self, state: Path) -> None:
         """Write it to a state directory. Raises StateError."""
-        try:
+        with storing(state / ADMISSION):
             self.write(state / ADMISSION)
-        except OSError as error:
-            raise StateError(f"cannot write {state / ADMISSION}: {error.strerror}") from None
 
     def overlay(
         self,

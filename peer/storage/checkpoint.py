@@ -22,7 +22,7 @@ from pydantic import BaseModel, ConfigDict
 from safetensors import SafetensorError, safe_open
 
 from peer.base.code_probe import Probes
-from peer.base.files.atomic import Part, write_atomically
+from peer.base.files.atomic import Part, storing, write_atomically
 from peer.base.files.formats import STATE
 from peer.base.files.tensor_file import raw, tensor_file
 from peer.data.dataset.schema import Schema
@@ -249,10 +249,8 @@ def keep_tensors(file: Path, tensors: LocalState, plan: str = "") -> None:
     """Write tensors beside the checkpoints. Their checksum ties them to the digest of a `plan`, if
     one is given. Raises StateError."""
     metadata = STATE.metadata | {"sha256": checksum(plan, tensors)}
-    try:
+    with storing(file):
         write_atomically(file, tensor_file(tensors, metadata))
-    except OSError as error:
-        raise StateError(f"cannot write {file}: {error.strerror}") from None
 
 
 def stored_tensors(file: Path, plan: str = "") -> LocalState:

@@ -8,6 +8,7 @@ from enum import Enum, auto
 from pathlib import Path
 from typing import Any, Final, Self
 
+from peer.base.files.atomic import storing
 from peer.base.files.checksummed import Checksummed
 from peer.errors import StateError
 from peer.wording import flag
@@ -69,10 +70,8 @@ class Limits(Checksummed):
         before = self.stored(state)
         if self == before:
             return
-        try:
+        with storing(state / LIMITS):
             self.write(state / LIMITS)
-        except OSError as error:
-            raise StateError(f"cannot write {state / LIMITS}: {error.strerror}") from None
         for name, value in before:
             if value is not None and getattr(self, name) is None:
                 log.warning("%s is lifted", flag(name, value))

@@ -6,7 +6,7 @@ import shutil
 from pathlib import Path
 from typing import Final
 
-from peer.base.files.atomic import sync_directory
+from peer.base.files.atomic import storing, sync_directory
 from peer.base.files.checksummed import Checksummed
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.splits import Sides
@@ -77,14 +77,12 @@ def end_stand_in_at(state: Path, t: int | None) -> None:
     """Let a stand-in give way to the federation's model of round t, or with None to that of the
     next generation. Raises StateError."""
     file = state / STAND_IN / _END
-    try:
+    with storing(file):
         if t is None:
             file.unlink(missing_ok=True)
         else:
             file.parent.mkdir(0o700, exist_ok=True)
             _StandInEnd(round=t).write(file)
-    except OSError as error:
-        raise StateError(f"cannot write {file}: {error.strerror}") from None
 
 
 def end_of_stand_in(state: Path) -> int | None:

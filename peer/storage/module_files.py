@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from peer.base.code_probe import CodeProbe
+from peer.base.files.atomic import storing
 from peer.base.files.checksummed import Checksummed
 from peer.errors import StateError
 from peer.learning.learner import Manifest
@@ -39,11 +40,9 @@ class Layout(Checksummed):
 
     def keep(self, state: Path) -> None:
         """Store it, if it is new. Raises StateError."""
-        try:
+        with storing(state / LAYOUT):
             if self.stored(state) != self:
                 self.write(state / LAYOUT)
-        except OSError as error:
-            raise StateError(f"cannot write {state / LAYOUT}: {error.strerror}") from None
 
 
 class CodeAtUpgrade(Checksummed):
@@ -62,8 +61,6 @@ class CodeAtUpgrade(Checksummed):
 
     def keep_first(self, state: Path) -> None:
         """Store it, unless the state has one. Raises StateError."""
-        try:
+        with storing(state / CODE_AT_UPGRADE):
             if not (state / CODE_AT_UPGRADE).exists():
                 self.write(state / CODE_AT_UPGRADE)
-        except OSError as error:
-            raise StateError(f"cannot write {state / CODE_AT_UPGRADE}: {error.strerror}") from None

@@ -8,6 +8,7 @@ from typing import Annotated, Self
 
 from pydantic import Field
 
+from peer.base.files.atomic import storing
 from peer.base.files.checksummed import Checksummed
 from peer.base.flower_app import FlowerApp
 from peer.errors import StateError
@@ -44,10 +45,8 @@ class Remembered(Checksummed):
 
     def keep(self, state: Path) -> None:
         """Store it; without data or code, remove the file. Raises StateError."""
-        try:
+        with storing(state / REMEMBERED):
             if not (self.data or self.model or self.task or self.train or self.flower):
                 (state / REMEMBERED).unlink(missing_ok=True)
             else:
                 self.write(state / REMEMBERED)
-        except OSError as error:
-            raise StateError(f"cannot write {state / REMEMBERED}: {error.strerror}") from None

@@ -31,6 +31,7 @@ from peer.base.files.atomic import (
     hold_directory,
     link_atomically,
     remove_unfinished,
+    storing,
     write_atomically,
 )
 from peer.base.files.checksummed import Checksummed
@@ -135,10 +136,8 @@ class StateDirectory:
         self._lock.close()
 
     def _write(self, name: str, content: bytes | Iterable[Part]) -> None:
-        try:
+        with storing(self.path / name):
             write_atomically(self.path / name, content)
-        except OSError as error:
-            raise StateError(f"cannot write {self.path / name}: {error.strerror}") from None
 
     def key(self) -> IdentityKey:
         """Return this peer's secret key, made on the first call of its life. Raises UserError when
@@ -186,20 +185,16 @@ class StateDirectory:
         # The mark comes first, since the version of the old identity is the only other evidence.
         if not (self.path / ORIGIN).exists() and predates_0_5(self.path):
             self.write_json(ORIGIN, STATE.fields | {"upgraded_from": "0.4.0 or earlier"})
-        try:
+        with storing(self.path / IDENTITY):
             identity.write(self.path / IDENTITY, mode=0o600)
-        except OSError as error:
-            raise StateError(f"cannot write {self.path / IDENTITY}: {error.strerror}") from None
         self._identity = identity
 
     def save(self, checkpoint: Checkpoint) -> None:
         """Write a checkpoint beside the one before it. That of `keep_usable` is only linked."""
         if self._usable is not None and self._usable() is checkpoint:
             file = self.path / checkpoint.file_name
-            try:
+            with storing(file):
                 link_atomically(self.path / USABLE, file)
-            except OSError as error:
-                raise StateError(f"cannot write {file}: {error.strerror}") from None
         else:
             self._write(checkpoint.file_name, checkpoint.encoded())
         if self._identity is not None and not self._identity.learned:
@@ -265,13 +260,11 @@ class StateDirectory:
     def keep_card(self, card: ModelCard) -> None:
         """Write the model's card, and a copy of one that says more than the data do."""
         path = self.path / CARD_COPY
-        try:
+        with storing(path):
             if card.encoding is None and card.statistics is None and card.data_version is None:
                 path.unlink(missing_ok=True)
             else:
                 _CardCopy(card=card).write(path)
-        except OSError as error:
-            raise StateError(f"cannot write {path}: {error.strerror}") from None
         self.write_json(MODEL_CARD, card_fields(card))
 
     def card(self) -> ModelCard | None:

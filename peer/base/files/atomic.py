@@ -103,6 +103,15 @@ def hold_directory(path: Path) -> IO[str]:
     return lock
 
 
+@contextmanager
+def storing(path: Path) -> Iterator[None]:
+    """Turn an OSError of the block into a StateError, which says that `path` cannot be written."""
+    try:
+        yield
+    except OSError as error:
+        raise StateError(f"cannot write {path}: {error.strerror}") from None
+
+
 def write_atomically(
     path: Path, content: bytes | str | Iterable[Part], *, mode: int | None = None
 ) -> None:

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any, Final, NoReturn, TypeVar
 
 from peer.base.condition import Cause, Ending
+from peer.base.files.atomic import storing
 from peer.base.files.checksummed import Checksummed
 from peer.base.tasks import background, in_own_task, wait_and_clear
 from peer.base.traffic import Meter
@@ -99,10 +100,8 @@ class Day:
         self._saved = _SavedDay(
             used=self.meter.used + advance, age=self.age, began=self._began, behind=self._behind
         )
-        try:
+        with storing(self._path):
             self._saved.write(self._path)
-        except OSError as error:
-            raise StateError(f"cannot write {self._path}: {error.strerror}") from None
 
     def _follow_clocks(self) -> None:
         looked_before = self._looked

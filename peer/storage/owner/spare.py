@@ -13,9 +13,9 @@ from hashlib import sha256
 from pathlib import Path
 from typing import TypeVar
 
+from peer.base.files.atomic import storing
 from peer.base.files.checksummed import Checksummed
 from peer.base.logs import warn_once
-from peer.errors import StateError
 
 Record = TypeVar("Record", bound=Checksummed)
 
@@ -46,10 +46,8 @@ def read_record(
 def write_record(record: Checksummed, name: str, state: Path | None, spare: Path | None) -> None:
     """Write the file `name` to the state, and if possible its spare copy. Raises StateError."""
     if state is not None:
-        try:
+        with storing(state / name):
             record.write(state / name)
-        except OSError as error:
-            raise StateError(f"cannot write {state / name}: {error.strerror}") from None
     if spare is not None:
         try:
             spare.mkdir(0o700, parents=True, exist_ok=True)

@@ -11,7 +11,7 @@ from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self
 
-from peer.base.files.atomic import OWNER_ONLY, mode_in, write_atomically
+from peer.base.files.atomic import OWNER_ONLY, mode_in, storing, write_atomically
 from peer.base.files.formats import RUN
 from peer.errors import StateError
 from peer.metrics.rows import MetricRow, TopologyRow
@@ -131,15 +131,13 @@ class RunWriter:
         from peer.base.files.tensor_file import tensor_file
 
         path = self.path / MODELS / f"peer-{index:03}.safetensors"
-        try:
+        with storing(path):
             path.parent.mkdir(exist_ok=True)
             write_atomically(
                 path,
                 tensor_file(tensors, RUN.metadata | {"plan": self.plan.digest, **(marks or {})}),
                 mode=OWNER_ONLY,
             )
-        except OSError as error:
-            raise StateError(f"cannot write {path}: {error.strerror}") from None
 
     def write_traffic(self, traffic: Mapping[str, Any]) -> None:
         """Replace traffic.json: nested mappings of byte counts, by direction and message kind."""
