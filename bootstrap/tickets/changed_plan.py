@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 import tomlkit
 
+from peer.base.flower_app import dotted
 from peer.base.names import name_key
 from peer.errors import UserError
 from peer.learning.task_check import task_kind
@@ -36,8 +37,8 @@ class Change(NamedTuple):
 def edited(text: str, keys: Mapping[str, Any]) -> str:
     """Return a TOML text with other values of some dotted keys. None removes a key."""
     document = tomlkit.parse(text)
-    for dotted, value in keys.items():
-        name, _, key = dotted.rpartition(".")
+    for path, value in keys.items():
+        name, _, key = path.rpartition(".")
         if value is not None:
             (document.setdefault(name, {}) if name else document)[key] = value
         elif key in (table := document.get(name, {}) if name else document):
@@ -58,13 +59,7 @@ def text_for(plan: Plan, text: str) -> str:
 
 def _dotted(plan: Plan) -> dict[str, Any]:
     """Return a plan's values by the keys that `edited` takes."""
-    values: dict[str, Any] = {}
-    for name, value in tomllib.loads(plan.to_toml()).items():
-        if isinstance(value, dict):
-            values |= {f"{name}.{key}": inner for key, inner in value.items()}
-        else:
-            values[name] = value
-    return values
+    return dotted(tomllib.loads(plan.to_toml()), deep=False)
 
 
 def next_text(text: str, served: Plan | None, change: Change) -> str:

@@ -209,12 +209,14 @@ def _table_in(file: Path, what: str) -> dict[str, Any]:
         raise UserError(f"cannot read {file}: {error}", "it must be TOML") from None
 
 
-def dotted(table: Mapping[Any, Any]) -> dict[str, Any]:
-    """Return the values of nested tables by keys such as model.layers."""
+def dotted(table: Mapping[Any, Any], *, deep: bool = True) -> dict[str, Any]:
+    """Return the values of nested tables by keys such as model.layers. Unless `deep`, a table
+    within an inner table stays one value."""
     flat: dict[str, Any] = {}
     for key, value in table.items():
         if isinstance(value, Mapping):
-            flat |= {f"{key}.{inner}": own for inner, own in dotted(value).items()}
+            members = dotted(value) if deep else value
+            flat |= {f"{key}.{inner}": own for inner, own in members.items()}
         else:
             flat[str(key)] = value
     return flat

@@ -13,6 +13,7 @@ from typing import Any
 
 import networkx as nx
 
+from peer.base.flower_app import dotted
 from peer.base.names import shown
 from peer.errors import UserError
 from peer.learning.flower.planning import stated_keys
@@ -108,7 +109,8 @@ def plan_of(given: Any, graph: NamedGraph, changes: Table) -> Plan:
         if isinstance(given, Plan):
             plan = changed(given, {"n": given.n or n, **changes})
         elif given is None or isinstance(given, Mapping):
-            plan = changed(Plan(n=n), _dotted(given or {}) | dict(changes))
+            # With nested tables, `changed` would write into the user's.
+            plan = changed(Plan(n=n), dotted(given or {}, deep=False) | dict(changes))
         else:
             kind = type(given).__name__
             raise UserError(f"it cannot be of type {kind}", "give a Plan, a dict or a path")
@@ -140,18 +142,7 @@ def keys_of(given: Any) -> dict[str, Any]:
         given = load_plan(Path(given))
     if isinstance(given, Plan):
         return stated_keys(given)
-    return _dotted(given) if isinstance(given, Mapping) else {}
-
-
-def _dotted(keys: Mapping[Any, Any]) -> dict[str, Any]:
-    """Return the keys of a plan without nested tables: `changed` would write into the user's."""
-    flat: dict[str, Any] = {}
-    for key, value in keys.items():
-        if isinstance(value, Mapping):
-            flat |= {f"{key}.{name}": member for name, member in value.items()}
-        else:
-            flat[str(key)] = value
-    return flat
+    return dotted(given, deep=False) if isinstance(given, Mapping) else {}
 
 
 def events_by_graph(events: Any, graphs: Iterable[NamedGraph]) -> dict[str, list[Any]]:
