@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
+from peer.errors import FederationError
 from peer.text.terminal import print
 
 Row = dict[str, Any]
@@ -25,6 +26,16 @@ def timed(work: Callable[[], object]) -> float:
     """Return the wall seconds of one call."""
     start = time.perf_counter()
     work()
+    return time.perf_counter() - start
+
+
+def timed_command(what: str, command: list[str], **options: Any) -> float:
+    """Return the wall seconds of a command, which is started with the `options` of
+    `subprocess.run`. Raises FederationError, which says that `what` failed."""
+    start = time.perf_counter()
+    done = subprocess.run(command, capture_output=True, text=True, check=False, **options)
+    if done.returncode:
+        raise FederationError(f"{what} failed:\n{done.stderr[-2000:]}")
     return time.perf_counter() - start
 
 

@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import subprocess
 import tempfile
-import time
 from pathlib import Path
 
-from peer.errors import FederationError
 from peer.storage.run_directory import SUMMARY, read_json
 from peer.storage.runs.rows import read_metrics
 from simulations.engine import children
-from simulations.experiments.bench.harness import Row, announce, markdown_table
+from simulations.experiments.bench.harness import Row, announce, markdown_table, timed_command
 
 BACKENDS = {"live": ["--backend", "processes"], "exact": ["--backend", "laboratory", "--exact"]}
 PARTS = ("command_s", "run_s", "rounds_s")
@@ -39,14 +36,9 @@ def run_live(plan: str, *, repeats: int) -> Row:
 
 def _run(plan: str, flags: list[str]) -> Row:
     with tempfile.TemporaryDirectory() as folder:
-        out, start = Path(folder) / "run", time.perf_counter()
+        out = Path(folder) / "run"
         command = [*children.python("simulations"), "run", plan, *flags, "--out", str(out)]
-        done = subprocess.run(
-            command, env=children.environment(), capture_output=True, text=True, check=False
-        )
-        seconds = time.perf_counter() - start
-        if done.returncode:
-            raise FederationError(f"simulate run {plan} failed:\n{done.stderr[-2000:]}")
+        seconds = timed_command(f"simulate run {plan}", command, env=children.environment())
         summary, rows = read_json(out / SUMMARY), read_metrics(out)
     last = max(row.t for row in rows)
     first_end, last_end = (max(row.time for row in rows if row.t == t) for t in (1, last))

@@ -3,22 +3,20 @@
 from __future__ import annotations
 
 import json
-import subprocess
 import tempfile
-import time
 from importlib.util import find_spec
 from pathlib import Path
 
 import numpy as np
 from safetensors.numpy import load_file
 
-from peer.errors import FederationError, UserError, install
+from peer.errors import UserError, install
 from peer.learning.flower.running import import_flower
 from peer.learning.learner import LocalState
 from peer.storage.run_directory import MODELS
 from peer.storage.runs.rows import read_metrics
 from simulations.engine import children
-from simulations.experiments.bench.harness import Row, announce, markdown_table
+from simulations.experiments.bench.harness import Row, announce, markdown_table, timed_command
 
 RUNNERS = ("Flower", "laboratory", "processes")
 _LOCAL_RAY = {
@@ -66,13 +64,7 @@ def _run(runner: str, folder: Path) -> tuple[Row, LocalState]:
         command = [*children.python("simulations"), "run", "--flower", str(Path(__file__).parent)]
         command += [f"--peers={CLIENTS}", "--method=fedavg", f"--backend={runner}", "--out=run"]
     variables = children.environment() | children.ONE_THREAD | _LOCAL_RAY
-    start = time.perf_counter()
-    done = subprocess.run(
-        command, cwd=folder, env=variables, capture_output=True, text=True, check=False
-    )
-    seconds = time.perf_counter() - start
-    if done.returncode:
-        raise FederationError(f"the run by {runner} failed:\n{done.stderr[-2000:]}")
+    seconds = timed_command(f"the run by {runner}", command, cwd=folder, env=variables)
     if runner == "Flower":
         ends = json.loads((folder / "ends.json").read_bytes())
         model = folder / "model.safetensors"
