@@ -6,7 +6,7 @@ With the head this is FedPer (M. G. Arivazhagan et al., 2019), with normalisatio
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from fnmatch import fnmatchcase
 from typing import Any, Protocol, cast, runtime_checkable
@@ -186,14 +186,12 @@ class PartlyPersonal(Wrapper):
 
     def train_losses(self, models: list[Vector], t: int) -> list[float]:
         """Return F_i of each model [e]."""
-        return [self.whole.train_losses([model], t)[0] for model in self._each(models)]
+        # One at a time: each joined model is a copy.
+        return [self.whole.train_losses([self.joined(model)], t)[0] for model in models]
 
     def held_losses(self, models: list[Vector]) -> list[float]:
         """Return the loss of each model [e] on the samples held out."""
-        return [self.whole.held_losses([model])[0] for model in self._each(models)]
-
-    def _each(self, models: list[Vector]) -> Iterable[Vector]:
-        return map(self.joined, models)  # one at a time: each is a copy
+        return [self.whole.held_losses([self.joined(model)])[0] for model in models]
 
     def evaluate(self, model: Vector) -> Scores:
         """Return the scores of `model` [e] on the peer's own test set."""

@@ -104,8 +104,5 @@ def _is_in(package: str, folder: str) -> bool:
     """Tell whether an imported package lies directly in a folder, and not in a .venv below it."""
     spec = getattr(sys.modules[package], "__spec__", None)
     places = [] if spec is None else spec.submodule_search_locations or [spec.origin]
-    return any(Path(place).parent.resolve() == Path(folder) for place in places if _is_path(place))
-
-
-def _is_path(place: str | None) -> bool:
-    return place not in (None, "built-in", "frozen")
+    paths = (Path(place) for place in places if place not in (None, "built-in", "frozen"))
+    return any(path.parent.resolve() == Path(folder) for path in paths)

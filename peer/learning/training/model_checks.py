@@ -54,12 +54,9 @@ class ModelTrial:
         sizes, device = self._batch_sizes(others), self.train[0].device
         with untouched(self.module):
             for size in sizes:
+                rows = np.resize(order, min(size, self.at_once or size))
                 with self.flat.momentum():
-                    self._try_batch(
-                        torch.from_numpy(np.resize(order, min(size, self.at_once or size))).to(
-                            device
-                        )
-                    )
+                    self._try_batch(torch.from_numpy(rows).to(device))
             outputs = [self._output_of_one(), self._output_of_one()]
             trained = self.flat.local_state()
         self.flat.restore(trained)
@@ -135,10 +132,9 @@ class ModelTrial:
         what, hint = "the model cannot be trained", ""
         if private is not None:
             what, hint = UNTRAINABLE
+            private.clear()
         elif self.at_once is None and len(y) < min(self.plan.training.batch, len(self.train[1])):
             hint = f"the smallest batch of a round is of {len(y)}: change training.batch"
-        if private is not None:
-            private.clear()
         self.module.train()
         # A hint points to the plan, and not to the module.
         with user_code_errors(what, hint, UserError if hint else ModuleFailsError):
@@ -213,18 +209,16 @@ class ModelTrial:
 
     def _check_statistics(self) -> None:
         """Raise UserError when training changes buffers that would be sent without noise."""
-        start = self.flat.manifest.trainable
-        for entry in self.flat.manifest.entries:
-            if entry.trainable:
-                continue
-            own = self.flat.flat[start : start + entry.size].cpu().numpy()
-            if not np.array_equal(own, self.initial[start : start + entry.size]):
+        manifest = self.flat.manifest
+        before = manifest.unflatten(self.initial)
+        now = manifest.unflatten(self.flat.flat.cpu().numpy())
+        for entry in manifest.entries:
+            if not entry.trainable and not np.array_equal(now[entry.name], before[entry.name]):
                 raise UserError(
                     f"privacy: the model changes its buffer {entry.name} in training, and DP-SGD "
                     "adds no noise to it",
                     "leave statistics of the inputs out of the model",
                 )
-            start += entry.size
 
     def _check_loss(self, outputs: torch.Tensor, y: torch.Tensor) -> None:
         """Raise UserError unless a task of one's own gives each sample a loss to train by."""

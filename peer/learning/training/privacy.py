@@ -100,16 +100,12 @@ class PrivateSgd:
         for _ in range(self._sampling.steps):
             yield np.flatnonzero(self._uniform(self._samples) < self._sampling.rate)
 
-    def gradient(self, x: torch.Tensor, y: torch.Tensor) -> torch.Tensor:
-        """Return the noisy mean gradient [trainable] of the samples x [m, *shape] and labels y [m].
+    def gradient_of(self, parts: Iterable[tuple[Given, torch.Tensor]]) -> torch.Tensor:
+        """Return the noisy mean gradient [trainable] of a batch in any number of parts (x, y).
 
         (sum_i g_i min(1, C / ||g_i||) + sigma C N(0, I)) / (q N): what it is divided by is the mean
         size of a batch, since its own would tell of the data.
         """
-        return self.gradient_of([(x, y)])
-
-    def gradient_of(self, parts: Iterable[tuple[Given, torch.Tensor]]) -> torch.Tensor:
-        """Return the `gradient` of one batch that comes in any number of parts."""
         privacy = self._plan.privacy
         assert privacy.noise is not None
         total = self._trained[0].new_zeros(sum(p.numel() for p in self._trained))

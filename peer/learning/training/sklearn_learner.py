@@ -6,7 +6,7 @@ import copy
 import math
 from collections.abc import Iterable
 from dataclasses import replace
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any, Self
 
 import numpy as np
@@ -65,7 +65,8 @@ class EstimatorLearner:
         self._regression = self._scorer.task is REGRESSION
         self._weights = class_weights(plan, data)
         self._set_optimiser(plan)
-        self._manifest = Manifest(tuple(Entry(n, s) for n, s in self._shapes().items()))
+        self.manifest = Manifest(tuple(Entry(n, s) for n, s in self._shapes().items()))
+        """The layout of the vector; everything is trained."""
         self._start: Vector | None = None
 
     def _set_optimiser(self, plan: Plan) -> None:
@@ -80,18 +81,13 @@ class EstimatorLearner:
         self._batch = min(plan.training.batch, max(1, self.samples - sum(map(len, left_out))))
 
     @property
-    def manifest(self) -> Manifest:
-        """The layout of the vector; everything is trained."""
-        return self._manifest
-
-    @property
     def samples(self) -> int:
         """Number of training samples."""
         return len(self._data.train_y)
 
     def groups(self) -> dict[str, list[str]]:
         """Return the tensors that each word of training.personal stands for."""
-        return {HEAD: [entry.name for entry in self._manifest.entries[-2:]]}
+        return {HEAD: [entry.name for entry in self.manifest.entries[-2:]]}
 
     def start_from(self, model: Vector) -> None:
         """Make `model` [e] this learner's w_0."""
@@ -101,10 +97,10 @@ class EstimatorLearner:
         """Return w_0 [e]: zeros, or for the hidden layers Glorot's uniform draw."""
         if self._start is not None:
             return self._start.copy()
-        vector = np.zeros(self._manifest.size, dtype=np.float32)
+        vector = np.zeros(self.manifest.size, dtype=np.float32)
         if self._kind == "sklearn-mlp":
             rng = generator(self._plan.seed, Purpose.INITIAL_WEIGHTS)
-            for name, view in self._manifest.unflatten(vector).items():
+            for name, view in self.manifest.unflatten(vector).items():
                 if name.startswith("coefs"):
                     bound = math.sqrt(6 / sum(view.shape))
                     view[...] = rng.uniform(-bound, bound, view.shape)
@@ -120,9 +116,9 @@ class EstimatorLearner:
             with np.errstate(all="ignore"):
                 for order in epoch_orders(self._plan, self._index, t, self.samples, self._ties):
                     self._train(estimator, order)
-                return self._manifest.flatten(self._arrays(estimator))
+                return self.manifest.flatten(self._arrays(estimator))
         except ValueError:
-            return np.full(self._manifest.size, np.nan, dtype=np.float32)
+            return np.full(self.manifest.size, np.nan, dtype=np.float32)
 
     def following(self, plan: Plan) -> Self:
         """Return a learner of the same data that trains by another plan's schedule."""
@@ -242,7 +238,7 @@ class EstimatorLearner:
 
     def _estimator(self, model: Vector, t: int) -> Any:
         """Return an estimator that has the weights of `model` [e], ready for round t."""
-        arrays = self._manifest.unflatten(model)
+        arrays = self.manifest.unflatten(model)
         if self._kind == "sklearn-sgd":
             estimator = copy.deepcopy(self._primed_sgd)
             estimator.eta0 = self._sgd(t).eta0
@@ -279,20 +275,13 @@ class EstimatorLearner:
     def _sgd(self, t: int) -> Any:
         from sklearn.linear_model import SGDClassifier, SGDRegressor
 
+        estimator = partial(SGDClassifier, loss="log_loss")
         if self._regression:
-            return SGDRegressor(
-                loss="huber",
-                epsilon=HUBER,
-                alpha=self._plan.training.weight_decay,
-                learning_rate="constant",
-                eta0=learning_rate(self._plan, t) * self._damping,
-                shuffle=False,
-            )
-        return SGDClassifier(
-            loss="log_loss",
+            estimator = partial(SGDRegressor, loss="huber", epsilon=HUBER)
+        return estimator(
             alpha=self._plan.training.weight_decay,
             learning_rate="constant",
-            eta0=learning_rate(self._plan, t),
+            eta0=learning_rate(self._plan, t) * self._damping,
             shuffle=False,
         )
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 import math
 import operator
 from abc import ABC, abstractmethod
-from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING, Any, get_args
 
 import numpy as np
@@ -107,6 +106,7 @@ class Classification(Task):
         With more than two classes, auc is the mean of one against the rest over the classes among
         the labels, and f1 the mean over those among labels or predictions.
         """
+        from sklearn import config_context
         from sklearn.metrics import roc_auc_score
 
         found: Metrics = dict.fromkeys(TASK_METRICS["classification"])
@@ -116,7 +116,8 @@ class Classification(Task):
         present = np.unique(labels)
         if len(present) > 1 and np.isfinite(scores).all():
             positives = present[1:] if scores.shape[1] == 2 else present
-            with _unchecked():
+            # On a small site, scikit-learn's checks of arguments outweigh the metric.
+            with config_context(assume_finite=True, skip_parameter_validation=True):
                 areas = [roc_auc_score(labels == c, scores[:, c]) for c in positives]
             found["auc"] = float(np.mean(areas))
         return found
@@ -213,16 +214,6 @@ def output_count(task: Task, classes: int) -> int:
 def unscaled(values: Array, target: Scale | None) -> Array:
     """Return standardised values in the label's unit; without a `target`, as they are."""
     return values if target is None else values.astype(np.float64) * target.scale + target.centre
-
-
-def _unchecked() -> AbstractContextManager[None]:
-    """Skip scikit-learn's checks of arguments: on a small site they outweigh the metric."""
-    from sklearn import config_context
-
-    context: AbstractContextManager[None] = config_context(
-        assume_finite=True, skip_parameter_validation=True
-    )
-    return context
 
 
 CLASSIFICATION, REGRESSION, NEXT_TOKEN = Classification(), Regression(), LanguageModel()

@@ -65,7 +65,7 @@ def test_the_gradient_is_the_clipped_sum_and_noise_of_sigma_c(norm: float) -> No
     x, y = torch.from_numpy(data().train_x[:7]), torch.from_numpy(data().train_y[:7])
     expected = clipped(module(), x, y, norm)
     source.begin(1, Budget(told.privacy))
-    found = torch.stack([source.gradient(x, y) for _ in range(400)]) * 10
+    found = torch.stack([source.gradient_of([(x, y)]) for _ in range(400)]) * 10
     e = sum(p.numel() for p in net.parameters())
     assert found.shape == (400, e)
     torch.testing.assert_close(found.mean(0), expected, atol=6 * 2 * norm / 400**0.5, rtol=0)
@@ -77,7 +77,7 @@ def test_a_step_without_samples_is_noise_alone() -> None:
     source = PrivateSgd(module(), told := plan(), 0, 40)
     source.begin(1, Budget(told.privacy))
     none = torch.empty(0, dtype=torch.int64)
-    gradient = source.gradient(torch.empty(0, 4), none)
+    gradient = source.gradient_of([(torch.empty(0, 4), none)])
     assert gradient.shape == (51,)
     assert 0.02 < float(gradient.std()) < 0.5
 
