@@ -73,7 +73,6 @@ class LiveRounds:
         self._lateness = Lateness(self.plan, self.swarm, self.state.condition, self._waiters)
         self._between_steps = HangWatch(self.plan, self.state.condition, context.in_worker)
         self._context = context
-        self._newer_learner = context.newer_learner
         self._scores = UNTESTED
 
     @property
@@ -105,9 +104,9 @@ class LiveRounds:
 
     async def _refreshed(self, learner: Learner) -> Learner:
         """Return the learner for the next round."""
-        if self._newer_learner is None:
+        if self._context.newer_learner is None:
             return learner
-        newer: Learner | None = await self._in_worker(self._newer_learner, learner)
+        newer: Learner | None = await self._in_worker(self._context.newer_learner, learner)
         return newer or learner
 
     async def _commit(self, state: Callable[[], PeerState]) -> None:

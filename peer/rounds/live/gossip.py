@@ -125,14 +125,14 @@ class GossipRounds(LiveRounds):
         """Run from the first or next round to the plan's last, then serve the others."""
         async with background() as start:
             start(watch_attendance(self._context, self.service, self.pace.look), "attendance")
-            start(self._watch_lateness(), "lateness")
+            start(self._lateness.watch(self._step_aside_if_late), "lateness")
             start(self._laggards.watch(), "laggards")
             await self._run_rounds(await self._begin())
         await self._finish()
         return self._outcome(self.status.finished, self._exported, self._matcher.bag)
 
-    async def _watch_lateness(self) -> None:
-        await self._lateness.watch()
+    async def _step_aside_if_late(self) -> None:
+        """Do nothing: without a pace, the others wait for a slow device."""
 
     def _hurry_to_first_model(self, t: int) -> None:
         front = rules.typical(status.finished for status in self._living())

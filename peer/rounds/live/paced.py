@@ -41,9 +41,6 @@ class PacedRounds(GossipRounds):
         self._followed: list[int] = []  # the peers of the rounds that it is making up
         self._their_mean: Mean | None = None  # in a plan that shares only sums
 
-    async def _watch_lateness(self) -> None:
-        await self._lateness.watch(self._step_aside_if_late)
-
     async def _step_aside_if_late(self) -> None:
         is_hurried = self.pace.is_hurried(self.status.reached + 1)
         if not self.snapshots.is_aside and self._lateness.should_step_aside(is_hurried=is_hurried):

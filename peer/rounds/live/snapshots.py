@@ -75,10 +75,10 @@ class SnapshotStore:
         self.is_aside = True
         await self.advance(self.status)
 
-    async def wait_until(self, reached: Callable[[], bool], seconds: float) -> bool:
-        """Return whether `reached` came true within `seconds`, or `PATIENCE` if that is shorter."""
+    async def wait_until(self, reached: Callable[[], bool], seconds: float) -> None:
+        """Wait until `reached` is true, and for `seconds` or `PATIENCE` at most."""
         if reached() or seconds <= 0 or len(self._waiters) >= MAX_WAITERS:
-            return reached()
+            return
         loop = asyncio.get_running_loop()
         woken = loop.create_future()
         self._waiters[woken] = reached
@@ -88,7 +88,6 @@ class SnapshotStore:
         finally:
             timer.cancel()
             del self._waiters[woken]
-        return reached()
 
     async def get(self, t: int, staleness: int | None, wait: float) -> Snapshot:
         """Return the snapshot that satisfies a request for round `t`.
@@ -110,15 +109,11 @@ class SnapshotStore:
             raise RefusedError(Reason.GONE, f"round {t}")
         if not self._snapshots or self.status.published < oldest:
             raise RefusedError(Reason.NOT_YET, f"at round {self.status.published}")
-        snapshot = self._snapshots.get(t) if staleness == 0 else self.newest
-        if snapshot is None:
+        if staleness != 0:
+            return next(reversed(self._snapshots.values()))
+        if t not in self._snapshots:
             raise RefusedError(Reason.GONE, f"round {t}")
-        return snapshot
-
-    @property
-    def newest(self) -> Snapshot | None:
-        """The newest snapshot, None before the first."""
-        return next(reversed(self._snapshots.values()), None)
+        return self._snapshots[t]
 
 
 def _wake(woken: asyncio.Future[None]) -> None:
