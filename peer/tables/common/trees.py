@@ -149,14 +149,10 @@ def added_by(values: Numbers, leaf: Numbers) -> Numbers:
     )
 
 
-def outputs_by(rows: Rows, model: Numbers | Trees) -> Numbers:
-    """Return the outputs [FOLDS, q, m] of linear weights or of trees."""
-    if not isinstance(model, Trees):
-        return rows.outputs(model)
-    outputs = rows.outputs(model.start)
-    for feature, threshold, values in zip(
-        model.feature, model.threshold, model.values, strict=True
-    ):
+def outputs_by(rows: Rows, trees: Trees) -> Numbers:
+    """Return the outputs [FOLDS, q, m] of the trees."""
+    outputs = rows.outputs(trees.start)
+    for feature, threshold, values in zip(*trees[1:], strict=True):
         outputs += added_by(values, leaves_of(rows.x, feature, threshold))
     return outputs
 

@@ -124,10 +124,10 @@ def _replaced(column: Column, changes: Sequence[tuple[Mask, str]]) -> Column:
     for rows, new in changes:
         codes[rows] = len(levels)
         levels.append(Exact(new) if is_numeric(new) and "." in new else new)
-    return _text(column.name, codes, levels)
+    return text_column(column.name, codes, levels)
 
 
-def _text(name: str, codes: npt.NDArray[np.integer], levels: Sequence[str]) -> Column:
+def text_column(name: str, codes: npt.NDArray[np.integer], levels: Sequence[str]) -> Column:
     """Return a column of text in which each level occurs, and occurs once."""
     kept: dict[str, int] = {}
     counts = np.bincount(codes, minlength=len(levels))
@@ -158,4 +158,4 @@ def _scaled(source: Column, target: Column, rule: Rule, rows: Mask, file: str) -
     pairs = zip(source.levels, numbers.tolist(), strict=True)
     levels = [cell if isnan(number) else f"{number:.12g}" for cell, number in pairs]
     codes = np.where(rows, source.values + len(target.levels), target.values)
-    return _text(source.name, codes, (*target.levels, *levels))
+    return text_column(source.name, codes, (*target.levels, *levels))

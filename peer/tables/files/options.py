@@ -50,8 +50,8 @@ class Options:
     source: str
     dialect: Dialect
     fallback: Dialect
-    text: frozenset[str]
-    skip: frozenset[str]
+    text: frozenset[str] = frozenset()
+    skip: frozenset[str] = frozenset()
     expect: frozenset[str] = frozenset()
     sites: frozenset[str] = frozenset()
     aliases: Mapping[str, str] = field(default_factory=dict)

@@ -136,9 +136,7 @@ def read_prose(path: Path) -> str:
     except OSError as error:
         raise unreadable(str(path), "text", error) from None
     try:
-        data, encoding = decoded(
-            content, Options(str(path), _UNKNOWN, _UNKNOWN, frozenset(), frozenset())
-        )
+        data, encoding = decoded(content, Options(str(path), _UNKNOWN, _UNKNOWN))
     except UserError as error:
         raise UserError(
             error.message, "save the file as UTF-8 text", option=error.option, value=error.value

@@ -15,6 +15,7 @@ from peer.base.names import printable
 from peer.data.encoding.cells import clean
 from peer.data.encoding.column import Column
 from peer.tables.files.columns import typed
+from peer.tables.files.mending import text_column
 from peer.tables.files.options import Options
 from peer.tables.files.spellings import Floats
 from peer.tables.files.table import Table
@@ -121,6 +122,4 @@ def _fits(values: Floats, named: Places, statistics: dict[int, str]) -> Places:
 def _used_levels(column: Column) -> Column:
     if column.kind != "text":
         return column
-    used, codes = np.unique(column.values, return_inverse=True)
-    levels = tuple(column.levels[code] for code in used)
-    return column._replace(values=codes.astype(np.int32), levels=levels)
+    return text_column(column.name, column.values, column.levels)

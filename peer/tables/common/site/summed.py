@@ -142,14 +142,9 @@ class SummedModels:
         self._fold = fold_of_each(plan, index, data, FOLDS)
         self._errors: dict[bytes, dict[str, Array]] = {}  # by the rows that they are of
 
-    @property
-    def names(self) -> tuple[str, ...]:
-        """The candidates that there are, in the order of their table."""
-        return tuple(self._forms)
-
-    def model(self, name: str, folds: slice = slice(None)) -> Estimator:
-        """Return a candidate: the mean of the outputs of all folds' models, or of some."""
-        return self._estimator(self._forms[name], folds)
+    def model(self, name: str) -> Estimator:
+        """Return a candidate: the mean of the outputs of all folds' models."""
+        return self._estimator(self._forms[name], slice(None))
 
     def errors(self, rows: Indices) -> dict[str, Array]:
         """Return each candidate's `residuals` [m, k] on some training rows [m]. A row is scored by
