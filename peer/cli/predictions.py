@@ -14,8 +14,7 @@ from peer.base.names import natural, shown
 from peer.data.dataset.dataset import Array
 from peer.data.sources.texts import prompt_inputs
 from peer.errors import UserError
-from peer.export.inputs.choice import kind_of
-from peer.export.inputs.pretrained import TEXT_SUFFIXES
+from peer.export.inputs.kind import TEXT_SUFFIXES, kind_of
 from peer.export.inputs.table_tools import Given, table_tools
 from peer.export.model import LearnedModel
 

@@ -18,8 +18,7 @@ from peer.data.dataset.splits import hashes, keep_sides
 from peer.data.loading.loading import read_data
 from peer.errors import UserError
 from peer.export.answers.printing import class_labels
-from peer.export.inputs.choice import kind_of
-from peer.export.inputs.kind import Places, RawRows
+from peer.export.inputs.kind import Places, RawRows, kind_of
 from peer.export.model import LearnedModel, load_model
 from peer.learning.training.tasks import task_of
 from peer.storage.generations import directory_in_use

@@ -36,7 +36,7 @@ from peer.export.code_check import check_model, marks_of, probe_in, probe_of_mod
 from peer.export.formats import programs
 from peer.export.formats.endings import format_of
 from peer.export.formats.torch_forms import TorchForms
-from peer.export.inputs.choice import kind_of
+from peer.export.inputs.kind import kind_of
 from peer.export.inputs.table_tools import table_tools
 from peer.export.own_code import remember_code, with_code
 from peer.export.python_terms import in_python_terms

@@ -17,7 +17,7 @@ from peer.data.dataset.dialect import Dialect
 from peer.export.answers.printing import prediction_cells
 from peer.export.formats.app_arrays import app_arrays, write_arrays
 from peer.export.formats.endings import FORMATS, format_of
-from peer.export.inputs.choice import kind_of
+from peer.export.inputs.kind import kind_of
 from peer.export.inputs.table_tools import Given
 from peer.export.learned import LearnedModel, _unpickled, export_marks, model_of_tensors
 from peer.export.loading import model_in, model_of_export

@@ -1,6 +1,6 @@
 """Inputs as the model of a card takes them, whatever its kind of data is."""
 
-from peer.export.inputs.choice import kind_of
+from peer.export.inputs.kind import kind_of
 from peer.export.inputs.table_tools import NOTHING_GIVEN
 
 

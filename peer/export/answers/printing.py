@@ -12,8 +12,7 @@ from peer.base.user_code import HELD
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Array
 from peer.data.encoding.cells import whole
-from peer.export.inputs.choice import kind_of
-from peer.export.inputs.kind import MOST_NAMES
+from peer.export.inputs.kind import MOST_NAMES, kind_of
 from peer.learning.blend.blend import LEAST, MOST, own_encoding_in, shares_of, single_in
 from peer.learning.blend.candidates import CANDIDATES, NETWORK, NetworkCandidate
 from peer.learning.learner import LocalState

@@ -22,7 +22,7 @@ from peer.base.logs import warn_once
 from peer.data.dataset.calling import FORMER_RULES
 from peer.data.dataset.card import ModelCard, card_text
 from peer.errors import UserError, install
-from peer.export.inputs.choice import kind_of
+from peer.export.inputs.kind import kind_of
 from peer.learning.training.tasks import Regression, task_of
 
 _OUTPUTS = {"classification": "logits", "regression": "prediction"}

@@ -48,7 +48,7 @@ class TableTools(Protocol):
     def texts_in(self, file: Path, card: ModelCard, given: Given) -> list[str] | None:
         """Return the text of each row of a file, for a pretrained model; None as above."""
 
-    def texts_of(self, frame: Any, card: ModelCard) -> list[str]:
+    def texts_of(self, frame: Any, card: ModelCard, /) -> list[str]:
         """Return the text of each row of a data frame, for a pretrained model."""
 
     def prose(self, file: Path, /) -> str:

@@ -14,8 +14,7 @@ import numpy as np
 from peer.base.logs import collected_warnings, warn_once
 from peer.errors import UserError
 from peer.export.answers.printing import class_labels
-from peer.export.inputs.choice import kind_of
-from peer.export.inputs.kind import HOW_TO_ASK
+from peer.export.inputs.kind import HOW_TO_ASK, kind_of
 from peer.export.model import LearnedModel
 from peer.export.serving.json_server import MOST_BYTES, TOO_LARGE, JsonServer, Reply, refusal
 from peer.network.wire.address import is_loopback, parse_address

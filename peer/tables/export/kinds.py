@@ -28,10 +28,10 @@ from peer.export.inputs.kind import (
     MOST_NAMES,
     InputKind,
     Places,
+    PretrainedKind,
     RawRows,
     has_names,
 )
-from peer.export.inputs.pretrained import PretrainedKind
 from peer.export.inputs.table_tools import NOTHING_GIVEN, Given
 from peer.learning.blend.blend import own_encoding_in
 from peer.learning.learner import LocalState

@@ -172,10 +172,16 @@ def kept_cells(file: Path, card: ModelCard, given: Given, rows: int) -> list[tup
     return list(zip(*found, strict=True))
 
 
-def read_texts(read: Callable[..., Table], card: ModelCard) -> list[str]:
-    """Return each row's text for a pretrained model. `read` gives the table. Raises UserError."""
+def read_texts(source: Any, card: ModelCard, given: Given = NOTHING_GIVEN) -> list[str]:
+    """Return each row's text in a file or a data frame, for a pretrained model. Raises
+    UserError."""
     assert card.base is not None
     columns = card.base.columns
+    stored = card.dialect or Dialect()
+    read = partial(from_frame, source, "the inputs", fallback=stored)
+    if isinstance(source, Path):
+        expect = (*card.labels, *columns)
+        read = partial(read_table, source, given.dialect, fallback=stored, expect=expect)
     table = read(text=columns)
     if table.dialect.header == "no" and len(table.header) == len(columns):  # nothing but the text
         columns = table.header

@@ -4,31 +4,29 @@ from __future__ import annotations
 
 import math
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
 from typing import Any
 
 from peer.base.logs import warn_once
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Array
-from peer.data.dataset.dialect import Dialect
 from peer.data.encoding.layout import Matrix
 from peer.data.sources import version_1
 from peer.errors import UserError
-from peer.export.inputs.kind import INPUTS
 from peer.export.inputs.table_tools import NOTHING_GIVEN, Given, SummedModel
 from peer.learning.blend.estimator import Estimator
 from peer.learning.learner import LocalState
 from peer.tables.export.columns import named_rows
 from peer.tables.export.kinds import table_inputs, table_kind
 from peer.tables.export.reading import kept_cells, read_cells, read_texts
-from peer.tables.files.reading import from_frame, is_table, read_prose, read_table
+from peer.tables.files.reading import is_table, read_prose
 from peer.tables.models.logarithm import Exponential
 
 
 class Tools:
     """See `TableTools`."""
 
+    texts_of = staticmethod(read_texts)
     prose = staticmethod(read_prose)
     kept_cells = staticmethod(kept_cells)
 
@@ -42,18 +40,7 @@ class Tools:
 
     def texts_in(self, file: Path, card: ModelCard, given: Given) -> list[str] | None:
         """Return the texts in a file, if it is a table."""
-        if not is_table(file):
-            return None
-        assert card.base is not None
-        stored = card.dialect or Dialect()
-        expect = (*card.labels, *card.base.columns)
-        read = partial(read_table, file, given.dialect, fallback=stored, expect=expect)
-        return read_texts(read, card)
-
-    def texts_of(self, frame: Any, card: ModelCard) -> list[str]:
-        """Return the texts of a data frame."""
-        stored = card.dialect or Dialect()
-        return read_texts(partial(from_frame, frame, INPUTS, fallback=stored), card)
+        return read_texts(file, card, given) if is_table(file) else None
 
     def cells(self, rows: Any, card: ModelCard) -> Matrix:
         """Return the cells [m, columns] of a file or of rows."""
