@@ -99,22 +99,15 @@ def export_model(
         >>> export_model("state", "model.safetensors")
         'safetensors'
     """
+    out = user_path(out)
     if (arrays := app_arrays(user_path(state))) is not None:
-        return write_arrays(arrays, user_path(out), form)
-    return write_export(state, user_path(out), form, device=device)[1]
-
-
-def write_export(
-    state: Path | str, out: Path, form: str | None, model: str | None = None, device: str = "cpu"
-) -> tuple[LearnedModel, str]:
-    """Do what `export_model` does, with `model` as in `load_model`; return the model and the
-    format. Raises UserError."""
+        return write_arrays(arrays, out, form)
     if out.suffix:  # a mistake here is told before a large model is loaded
         format_of(out, form)
-    learned = load_model(state, model=model, device=device)
+    learned = load_model(state, device=device)
     chosen = format_of(out, form, adapter=learned.has_adapter)
     learned.export(out, chosen)
-    return learned, chosen
+    return chosen
 
 
 def predict_file(

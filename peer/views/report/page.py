@@ -116,7 +116,7 @@ def _of_model(sections: Sections) -> dict[str, Any]:
     if card.task not in ("classification", "regression") or card.is_tallied:
         return page | {"why_not": "its task is neither a class nor a number"}
     y, positive = dataset.test_y[rows], None
-    with _silenced(), sections.unchecked():
+    with _silenced():
         inputs = sections.inputs(rows)
         if card.task == "regression":
             y, train = (unscaled(own, card.label_scale) for own in (y, dataset.train_y))

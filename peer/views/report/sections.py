@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -34,10 +33,6 @@ class Sections:
     def units(self) -> Array | None:
         """Return the subject of each test sample, if that is known."""
         return self.found.dataset.test_unit
-
-    def unchecked(self) -> AbstractContextManager[None]:
-        """Let the model take odd samples in the block."""
-        return nullcontext()
 
     def of_training(self, folder: Path) -> dict[str, Any]:  # noqa: ARG002
         """Return the sections on the training samples of the state in a `folder`."""

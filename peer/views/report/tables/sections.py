@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import Any
 
@@ -36,7 +35,8 @@ class TableSections(Sections):
     def inputs(self, rows: Array) -> Array:
         """Return the inputs that the model makes of the raw rows."""
         columns = self._columns(rows)
-        return self.model.inputs(columns) if columns else super().inputs(rows)
+        with any_rows():
+            return self.model.inputs(columns) if columns else super().inputs(rows)
 
     def units(self) -> Array | None:
         """Return the subject of each test row."""
@@ -45,10 +45,6 @@ class TableSections(Sections):
             return super().units()
         # A site that is a single subject is judged for that subject, as the split does it.
         return site.unit[site.test] if np.ptp(site.unit) else None
-
-    def unchecked(self) -> AbstractContextManager[None]:
-        """Let the model take unknown codes and empty rows."""
-        return any_rows()
 
     def of_training(self, folder: Path) -> dict[str, Any]:
         """Return the `differences` from other sites, and the `effects`."""
@@ -60,4 +56,5 @@ class TableSections(Sections):
         """Return the `importance` of the columns."""
         if not (columns := self._columns(rows)):
             return {}
-        return {"importance": importance(self.model.estimator(), columns, y, positive)}
+        with any_rows():
+            return {"importance": importance(self.model.estimator(), columns, y, positive)}
