@@ -26,6 +26,8 @@ AS_AUTO = BLEND | {
     "matching.outer_momentum": 0.5,
     "network.quantisation": 4.0,
 }
+# As under `auto`, each site finds out whether it needs the prior. A regression can have none.
+PRIOR = {"training.prior": True, "training.tailor": ["lr", "steps", "batch", "prior"]}
 RUNS: dict[str, tuple[str, dict[str, Any]]] = {  # a line's method, and its keys of the plan
     "auto": ("auto", {}),
     "no-matching": ("random", AS_AUTO),
@@ -70,6 +72,8 @@ def measure(
             yield name, error_of(list(map(predictions_of, networks, tests)), sites)
         return
     method, plan = RUNS[line]
+    if line == "no-matching" and not tests[0].y.is_floating_point():
+        plan = plan | PRIOR
     loaders = {
         name: (DataLoader(TensorDataset(*site.train)), DataLoader(TensorDataset(*site.test)))
         for name, site in sites.items()
