@@ -30,7 +30,7 @@ MOVED: Final = {
     "peer.data.tables.table": "peer.data.dataset.dialect",
     "peer.export.estimator": "peer.tables.export.estimator",
     "peer.learning.blend.estimators": "peer.tables.models.estimators",
-    # Until release 44079994. Methods that began as a copy of a rival import the first two.
+    # Until release 44079994. Users' methods may import the first two, as most rivals do.
     "peer.matching.baselines": "peer.matching.rivals.baselines",
     "peer.matching.similarity": "peer.matching.panm.similarity",
     "peer.matching.by_gain": "peer.matching.auto.by_gain",
