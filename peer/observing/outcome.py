@@ -6,13 +6,14 @@ Names of methods and metrics are users' text, so callers escape markup.
 from __future__ import annotations
 
 from dataclasses import dataclass
+from statistics import fmean
 
 from peer.metrics import app_text
 from peer.metrics.bag_groups import LastBag, groups_of_bags
 from peer.metrics.found_groups import has_planted_groups
 from peer.metrics.headline import Headline
-from peer.metrics.verdict_figures import count_verdicts
 from peer.observing.federation_log import FederationLog
+from peer.plan.catalog import FLOWER
 
 _COUNTS = {2: "two", 3: "three", 4: "four", 5: "five", 6: "six"}
 
@@ -20,7 +21,7 @@ _COUNTS = {2: "two", 3: "three", 4: "four", 5: "five", 6: "six"}
 @dataclass(frozen=True)
 class RunResult:
     """What a run has come to. `score` and `alone` are means of the `headline` metric, None where
-    they are not known. `who` is one if it begins with "this"; a `setting` is like "with cfl"."""
+    they are not known. `who` is like "the peers", and a `setting` like "with cfl"."""
 
     headline: Headline
     score: float | None
@@ -36,11 +37,11 @@ class RunResult:
         """Such as "The peers reached a mean accuracy of 90.7 %, against 87.7 % alone, and found two
         groups." It keeps a number and its percent sign on one line."""
         headline, score, alone = self.headline, self.score, self.alone
-        is_one = self.who.startswith("this ")
+        is_one = self.who.startswith(("this ", "1 of "))
         who = self.who if self.is_finished else f"{self.who} {'has' if is_one else 'have'}"
         parts = ["" if self.is_finished else "so far", self.setting]
         if score is None:
-            parts.append(f"{who} reported no score")
+            parts.append(f"{who} reported no result")
         else:
             metric = f"{'test' if is_one else 'mean'} {headline.title}"
             direction = "" if headline.maximise else " (lower is better)"
@@ -67,36 +68,44 @@ def result_of(log: FederationLog) -> RunResult:
     peers = log.peers if log.partial else log.members
     rows = [row for row in map(log.last, peers) if row is not None]
     attackers = {row.index for row in rows if row.attacker}
-    score, alone = _scores(log, [index for index in peers if index not in attackers])
+    honest = [index for index in peers if index not in attackers]
+    scores, alone = _scores(log, honest)
     who = "the peers"
     if log.partial:
         who = "this peer" if len(peers) == 1 else "these peers"
+    if 0 < len(scores) < len(honest):  # the first to finish do not speak for all
+        who = f"{len(scores)} of {len(honest)} peers"
+    # Without rows, the node tells a score but not its mark.
+    is_unmarked = not rows and log.plan.model == FLOWER and log.plan.judges_by_loss
     return RunResult(
         log.headline,
-        score,
+        log.headline.mean(scores),
         alone=None if log.plan.traits.is_alone else alone,
         groups=0 if log.partial else _count_groups(log),
         who=who,
         setting="training alone" if log.plan.traits.is_alone else "",
         is_finished=log.is_over,
-        is_optimistic=any(app_text.mark(row.by_app) for row in rows),
+        is_optimistic=is_unmarked or any(app_text.mark(row.by_app) for row in rows),
     )
 
 
-def _scores(log: FederationLog, peers: list[int]) -> tuple[float | None, float | None]:
-    """Return the mean score of the usable models, and that alone where it is known."""
-    counts = count_verdicts(told.verdict for told in log.verdicts()).get("verdicts", {})
-    if counts.get("federated_mean") is not None:
-        return counts["federated_mean"], counts["alone_mean"]
+def _scores(log: FederationLog, peers: list[int]) -> tuple[list[float], float | None]:
+    """Return the known scores of the usable models, and the mean score alone if that is known."""
+    verdicts = [told.verdict for told in log.verdicts()]
+    pairs = [
+        (v.federated, v.alone) for v in verdicts if v.federated is not None and v.alone is not None
+    ]
+    if pairs:
+        return [federated for federated, _ in pairs], fmean(alone for _, alone in pairs)
     plan = log.plan
-    newest = log.headline.mean(log.sighting(index).score for index in peers)
-    if newest is not None and (log.is_over or not plan.blends):
+    newest = [score for index in peers if (score := log.sighting(index).score) is not None]
+    if newest and (log.is_over or not plan.blends):
         return newest, log.alone.get(log.round)
     # Not every round is scored, and between two blends a score is of a network that nobody uses.
     for t in reversed(log.rounds):
         if (plan.periods.ends(t) or not plan.blends) and (scores := log.values(t, "score")):
-            return log.headline.mean(map(scores.get, peers)), log.alone.get(t)
-    return None, None
+            return [scores[index] for index in peers if index in scores], log.alone.get(t)
+    return [], None
 
 
 def _count_groups(log: FederationLog) -> int:

@@ -61,3 +61,17 @@ def test_an_unfinished_run_has_its_newest_score_and_the_baseline_of_that_round()
     log.alone = {2: 0.15, 3: 0.25}
     result = result_of(log)
     assert (result.score, result.alone) == pytest.approx((0.2, 0.15))
+
+
+@pytest.mark.parametrize(("ahead", "who"), [(1, "1 of 8 peers has"), (3, "3 of 8 peers have")])
+def test_the_first_peers_with_a_model_do_not_speak_for_all(ahead, who):
+    log = log_of(rounds=[1], method="auto")
+    for i in range(ahead):
+        log.add(MetricRow(t=2, index=i, accuracy=0.99), TopologyRow(t=2, index=i))
+    assert result_of(log).sentence.startswith(f"So far, {who} reached a ")
+
+
+def test_a_score_that_only_the_node_has_told_keeps_its_warning():
+    for method, is_optimistic in [("panm-loss", True), ("panm-grad", False)]:
+        log = FederationLog(Plan(n=4, model="flower", method=method))
+        assert result_of(log).is_optimistic == is_optimistic

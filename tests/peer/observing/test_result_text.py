@@ -42,8 +42,8 @@ REACHED = "The peers reached a mean"
             RunResult(ACCURACY, 0.5, who="this site", is_finished=False),
             "So far, this site has reached a test accuracy of 50.0 %.",
         ),
-        (RunResult(RMSE, None, 27_000), "The peers reported no score."),
-        (RunResult(RMSE, None, is_finished=False), "So far, the peers have reported no score."),
+        (RunResult(RMSE, None, 27_000), "The peers reported no result."),
+        (RunResult(RMSE, None, is_finished=False), "So far, the peers have reported no result."),
     ],
 )
 def test_the_sentence(result, sentence):
