@@ -14,7 +14,7 @@ MOVED: Final = {
     "peer.hosting": "peer.runtime.runner",
     "peer.node": "peer.runtime.node",
     "peer.surroundings": "peer.rounds.hooks",
-    "peer.vitals": "peer.runtime.health",
+    "peer.vitals": "peer.runtime.health.vitals",
     # Releases 5db6c07 and 4d309dc.
     "peer.catalog": "peer.plan.catalog",
     "peer.learning.datasets": "peer.data",

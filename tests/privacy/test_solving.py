@@ -30,25 +30,25 @@ COUNTS = "counts without names, which security.md lists"
 MANY = "taken among six or more"
 TESTED = "tested in this file"
 SUMS = {
-    "learning/sums/groups/basis.py agreed_basis": ONCE,
-    "learning/sums/groups/bipartition.py _cut": MANY,
-    "learning/sums/groups/bipartition.py _positions": MANY,
-    "learning/sums/groups/boosting.py GroupGrower": OF_ROWS,
-    "learning/sums/groups/choices.py who_chooses": "a member's group is meant to be known",
-    "learning/sums/groups/circle.py total_of": "passes on the sums of its callers",
-    "learning/sums/groups/fit.py _GroupFit": ONCE,
-    "learning/sums/groups/gradients.py gradients_in": OF_ROWS,
-    "learning/sums/groups/gradients.py z_value": ONCE,
-    "learning/sums/groups/rare_classes.py are_usual": COUNTS,
-    "learning/sums/levels.py _local_spread": TESTED,
-    "learning/sums/linear.py _Problem": TESTED,
-    "learning/sums/noise.py NoisySums": "noisy sums over rows, and counts of the budgets",
-    "learning/sums/rare.py _counted": COUNTS,
-    "learning/sums/trees.py Grower": OF_ROWS,
-    "learning/sums/trees.py _counts": TESTED,
-    "rounds/live/scales.py MaskedAgreement": TESTED,
-    "rounds/sums/masks.py opened": "unpacks a total",
-    "rounds/sums/means.py mean_of": f"networks and errors: {ONCE}; verdicts: {TESTED}",
+    "masking/live/scales.py MaskedAgreement": TESTED,
+    "masking/masks.py opened": "unpacks a total",
+    "masking/means.py mean_of": f"networks and errors: {ONCE}; verdicts: {TESTED}",
+    "tables/common/groups/basis.py agreed_basis": ONCE,
+    "tables/common/groups/bipartition.py _cut": MANY,
+    "tables/common/groups/bipartition.py _positions": MANY,
+    "tables/common/groups/boosting.py GroupGrower": OF_ROWS,
+    "tables/common/groups/choices.py who_chooses": "a member's group is meant to be known",
+    "tables/common/groups/circle.py total_of": "passes on the sums of its callers",
+    "tables/common/groups/fit.py _GroupFit": ONCE,
+    "tables/common/groups/gradients.py gradients_in": OF_ROWS,
+    "tables/common/groups/gradients.py z_value": ONCE,
+    "tables/common/groups/rare_classes.py are_usual": COUNTS,
+    "tables/common/levels.py _local_spread": TESTED,
+    "tables/common/linear.py _Problem": TESTED,
+    "tables/common/noise.py NoisySums": "noisy sums over rows, and counts of the budgets",
+    "tables/common/rare.py _counted": COUNTS,
+    "tables/common/trees.py Grower": OF_ROWS,
+    "tables/common/trees.py _counts": TESTED,
 }
 """Each definition that makes a masked sum, and why that sum has no second equation for a figure."""
 
@@ -57,7 +57,7 @@ def test_every_sum_has_been_checked():
     found = set()
     for file in PEER.rglob("*.py"):
         source = file.read_text(encoding="utf-8")
-        if "peer.tables.common" not in source:
+        if "peer.masking" not in source and "peer.tables.common" not in source:
             continue
         for definition in ast.parse(source).body:
             for call in ast.walk(definition):

@@ -1,5 +1,12 @@
 """How a peer's process is doing, the limits of that process, and whom it tells."""
 
-from peer.runtime.health.vitals import Health
+from typing import Any
 
-__all__ = ["Health"]
+
+def __getattr__(name: str) -> Any:
+    """Return `Health`, which releases have here. It needs numpy, which a command's start avoids."""
+    if name != "Health":
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    from peer.runtime.health.vitals import Health
+
+    return Health
