@@ -18,8 +18,8 @@ from simulations.scenarios.spec.topology import sources_of
 MOST_PEERS = 3000
 """Peers up to which eigenvalues are computed: that takes time of n^3, and memory of n^2."""
 _VANISHED = 1e-6
-"""A disagreement that one round shrinks by this factor is only rounding, also that of weights which
-were computed in float32."""
+"""[choice] A disagreement that one round shrinks by this factor is only rounding, also that of
+weights which were computed in float32."""
 
 
 def gap_of(scenario: Scenario) -> float | None:
