@@ -36,6 +36,8 @@ MAKING = "making/"
 """Prefix of those that a blend and a verdict are made of, and that are no part of a model."""
 STEP = "step/"
 """Prefix of the state of the optimisers that a user's training step keeps."""
+ATTRIBUTES = f"{STEP}attributes"
+"""The bytes of what that step has set on the module beside its tensors."""
 
 
 @dataclass(frozen=True)
@@ -316,6 +318,20 @@ class AppLearner(ABC):
     @abstractmethod
     def exported(self, model: Vector, state: LocalState) -> LocalState:
         """Return the tensors of a `model` [e] and a local `state`, as the app has them."""
+
+
+def has_own_step(learner: object) -> bool:
+    """Tell whether the user's code trains a learner's model."""
+    while isinstance(learner, Wrapper):
+        learner = learner.whole
+    return isinstance(learner, AppLearner) or getattr(learner, "has_own_step", False)
+
+
+def has_own_measure(learner: object) -> bool:
+    """Tell whether a learner's losses are made of the user's `evaluate`, and so are not in nats."""
+    while isinstance(learner, Wrapper) and not hasattr(learner, "has_own_measure"):
+        learner = learner.whole
+    return getattr(learner, "has_own_measure", False)
 
 
 def app_in(learner: object) -> AppLearner | None:

@@ -15,7 +15,7 @@ import numpy as np
 from peer.aggregation.defence import admitted, refusals
 from peer.base.rng import Purpose, generator
 from peer.errors import UserError
-from peer.learning.learner import Learner, Manifest, Vector, app_in
+from peer.learning.learner import Learner, Manifest, Vector, has_own_step
 from peer.matching.auto.direction import direction_similarities
 from peer.matching.base import Choice, Evidence, Losses, Matcher, PulledModels, choice_of
 from peer.matching.panm.similarity import (
@@ -108,9 +108,9 @@ def faded(plan: Plan, t: int, model: Vector, initial: Vector, trainable: int) ->
 def model_to_train(plan: Plan, t: int, learner: Learner, model: Vector, initial: Vector) -> Vector:
     """Return the `model` [e] as a learner gets it in round t: `faded` towards `initial` [e].
 
-    [choice] A Flower app's model never fades, as its rate may have fallen too far to learn again.
+    What the user's code trains never fades, as its rate may have fallen too far to learn again.
     """
-    if app_in(learner) is not None:
+    if has_own_step(learner):
         return model
     return faded(plan, t, model, initial, learner.manifest.trainable)
 

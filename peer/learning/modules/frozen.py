@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
-import json
 from contextlib import suppress
 from weakref import WeakValueDictionary
 
@@ -14,6 +12,7 @@ from peer.base.rng import GLOBAL_RNG
 from peer.errors import UserError
 from peer.learning.learner import Entry, LocalState
 from peer.learning.modules.calling import Caller, Given
+from peer.learning.modules.digests import joint_digest, tensor_digest
 from peer.learning.modules.untouched import traceless
 
 _HELD: WeakValueDictionary[tuple[str, torch.device], Tensor] = WeakValueDictionary()
@@ -33,14 +32,14 @@ class FrozenTensors:
         self._module = module
         with GLOBAL_RNG:  # peers of one process may have been given the same layer
             self._tensors = _constant(module, blank, caller)
-            digests = [_digest(name, tensor) for name, tensor in self._tensors.items()]
+            digests = [tensor_digest(name, tensor) for name, tensor in self._tensors.items()]
             self._held = [*map(_hold, self._tensors.values(), digests)]
         self._versions = {name: tensor._version for name, tensor in self._tensors.items()}
         self.entries = tuple(
             Entry(name, tuple(tensor.shape), trainable=False)
             for name, tensor in self._tensors.items()
         )
-        self.digest = hashlib.sha256("".join(digests).encode()).hexdigest()[:32] if digests else ""
+        self.digest = joint_digest(digests)
 
     def arrays(self) -> LocalState:
         """Return their values by name; nobody may change them."""
@@ -95,12 +94,6 @@ def _constant(module: nn.Module, blank: Given, caller: Caller) -> dict[str, Tens
     finally:
         for name, value in values.items():
             parameters[name].data = value
-
-
-def _digest(name: str, tensor: Tensor) -> str:
-    sha = hashlib.sha256(json.dumps([name, tensor.shape]).encode())
-    sha.update(tensor.contiguous().numpy(force=True).astype("<f4", copy=False).reshape(-1).data)
-    return sha.hexdigest()
 
 
 def _hold(tensor: Tensor, digest: str) -> Tensor:

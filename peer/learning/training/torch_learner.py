@@ -221,6 +221,11 @@ class TorchLearner:
         return len(self._train[1])
 
     @property
+    def has_own_step(self) -> bool:
+        """Whether the user's code trains the module."""
+        return self._step is not None
+
+    @property
     def epsilon(self) -> float | None:
         """What is spent of epsilon, None without privacy."""
         return None if self._private is None else self._budget.epsilon
@@ -294,11 +299,20 @@ class TorchLearner:
         return self._flat.vector()
 
     def _fit_by_step(self, step: OwnStep, model: Vector, t: int) -> Vector:
-        self._flat.load(model)
         before = step.state
+        local = self._flat.local_state()
+
+        def load_weights() -> None:
+            self._flat.load(model)
+            self._flat.restore(local)
+
         frozen = {} if self._frozen is None else self._frozen.sums()
         with self._seeded(t):
-            step.run(self._feed.for_step(self._plan, t), t)
+            has_trained = step.run(lambda: self._feed.for_step(self._plan, t), t, load_weights)
+        step.forget_module()  # it is scored, too
+        self._module.zero_grad(set_to_none=True)
+        if not has_trained:
+            load_weights()
         if next(self._module.parameters()).device != self._flat.flat.device:
             self._module.to(self._device)  # the step has moved it, also what is not in the vector
         self._flat.gather()

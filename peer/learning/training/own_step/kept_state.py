@@ -1,25 +1,19 @@
-"""The state of the optimisers and schedules that a module has as attributes, as named arrays.
-
-A checkpoint holds no pickle. So their tensors are arrays, and all else is one JSON text.
-"""
+"""The state of the optimisers and schedules that a module has as attributes, as named arrays."""
 
 from __future__ import annotations
 
 import json
-from collections import Counter
 from collections.abc import Mapping
-from contextlib import suppress
 from typing import Any
 
-import numpy as np
-import torch
 from torch import nn
 
-from peer.data.sources.arrays import as_array
+from peer.base.logs import warn_once
+from peer.base.names import shown
 from peer.learning.learner import STEP, LocalState
+from peer.learning.training.own_step.trees import TreeWriter, tree_as_array, value_of
 
 _TREE = f"{STEP}tree"
-_SEQUENCES = {"list": list, "tuple": tuple}
 
 
 def kept_by(module: nn.Module) -> dict[str, Any]:
@@ -43,81 +37,20 @@ def kept_by(module: nn.Module) -> dict[str, Any]:
     return found
 
 
-class Settings:
-    """What else a step may set: single numbers and texts on the module, and `requires_grad`.
-
-    Only what differs from the module as it is now is its state.
-    """
-
-    def __init__(self, module: nn.Module) -> None:
-        self._module = module
-        self._parameters = dict(module.named_parameters())
-        self._initial = self._now()
-
-    def _now(self) -> dict[str, Any]:
-        attributes = vars(self._module).items()
-        found = {name: own for name, own in attributes if isinstance(own, int | float | str | None)}
-        found.pop("training", None)
-        return found | {f"{name}/": own.requires_grad for name, own in self._parameters.items()}
-
-    def state_dict(self) -> dict[str, Any]:
-        """Return what was changed."""
-        return {
-            name: own for name, own in self._now().items() if self._initial.get(name, ()) != own
-        }
-
-    def load_state_dict(self, state: Mapping[str, Any]) -> None:
-        """Undo all changes, and make those of a `state_dict`."""
-        attributes = vars(self._module)
-        for name in self.state_dict().keys() | state.keys():
-            value = state.get(name, self._initial.get(name, ()))
-            if name.endswith("/"):
-                self._parameters[name[:-1]].requires_grad_(value)
-            elif value == ():
-                del attributes[name]
-            else:
-                attributes[name] = value
+def saved(states: Mapping[str, Any]) -> LocalState:
+    """Return a copy of some objects' `state_dict`s, which are given by name; nothing if they are
+    empty. A warning names what cannot be stored."""
+    writer = TreeWriter(STEP)
+    pairs = [[name, writer.partial_tree(state, name)] for name, state in states.items() if state]
+    if writer.left_out:
+        warn_once(
+            f"{shown([*dict.fromkeys(writer.left_out)])} cannot be stored, and is lost at a "
+            "restart; numbers, texts, arrays, tensors, and lists and dicts of these can"
+        )
+    return writer.arrays | {_TREE: tree_as_array(["dict", pairs])} if pairs else {}
 
 
-def saved(kept: Mapping[str, Any]) -> LocalState:
-    """Return a copy of the state of some objects; nothing if they have none."""
-    arrays: LocalState = {}
-
-    def encoded(value: Any) -> Any:
-        if isinstance(value, torch.Tensor):
-            name = f"{STEP}{len(arrays)}"
-            arrays[name] = as_array(value).copy()
-            return ["tensor", name]
-        if isinstance(value, Mapping):
-            pairs = []
-            for key, member in value.items():
-                with suppress(TypeError):  # a function, which the step gives its schedule again
-                    pairs.append([encoded(key), encoded(member)])
-            return ["counter" if isinstance(value, Counter) else "dict", pairs]
-        if isinstance(value, list | tuple):
-            return ["list" if isinstance(value, list) else "tuple", [*map(encoded, value)]]
-        value = value.item() if isinstance(value, np.generic) else value
-        if not isinstance(value, str | int | float | None):
-            raise TypeError(type(value))
-        return value
-
-    states = {name: state for name, own in kept.items() if (state := own.state_dict())}
-    tree = encoded(states)
-    return arrays | {_TREE: np.frombuffer(json.dumps(tree).encode(), np.uint8)} if states else {}
-
-
-def state_dicts(state: LocalState) -> dict[str, Any]:
-    """Return each object's `state_dict` by its name, of what was `saved`."""
-
-    def decoded(value: Any) -> Any:
-        if not isinstance(value, list):
-            return value
-        kind, content = value
-        if kind == "tensor":
-            return torch.tensor(state[content])
-        if kind in _SEQUENCES:
-            return _SEQUENCES[kind](map(decoded, content))
-        pairs = {decoded(key): decoded(member) for key, member in content}
-        return Counter(pairs) if kind == "counter" else pairs
-
-    return dict(decoded(json.loads(state[_TREE].tobytes()))) if state else {}
+def state_dicts(state: LocalState, only: str | None = None) -> dict[str, Any]:
+    """Return each object's `state_dict` by its name, of what was `saved`; or `only` that of one."""
+    _, pairs = json.loads(state[_TREE].tobytes()) if _TREE in state else (None, [])
+    return {name: value_of(tree, state) for name, tree in pairs if only in (None, name)}

@@ -1,34 +1,40 @@
-"""Calls a user's training step, and keeps its optimiser's state apart for each network.
+"""Calls a user's training step, and keeps what the step leaves on the module.
 
-One module serves several networks in turn: the federated one, the one that is trained alone, and
-the candidates of a blend. So the state is loaded before each call, and saved after it.
+That state is stored after each call. It is loaded again after a restart, when a round is repeated,
+and where one module serves several networks in turn. No batch is looked into here.
 """
 
 from __future__ import annotations
 
 import threading
+import traceback
 import weakref
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
-from typing import Any, NoReturn
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager, nullcontext, suppress
+from typing import Any, Final
 
 import torch
 from torch import nn
+from torch.optim.lr_scheduler import LRScheduler
 from torch.optim.optimizer import Optimizer, register_optimizer_step_pre_hook
 
 from peer.base.logs import warn_once
 from peer.base.names import shown
-from peer.base.user_code import user_code_errors
+from peer.base.user_code import first_line, user_code_errors
 from peer.compute.seeding import seeded
-from peer.compute.steps import Batches, Step, StepStopped
-from peer.data.sources.own_module.batches import are_among, network_in, tensors_in
+from peer.compute.steps import Step, StepStopped
 from peer.errors import UserError
-from peer.learning.learner import LocalState
-from peer.learning.training.own_step.kept_state import Settings, kept_by, saved, state_dicts
+from peer.learning.learner import ATTRIBUTES, LocalState
+from peer.learning.training.own_step.attributes import Attributes
+from peer.learning.training.own_step.generators import generators_left
+from peer.learning.training.own_step.kept_state import kept_by, saved, state_dicts
 from peer.plan import Plan
 
 _WATCHED_CALLS = 2
 """Calls in which the usual mistakes are looked for; the second shows an optimiser that stays."""
+_GENERATORS: Final = "/generators"
+_SETTINGS_OF_0_6: Final = "/settings"
+"""Release 0.6.0 kept single numbers, texts and `requires_grad` under this name."""
 
 
 def check_plan_for_step(plan: Plan) -> None:
@@ -48,44 +54,97 @@ def check_plan_for_step(plan: Plan) -> None:
 
 
 class OwnStep:
-    """Trains a `module` by a `step`. `state` is that of the optimisers which the module keeps, and
-    is replaced, never changed. If it `compares_inputs`, a step that changes them gets a note."""
+    """Trains a `module`, which is as its factory has made it, by a `step`.
 
-    def __init__(self, module: nn.Module, step: Step, *, compares_inputs: bool) -> None:
+    The step was written for so many `rounds`. One that fails in a later round ends no run.
+
+    Attributes:
+        state: that of the optimisers, the attributes and the loader's generators. It is replaced,
+            never changed, and the module gets it before the next call.
+        attributes: those of the module.
+        failure: why the last call has trained nothing; empty if it has trained.
+    """
+
+    def __init__(self, module: nn.Module, step: Step, rounds: int) -> None:
         self._module = module
         self._step = step
-        self._compares_inputs = compares_inputs
-        self._attributes = dict(vars(module))
+        self._rounds = rounds
+        self._of_factory = dict(vars(module))
         self._children = set(dict(module.named_children()))
-        self._settings = Settings(module)
-        self._initial = saved(self._kept())
+        self.attributes = Attributes(module)
+        self._initial = saved(self._state_dicts())
         self.state: LocalState = {}
+        self._state_of_module: LocalState | None = None
         self._calls = 0
         self._keeps_state = False
         self._stepped: weakref.WeakSet[Optimizer] = weakref.WeakSet()
+        self.failure = ""
 
-    def run(self, batches: Batches, t: int) -> None:
-        """Train the module in round t. Raises UserError."""
-        module = self._module
+    def run(self, loader: Callable[[], Any], t: int, load_weights: Callable[[], None]) -> bool:
+        """Train the module in round t on what `loader` returns, after `load_weights`.
+
+        Return False if its schedule has ended. `state` then stays, and the module's weights are of
+        no use. Raises UserError for any other failure.
+        """
         self._calls += 1
+        self.failure = ""
+        batches = loader()
         with (
             user_code_errors("the training step failed"),
             torch.enable_grad(),
-            ExitStack() as stack,
+            generators_left(batches) as generators,
         ):
-            self._load(batches, t)
-            if self._calls <= _WATCHED_CALLS:
-                stack.enter_context(self._watching_optimisers())
-            if self._calls == 1 and self._compares_inputs:
-                batches = self._watching_inputs(batches, stack)
-            self._step(module.train(), batches, t)
-            self.state = saved(self._kept())
-        self._keeps_state = bool(self.state)
-        module.zero_grad(set_to_none=True)
-        if added := self._added():
+            stored = self._load(loader, t, load_weights)
+            load_weights()
+            for generator, state in zip(generators, stored.get(_GENERATORS, ()), strict=False):
+                generator.set_state(state)
+            self._state_of_module = None
+            try:
+                with (
+                    self._watching_optimisers() if self._calls <= _WATCHED_CALLS else nullcontext()
+                ):
+                    self._step(self._module, batches, t)
+            except Exception as error:
+                if not self._has_ended(error, t):
+                    raise
+                self.failure = first_line(error)
+                warn_once(
+                    "the training step's schedule seems to have ended, so a network stays as it "
+                    f"is in each round in which the step fails: {self.failure}"
+                )
+                return False
+            self._save([generator.get_state() for generator in generators])
+        return True
+
+    def forget_module(self) -> None:
+        """Note that somebody else has used the module, so that it must get the `state` again."""
+        self._state_of_module = None
+
+    def _has_ended(self, error: Exception, t: int) -> bool:
+        """Tell whether an error of the step means no more than that its schedule is over."""
+        if isinstance(error, UserError):
+            return False
+        frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
+        is_of_schedule = any(isinstance(own.f_locals.get("self"), LRScheduler) for own in frames)
+        return t > self._rounds or (is_of_schedule and t > 1)
+
+    def _save(self, generators: list[torch.Tensor]) -> None:
+        state = saved(self._state_dicts() | {_GENERATORS: generators})
+        if (changes := self.attributes.changes()) is not None:
+            state[ATTRIBUTES] = changes
+        self.state = self._state_of_module = state
+        self._keeps_state = bool(state)
+        added = self._added()
+        if added:
             warn_once(
                 f"the training step adds {shown([*added])} to the module, which is kept for it, "
                 "but is neither exchanged nor a part of network(); make it in __init__ for that"
+            )
+        if lost := [name for name in self.attributes.lost if name not in added]:
+            warn_once(
+                f"the training step changes {shown(lost)} of the module, which cannot be stored, "
+                "so a restart, scores and exports lack that; numbers, texts, arrays, tensors, and "
+                "lists and dicts of these can be"
             )
 
     def _added(self) -> dict[str, nn.Module]:
@@ -93,35 +152,62 @@ class OwnStep:
         return {name: child for name, child in children if name not in self._children}
 
     def _kept(self) -> dict[str, Any]:
-        return kept_by(self._module) | self._added() | {"/settings": self._settings}
+        return kept_by(self._module) | self._added()
 
-    def _load(self, batches: Batches, t: int) -> None:
+    def _state_dicts(self) -> dict[str, Any]:
+        return {name: kept.state_dict() for name, kept in self._kept().items()}
+
+    def _load(
+        self, loader: Callable[[], Any], t: int, load_weights: Callable[[], None]
+    ) -> dict[str, Any]:
+        """Give the module the `state`, unless it has that, and return the `state_dicts`."""
+        held = self._state_of_module
+        is_held = held is not None and held.keys() == self.state.keys()
+        if held and is_held and all(held[name] is self.state[name] for name in held):
+            return state_dicts(self.state, only=_GENERATORS)
         module = self._module
-        self._settings.load_state_dict({})
+        self.attributes.load(None)
         if not self.state:  # a new network, for which the step makes a new optimiser
-            for name in {name.partition("/")[0] for name in kept_by(module) | self._added()}:
+            for name in {name.partition("/")[0] for name in self._kept()}:
                 delattr(module, name)
-                if name in self._attributes:
-                    setattr(module, name, self._attributes[name])
+                if name in self._of_factory:
+                    setattr(module, name, self._of_factory[name])
         stored = state_dicts(self.state or self._initial)
+        wanted = stored.keys() - {_GENERATORS, _SETTINGS_OF_0_6}
         has_joined_late = t > 1 and not self.state and (self._calls == 1 or self._keeps_state)
-        if has_joined_late or not stored.keys() <= self._kept().keys():
-            self._let_step_make_optimisers(batches)
+        if has_joined_late or not wanted <= self._kept().keys():
+            load_weights()
+            self._let_step_make(wanted, loader())
         if self.state:
-            stored.setdefault("/settings", {})
+            self.attributes.changes()  # so that it leaves alone what it could not set again
+            self.attributes.load(self.state.get(ATTRIBUTES))
+            _set_as_in_0_6(module, stored.get(_SETTINGS_OF_0_6, {}))
         for name, kept in self._kept().items():
             if name in stored:
                 kept.load_state_dict(stored[name])
+        module.zero_grad(set_to_none=True)
+        return stored
 
-    def _let_step_make_optimisers(self, batches: Batches) -> None:
-        """After a restart or a late start, run the step of round 1 up to its first batch."""
+    def _let_step_make(self, wanted: Collection[str], batches: Any) -> None:
+        """After a restart or a late start, begin the step of round 1. It is stopped before an
+        optimiser changes a weight, once the module has all `wanted` objects."""
+        thread = threading.get_ident()
 
-        def stop() -> NoReturn:
-            raise StepStopped
+        def stop(*_: object) -> None:
+            if threading.get_ident() == thread and self._kept().keys() >= set(wanted):
+                raise StepStopped
 
-        with suppress(StepStopped), seeded(0):
-            self._step(
-                self._module, Batches(stop, len(batches), batches.dataset, batches.batch_size), 1
+        with (
+            suppress(StepStopped),
+            seeded(0),
+            generators_left(batches),
+            register_optimizer_step_pre_hook(stop),
+        ):
+            self._step(self._module, batches, 1)
+        if missing := sorted(set(wanted) - self._kept().keys()):
+            warn_once(
+                f"the training step does not make {shown(missing)} in round 1, so its stored state "
+                "is dropped; make it whenever the module lacks it"
             )
 
     @contextmanager
@@ -157,26 +243,10 @@ class OwnStep:
             )
         self._stepped.update(stepped)
 
-    def _watching_inputs(self, batches: Batches, stack: ExitStack) -> Batches:
-        """Return batches whose first is compared with what `forward` then gets."""
-        first: list[torch.Tensor] = []
 
-        def draw() -> Iterator[Any]:
-            for batch in batches:
-                if not first:
-                    first.extend(own.detach().clone() for own in tensors_in(batch))
-                yield batch
-
-        def compare(_module: nn.Module, arguments: Any, keywords: Any) -> None:
-            hook.remove()
-            if first and not are_among(
-                [arguments, keywords], [*first, *(x.float() for x in first)]
-            ):
-                warn_once(
-                    "the training step changes the inputs before it calls the model, and scores "
-                    "are of the loader's own; unless that is augmentation, move it into forward"
-                )
-
-        if not isinstance(network := network_in(self._module), torch.jit.ScriptModule):
-            hook = stack.enter_context(network.register_forward_pre_hook(compare, with_kwargs=True))
-        return Batches(draw, len(batches), batches.dataset, batches.batch_size)
+def _set_as_in_0_6(module: nn.Module, settings: dict[str, Any]) -> None:
+    for name, value in settings.items():
+        if name.endswith("/"):
+            module.get_parameter(name[:-1]).requires_grad_(value)
+        else:
+            vars(module)[name] = value
