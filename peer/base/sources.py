@@ -1,4 +1,4 @@
-"""What a user brings to a federation: data, a model, a task and a training step."""
+"""What a user brings to a federation: data, a model, a task, a training step and a measure."""
 
 from __future__ import annotations
 
@@ -24,13 +24,23 @@ class Texts(NamedTuple):
     model: str | None = None
     task: str | None = None
     step: str | None = None
+    evaluate: str | None = None
+
+
+UNMEASURED = "peer.base.sources:unmeasured"
+"""The `evaluate` of a step that has none, and whose measure panmesh cannot guess."""
+
+
+def unmeasured(_module: Any, _loader: Any) -> dict[str, float]:
+    """Measure nothing; see `UNMEASURED`."""
+    return {}
 
 
 @dataclass(frozen=True)
 class Sources:
-    """The user's data, model, task and step, each as an object, as the text of its flag, or None.
+    """The user's data and code, each part as an object, as the text of its flag, or None.
 
-    Making it raises UserError for a model or a step that cannot be called.
+    Making it raises UserError for code that cannot be called.
 
     Attributes:
         data: a spec; or a frame, arrays, loaders, a dict of such by site, or a function of these.
@@ -41,7 +51,8 @@ class Sources:
         options: those of data that are an object, as they follow the # of a spec.
         scans: what readers have found in the data, so that a call reads them once. A pickle leaves
             it out, so its keys may hold the ids of objects.
-        flower: a Flower app, which takes the place of all four.
+        flower: a Flower app, which takes the place of all other parts.
+        evaluate: an import path, or the function evaluate(module, loader).
         texts: an object's text is its import path, or else a name that no other object ever gets.
             Sources are equal if their texts are.
     """
@@ -53,10 +64,12 @@ class Sources:
     options: str = field(default="", compare=False, repr=False)
     scans: dict[Any, Any] = field(default_factory=dict, compare=False, repr=False)
     flower: FlowerApp | None = None
+    evaluate: Any = field(default=None, compare=False, repr=False)
     texts: Texts = field(init=False)
 
     def __post_init__(self) -> None:
         parts = {"data": self.data, "model": self.model, "task": self.task, "train": self.step}
+        parts["evaluate"] = self.evaluate
         given = [name for name, part in parts.items() if part is not None]
         if self.flower is not None and given:
             raise UserError(
@@ -67,6 +80,8 @@ class Sources:
             object.__setattr__(self, "model", _checked_factory(self.model))
         if is_object(self.step):
             _check_step(self.step)
+        if is_object(self.evaluate):
+            _check_evaluate(self.evaluate)
         object.__setattr__(self, "texts", Texts(*map(self._text_of, Texts._fields)))
 
     def __getstate__(self) -> dict[str, Any]:
@@ -88,6 +103,13 @@ class Sources:
     def has_objects(self) -> bool:
         """Whether the texts alone would not do."""
         return any(is_object(getattr(self, part)) for part in Texts._fields)
+
+    @property
+    def is_opaque(self) -> bool:
+        """Whether the user's code both trains and measures the user's module, so that panmesh calls
+        no `forward` and reads no sample. See `peer.learning.opaque`."""
+        is_own_module = self.model is not None and not str(self.texts.model).startswith("hf:")
+        return is_own_module and self.step is not None and self.evaluate is not None
 
     def changed(self, **parts: Any) -> Sources:
         """Return these sources with other parts, and with the same `scans`.
@@ -119,7 +141,7 @@ class Sources:
     def code(self) -> Sources | None:
         """Return the model and the task alone, which a trained model needs; None if their texts
         are enough."""
-        code = self.changed(data=None, step=None)
+        code = self.changed(data=None, step=None, evaluate=None)
         # A copy has no scans, which would keep the data alive as long as the model.
         return copy.copy(code) if code.has_objects else None
 
@@ -130,6 +152,15 @@ class Sources:
         step = import_callable(self.step, "train") if isinstance(self.step, str) else self.step
         _check_step(step)
         return step
+
+    def load_evaluate(self) -> Callable[..., Any] | None:
+        """Return the function that measures a module, if there is one. Raises UserError."""
+        evaluate = self.evaluate
+        if isinstance(evaluate, str):
+            evaluate = import_callable(evaluate, "evaluate")
+        if evaluate is not None:
+            _check_evaluate(evaluate)
+        return evaluate  # type: ignore[no-any-return]
 
 
 def is_object(given: Any) -> bool:
@@ -177,3 +208,11 @@ def _check_step(step: Any) -> None:
         raise UserError(f"train cannot be of type {type(step).__name__}", hint)
     if not takes(step, 3):
         raise UserError(f"train has the arguments {inspect.signature(step)}", hint)
+
+
+def _check_evaluate(evaluate: Any) -> None:
+    hint = "give a function evaluate(module, loader) that returns a number, or numbers by name"
+    if not callable(evaluate):
+        raise UserError(f"evaluate cannot be of type {type(evaluate).__name__}", hint)
+    if not takes(evaluate, 2):
+        raise UserError(f"evaluate has the arguments {inspect.signature(evaluate)}", hint)

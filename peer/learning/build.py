@@ -24,7 +24,12 @@ from peer.learning.blend.finishing import Finishing
 from peer.learning.blend.registry import tell_of_limits
 from peer.learning.learner import FINAL, MAKING, Learner, LocalState
 from peer.learning.personal import with_personal
-from peer.learning.task_check import check_without_base
+from peer.learning.task_check import (
+    TASK_METRICS,
+    check_measured_plan,
+    check_metric,
+    check_without_base,
+)
 from peer.learning.training import sklearn_learner
 from peer.learning.training.budget import Budget
 from peer.learning.training.tasks import output_count, task_of
@@ -88,6 +93,12 @@ def prepare(
     share the cores, and one thread repeats bit by bit.
     """
     sources = sources or Sources(data, model, task)
+    if sources.is_opaque:
+        from peer.learning.measured.build import prepare_opaque
+
+        return prepare_opaque(
+            plan, index, sources, device=device, threads=threads, verdict=verdict, start=start
+        )
     check_sources(plan, sources)
     data = sources.texts.data
     if data is None and dataset is None and plan.data == "own":
@@ -213,6 +224,10 @@ def check_sources(plan: Plan, sources: Sources) -> None:
     """Raise UserError unless the user's model, task and step fit the plan."""
     check_model(plan, sources.texts.model)
     task_for(plan, sources.task)
+    if sources.evaluate is not None:
+        check_measured_plan(plan, sources)
+    elif plan.task.kind != CUSTOM:
+        check_metric(plan, TASK_METRICS[plan.task.kind])
     check_step(plan, sources)
 
 
@@ -260,6 +275,10 @@ def check_inputs(model: str, dataset: Dataset) -> None:
 def rebuild(card: ModelCard, state: Iterable[str] = (), device: str = "cpu") -> Learner:
     """Return a learner of the card's model without data: it applies any vector of its manifest, and
     takes a local `state` of these names. Raises UserError when it cannot be built."""
+    if card.is_opaque:
+        from peer.learning.measured.build import rebuild_opaque
+
+        return rebuild_opaque(card, device)
     schema = card.schema
     blank = blank_inputs(2, schema.shape, text=schema.text)
     if card.calling is not None and card.fields:

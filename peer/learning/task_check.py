@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
+from typing import Any
 
+from peer.base.sources import UNMEASURED, Sources
 from peer.errors import UserError
+from peer.metrics.headline import has_known_direction, headline_named
 from peer.metrics.rows import METRICS
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM, ESTIMATORS, FLOWER, HUB, LANGUAGE_MODEL, OWN
@@ -17,6 +21,8 @@ TASK_METRICS = {
     LANGUAGE_MODEL: ("perplexity",),
 }
 """The built-in tasks, and the names of their metrics."""
+UNNAMED = "score"
+"""The metric of an `evaluate` that returns one number, if the user has not named it."""
 
 
 def check_task(plan: Plan, task: object) -> None:
@@ -62,6 +68,61 @@ def check_metric(plan: Plan, names: Iterable[str]) -> None:
             + " adds metrics of your own",
             option="plan",
             value="task.metric",
+        )
+
+
+def metric_name(given: str) -> str:
+    """Return a name of the user's as plans and rows have it: `val/HR@10` becomes `val_HR_10`."""
+    name = re.sub(r"[^A-Za-z0-9_-]", "_", given)
+    return (name if re.match("[A-Za-z]", name) else f"m{name}")[:64]
+
+
+def measure_keys(metric: str | None, direction: str | None) -> dict[str, Any]:
+    """Return the dotted keys of a plan in which a number of the user's `evaluate` decides.
+
+    Raises UserError if it is not known whether that number is better high or low.
+    """
+    if direction not in (None, "max", "min"):
+        raise UserError(f"direction is max or min, not {direction!r}", option="direction")
+    if metric is None and direction is None:
+        return {}
+    name = UNNAMED if metric is None else metric_name(metric)
+    if direction is None:
+        _check_direction(name)
+        direction = "max" if headline_named(name).maximise else "min"
+    return {"task.metric": name, "task.direction": direction}
+
+
+def _check_direction(metric: str) -> None:
+    if not has_known_direction(metric):
+        raise UserError(
+            f"nothing says whether more {metric} is better",
+            "add " + flag("direction", "max") + " or " + flag("direction", "min"),
+        )
+
+
+def check_measured_plan(plan: Plan, sources: Sources) -> None:
+    """Raise UserError unless the user's `evaluate` can decide under a plan."""
+    if plan.task.metric and not plan.task.direction and sources.texts.evaluate != UNMEASURED:
+        _check_direction(plan.task.metric)
+    if plan.epsilon:
+        raise UserError("epsilon is for models from sums, which evaluate cannot measure")
+    if not sources.is_opaque:
+        return
+    if plan.model != CUSTOM:
+        raise UserError(
+            f"the plan's model is {plan.model}, not custom", 'give the plan model = "custom"'
+        )
+    if sources.task is not None or sources.options:
+        given = "task" if sources.task is not None else sources.options.partition("=")[0]
+        raise UserError(
+            f"{given} has no effect, since train and evaluate get the data as they are",
+            "leave it out",
+        )
+    if plan.partition.kind not in ("none", "sites"):
+        raise UserError(
+            f"the partition {plan.partition.kind} would change samples, which only your code reads",
+            "leave it out, and give each site its own loaders",
         )
 
 
@@ -124,7 +185,8 @@ def check_learning(plan: Plan) -> None:
     if plan.model == FLOWER:
         check_app_plan(plan)
     elif plan.task.kind != CUSTOM:
-        check_metric(plan, TASK_METRICS[plan.task.kind])
+        if plan.task.direction is None:  # otherwise it may be a number of the peers' `evaluate`
+            check_metric(plan, TASK_METRICS[plan.task.kind])
     elif plan.model in ESTIMATORS:
         raise UserError(f"model: {plan.model} cannot train by a custom loss", "take mlp or custom")
     if plan.task.kind in ("regression", LANGUAGE_MODEL):

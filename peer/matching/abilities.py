@@ -21,12 +21,14 @@ class Networks:
     `PulledModels`, since users' methods may unpack its five.
 
     `trainable` is the number of a vector's first values that are weights; None for all. The round
-    will average by `mixer`; without one, only whole networks are shared.
+    will average by `mixer`; without one, only whole networks are shared. Losses that are
+    `of_own_measure` come from the user's `evaluate`, in a unit that is as telling as a nat.
     """
 
     model: Callable[[int], Vector]
     trainable: int | None = None
     mixer: Mixer | None = None
+    of_own_measure: bool = False
 
     def __call__(self, j: int) -> Vector:
         """Return the model [e] of peer j."""

@@ -184,6 +184,11 @@ def headline_named(name: str, direction: str | None = None) -> Headline:
     return headline if direction is None else replace(headline, maximise=direction == "max")
 
 
+def has_known_direction(name: str) -> bool:
+    """Tell whether a metric is built in, so that nobody needs to say which way is better."""
+    return name in _BUILT_IN
+
+
 def headline_of(plan: Plan) -> Headline:
     """Return the metric that a plan names, else the usual one of its task."""
     name = plan.task.metric or _DEFAULTS[plan.task.kind]

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import math
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 
 from pydantic import BaseModel, ConfigDict, Field, SerializerFunctionWrapHandler, model_serializer
 
@@ -23,6 +23,10 @@ MOST_NEEDED = 1_000_000
 """`rows_needed` at most."""
 ONE_CLASS = "one-class"
 """The kind of the warning that all test rows are of one class."""
+KEPT_MODEL = "kept-model"
+"""That of the warning that a device has kept its model, since a renewal was clearly worse."""
+STEP_FAILS = "step-fails"
+"""That of the warning that a user's step trains no more, as when its schedule has ended."""
 _OWN_BY_DEFAULT = frozenset({"network", "linear", "trees"})
 """The own parts of release 4d309dc, whose verdicts do not list them."""
 _FROM_SUMS = ("common-", "group-", "personal-")
@@ -33,7 +37,8 @@ class Verdict(BaseModel):
 
     Scores are None where these rows do not define them. `interval` is the 95 % confidence interval
     of `difference`, None where the rows are too few for one. The `outcome` goes by `error`, and by
-    that interval only in the verdicts of releases up to 4d309dc, which have no `error`.
+    that interval in a verdict without one: that of a user's `evaluate`, or of a release up to
+    4d309dc.
     """
 
     model_config = ConfigDict(extra="ignore", frozen=True)
@@ -58,6 +63,11 @@ class Verdict(BaseModel):
     )
     warnings: dict[PartName, _Sentence] = Field(
         default_factory=dict, max_length=4, description="faults of the exported model, by kind"
+    )
+    measured_by: Annotated[Literal["evaluate", "nothing"] | None, OMITTED_IF_NONE] = Field(
+        default=None,
+        description="evaluate: the user's function decides, by `interval`; nothing: there is none, "
+        "and panmesh is not sure what to measure",
     )
 
     @model_serializer(mode="wrap")
@@ -96,6 +106,8 @@ class Verdict(BaseModel):
     @property
     def outcome(self) -> Outcome:
         """What the test rows allow to say of the federation."""
+        if self.measured_by == "nothing":
+            return "unclear"
         found = self._headline_outcome() if self.error is None else of_site(self.error).outcome
         return "unclear" if found == "gain" and self.is_apart else found
 

@@ -33,7 +33,7 @@ class BlendFinisher(Finisher):
 
     plan_of = staticmethod(access.as_finished_by)
     reopen = staticmethod(access.reopen)
-    validates = staticmethod(access.can_finish)
+    validates = staticmethod(access.validates)
     head = staticmethod(access.head_of)
     experience = staticmethod(access.summary_of)
     pool = staticmethod(pool)
@@ -76,8 +76,8 @@ class BlendFinisher(Finisher):
 
 def _verdict_errors(learner: Learner, bag: Collection[int]) -> Errors | None:
     """Return the errors of a peer's verdict, as the verdict over all sites counts them."""
-    verdict = access.at_finishing(learner, attrgetter("progress.verdict"))
-    return verdict and counted_errors(with_partners(verdict, tuple(bag)))
+    verdict = access.verdict_of(learner)
+    return None if verdict is None else counted_errors(with_partners(verdict, tuple(bag)))
 
 
 def errors_part(summary: ErrorSummary | None, *, with_groups: bool) -> Part:

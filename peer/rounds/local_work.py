@@ -9,7 +9,7 @@ from typing import Any
 
 from peer.aggregation import defence
 from peer.aggregation.mean import average, with_own_statistics
-from peer.learning.learner import Learner, Vector, local_state, proximal, restore
+from peer.learning.learner import Learner, Vector, has_own_measure, local_state, proximal, restore
 from peer.matching.abilities import Networks, seeks_groups
 from peer.matching.base import Choice, Matcher, PulledModels
 from peer.network.wire.vectors import is_sound
@@ -160,7 +160,8 @@ class LocalWork:
         held = self.learner.held_losses if self._holds_out or validates else losses
         model: Callable[[int], Vector] = self._models.__getitem__
         if seeks_groups(self.matcher):
-            model = Networks(model, self._trainable, self._mean_of if self._shares_bodies else None)
+            mixer = self._mean_of if self._shares_bodies else None
+            model = Networks(model, self._trainable, mixer, has_own_measure(self.learner))
         return PulledModels([*models], [], model, losses, held)
 
     def consulted(self, summaries: Mapping[int, Experience]) -> list[Experience]:

@@ -42,7 +42,13 @@ if TYPE_CHECKING:
 
 _LIFTABLE = ("daily_bytes", "federation", "mqtt_ca")
 """The limits whose default is to have none."""
-_SOURCES = {"data": "data", "model": "model", "task": "task", "train": "step"}
+_SOURCES = {
+    "data": "data",
+    "model": "model",
+    "task": "task",
+    "train": "step",
+    "evaluate": "evaluate",
+}
 """The settings that may be objects, and their names in `Sources`."""
 
 

@@ -125,6 +125,9 @@ class SettingValues(BaseSettings):
     train: str | None = Field(
         default=None, description="module:function of a training step of your own"
     )
+    evaluate: str | None = Field(
+        default=None, description="module:function that measures a module on a loader"
+    )
     flower: UserPath | None = Field(
         default=None, description="folder of a Flower app, in place of data and model"
     )

@@ -43,6 +43,7 @@ class ComputeOptions:
     exchanges nothing). `precision`: of the engine's products, float32 or bfloat16. `task`: import
     path of a custom task. `step`: that of a training step. `objects`: see `of`.
     `flower`: a Flower app, whose peers are always trained one after another.
+    `evaluate`: import path of the function that measures a module.
     """
 
     reference: bool = False
@@ -56,6 +57,7 @@ class ComputeOptions:
     step: str | None = None
     objects: Sources | None = field(default=None, compare=False, repr=False)
     flower: FlowerApp | None = None
+    evaluate: str | None = None
 
     @classmethod
     def of(cls, sources: Sources, **options: Any) -> Self:
@@ -67,7 +69,7 @@ class ComputeOptions:
         """The data, model, task and step, as objects where they were given so."""
         objects = self.objects or Sources()
         objects = objects.changed(data=self.data, model=self.model, task=self.task, step=self.step)
-        return objects.with_flower(self.flower)
+        return objects.changed(evaluate=self.evaluate).with_flower(self.flower)
 
     def check(self, plan: Plan) -> None:
         """Raise UserError when `plan` cannot be run with it, before anything is."""

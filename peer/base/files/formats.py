@@ -55,7 +55,7 @@ class Format:
 
 STATE = Format("state", 14)
 AUDIT = Format("audit", 1)
-CARD = Format("model card", 8)
+CARD = Format("model card", 9)
 RUN = Format("run directory", 3)
 TREE = Format("parameter tree", 1, key="version")
 FEDERATION = Format("federation file", 1)

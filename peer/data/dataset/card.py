@@ -30,7 +30,7 @@ _NOT_STORED = pydantic.Field(exclude=True)
 _NOT_READ = pydantic.BeforeValidator(lambda _: None)
 SHARED: Final = (
     "model", "seed", "task", "schema", "encoding", "statistics", "fields", "labels", "data_version",
-    "calling",
+    "calling", "is_opaque",
 )  # fmt: skip
 """The fields of a card without which nobody could tell what inputs and outputs mean."""
 SHARED_OF_BASE: Final = ("name", "digest", "reads", "options", "lora", "columns")
@@ -134,6 +134,8 @@ class ModelCard(Preprocessing):
     task: str = field(default="classification", kw_only=True)
     site: SiteTable | None = field(default=None, kw_only=True)
     threshold: float | None = field(default=None, kw_only=True)
+    is_opaque: bool = field(default=False, kw_only=True)
+    """Whether only the user's code knows how to call the module. The `schema` is then empty."""
     own: Annotated[OwnEncoding | None, _NOT_STORED] = field(default=None, kw_only=True)
     """The site's own encoding. It is stored with the blend that uses it, because a card may be
     handed to other sites."""
@@ -183,7 +185,7 @@ class ModelCard(Preprocessing):
         """Keep the order of the keys: a card's bytes enter the digest of a model to start from."""
         first = "model factory seed schema left_out statistics encoding dialect labels task"
         stored = dict.fromkeys(first.split()) | dump(self)
-        for key in ("lacking", "site", "threshold", "calling"):
+        for key in ("lacking", "site", "threshold", "calling", "is_opaque"):
             if not getattr(self, key):
                 stored.pop(key, None)
         return stored
@@ -218,9 +220,9 @@ _CARD, _CARD_1, _OBJECT = TypeAdapter(ModelCard), TypeAdapter(_Card1), TypeAdapt
 
 def card_fields(card: ModelCard) -> dict[str, Any]:
     """Return a card as a JSON object with its version."""
-    # Version 8 adds only `calling`, so devices of 0.5.0 can still read all other cards.
-    version = CARD.fields if card.calling is not None else {CARD.key: 7}
-    return {**version, **_CARD.dump_python(card, mode="json")}
+    # Version 8 adds only `calling`, and 9 `is_opaque`. So earlier devices can read all other cards.
+    version = CARD.version if card.is_opaque else 7 if card.calling is None else 8
+    return {CARD.key: version, **_CARD.dump_python(card, mode="json")}
 
 
 def card_text(card: ModelCard) -> str:

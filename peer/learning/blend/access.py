@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from itertools import accumulate
 from operator import attrgetter, methodcaller
-from typing import Any, Protocol, TypeVar, runtime_checkable
+from typing import Any, Protocol, TypeVar, cast, runtime_checkable
 
 from peer.learning.blend.finishing import Finishing
 from peer.learning.blend.progress import CommonModels
@@ -13,6 +13,7 @@ from peer.learning.blend.summary import ErrorSummary
 from peer.learning.blend.weighing.weights import Advice
 from peer.learning.learner import Learner, Vector
 from peer.learning.personal import PartlyPersonal
+from peer.metrics.verdict import Verdict
 from peer.plan import Plan
 from peer.plan.catalog import HEAD
 
@@ -34,9 +35,52 @@ def finishing_in(learner: Learner) -> Finishing | None:
     return whole if isinstance(whole, Finishing) else None
 
 
+class Concluding(Protocol):
+    """A learner that ends a period with a final model: a `Finishing`, or one that chooses a network
+    by the user's measure."""
+
+    @property
+    def validates(self) -> bool:
+        """Whether it has samples on which no network has been trained yet."""
+        ...
+
+    @property
+    def verdict(self) -> Verdict | None:
+        """That of the final model."""
+        ...
+
+    def conclude(self, model: Vector, advice: Advice, t: int | None = None, /) -> Vector:
+        """Return the vector [e] to export, of the federated `model` [e] of round t."""
+        ...
+
+    def reopen(self) -> None:
+        """Evaluate the federated model again."""
+        ...
+
+
+def concluding_in(learner: Learner) -> Concluding | None:
+    """Return the `Concluding` that a learner is or has; None of a proxy, too."""
+    whole = learner.whole if isinstance(learner, PartlyPersonal) else learner
+    return cast(Concluding, whole) if hasattr(type(whole), "conclude") else None
+
+
 def can_finish(learner: Learner) -> bool:
     """Tell whether a learner of a plan with a blend makes one. A user's own learner does not."""
-    return isinstance(learner, Proxy) or finishing_in(learner) is not None
+    return isinstance(learner, Proxy) or concluding_in(learner) is not None
+
+
+def validates(learner: Learner) -> bool:
+    """Tell whether a learner has the validation samples that a plan with a blend asks for."""
+    concluding = concluding_in(learner)
+    return isinstance(learner, Proxy) or (concluding is not None and concluding.validates)
+
+
+def verdict_of(learner: Learner) -> Verdict | None:
+    """Return the verdict of a learner's final model, if it has one."""
+    if isinstance(learner, Proxy):
+        return learner.at_learner(verdict_of)
+    concluding = concluding_in(learner)
+    return None if concluding is None else concluding.verdict
 
 
 def at_finishing(learner: Learner, function: Callable[[Finishing], Item]) -> Item | None:
@@ -76,7 +120,7 @@ def concluded(learner: Learner, model: Vector, advice: Advice, t: int | None = N
     """Return the vector [e] to export after `Finishing.conclude` of the federated `model` [e]."""
     if isinstance(learner, Proxy):
         return learner.at_learner(concluded, model, advice, t)
-    if (finishing := finishing_in(learner)) is None:
+    if (finishing := concluding_in(learner)) is None:
         return model
     if isinstance(learner, PartlyPersonal):
         return learner.kept(finishing.conclude(learner.joined(model), advice, t))
@@ -85,8 +129,8 @@ def concluded(learner: Learner, model: Vector, advice: Advice, t: int | None = N
 
 def reopen(learner: Learner) -> None:
     """Let a learner evaluate the federated model again, after it has been `concluded`."""
-    if (finishing := finishing_in(learner)) is not None:
-        finishing.progress.blend = finishing.progress.verdict = None
+    if (concluding := concluding_in(learner)) is not None:
+        concluding.reopen()
 
 
 def with_verdict(plan: Plan) -> Plan:
@@ -98,4 +142,4 @@ def with_verdict(plan: Plan) -> Plan:
 
 def as_finished_by(learner: Learner, plan: Plan) -> Plan:
     """Return the plan as a live peer's learner finishes it: see `peer.learning.build.prepare`."""
-    return plan if finishing_in(learner) is None else with_verdict(plan)
+    return plan if concluding_in(learner) is None else with_verdict(plan)

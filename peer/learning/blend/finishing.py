@@ -206,6 +206,20 @@ class Finishing(Wrapper):
             self.alone.forget()
         return model
 
+    @property
+    def validates(self) -> bool:
+        """Whether it holds out the validation samples that the plan asks for."""
+        return True
+
+    @property
+    def verdict(self) -> Verdict | None:
+        """That of the final model."""
+        return self.progress.verdict
+
+    def reopen(self) -> None:
+        """Evaluate the federated model again."""
+        self.progress.blend = self.progress.verdict = None
+
     def _network(self, name: str, made: Made, t: int) -> Network:
         """Return the network of a candidate of round t, without the site's other own models."""
         if name == NETWORK:

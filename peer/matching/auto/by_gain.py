@@ -64,6 +64,7 @@ class ByGain(BaseMatcher):
     def __init__(self, settings: MatcherSettings) -> None:
         super().__init__(settings)
         self._nat = 1.0 if settings.classifies else OTHER_LOSSES
+        self._in_nats = settings.classifies
         self._bag: set[int] = set()
         self._apart: set[int] = set()  # those that a search has left out of the bag
         self._donors: set[int] = set()  # those of them whose bodies help
@@ -103,6 +104,9 @@ class ByGain(BaseMatcher):
 
     def weigh(self, pulled: PulledModels, rng: np.random.Generator) -> Choice:  # noqa: ARG002
         """Return the peers to average with. Those outside the bag give only their bodies."""
+        if Networks.of(pulled).of_own_measure:
+            self._nat = 1.0
+            self._in_nats = False
         self._sort(pulled.refused, bag=[], donors=[])
         heard = pulled.accepted
         if heard and (self._searches or self._has_worsened(pulled)):
@@ -154,7 +158,7 @@ class ByGain(BaseMatcher):
         if excess > margin * (STAYS_APART if were_apart else 1):
             return True
         s = self._settings
-        if not (near and s.classifies and excess > SLOW_HARM and (were_apart or self._t <= s.t1)):
+        if not (near and self._in_nats and excess > SLOW_HARM and (were_apart or self._t <= s.t1)):
             return False
         models = [pulled.model(s.index), self._mean(pulled, near, near)]
         own, of_near = pulled.train_losses(models)

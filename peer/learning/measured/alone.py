@@ -1,0 +1,110 @@
+"""The network that a site trains alone beside the rounds, and the best round of any network."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+
+import numpy as np
+
+from peer.base.norms import model_norm
+from peer.learning.blend.blend import under, within
+from peer.learning.blend.networks import Network
+from peer.learning.learner import Learner, LocalState, Manifest, Vector, local_state, restore
+from peer.learning.measured.learner import Measured
+from peer.learning.opaque.weights import model_part
+from peer.plan import Plan
+
+
+def trained_alone(learner: Learner, model: Vector, rounds: range, plan: Plan) -> Network:
+    """Return the network of `model` [e] after some rounds, without those that diverge."""
+    for t in rounds:
+        fitted = learner.fit(model, t)
+        if model_norm(fitted, learner.manifest.trainable) <= plan.network.norm_limit:
+            model = fitted
+    return Network(model, model_part(local_state(learner), learner.manifest))
+
+
+class BestRound:
+    """Early stopping: keeps a `network` as it was in its best round on the validation loader."""
+
+    def __init__(self) -> None:
+        self.network: Network | None = None
+        self._merit = -math.inf
+
+    def offer(self, network: Network, merit: float) -> None:
+        """Keep a network if it is the best so far. Of equal ones the later is kept."""
+        if merit >= self._merit:
+            self.network = Network(network.vector.copy(), network.local)
+            self._merit = merit
+
+    def tensors(self, manifest: Manifest) -> LocalState:
+        """Return all of it as arrays by name."""
+        if self.network is None:
+            return {}
+        return under("network/", self.network.tensors(manifest)) | {
+            "merit": np.array([self._merit])
+        }
+
+    def restore(self, tensors: LocalState, manifest: Manifest) -> None:
+        """Take over `tensors`. Raises ValueError for those of another model."""
+        self.network = Network.of(within("network/", tensors), manifest) if tensors else None
+        self._merit = float(tensors["merit"].item()) if tensors else -math.inf
+
+
+class Alone:
+    """A site's model alone. `make` returns an unused learner for it."""
+
+    def __init__(self, make: Callable[[], Learner], measured: Measured, plan: Plan) -> None:
+        self._make = make
+        self._measured = measured
+        self._plan = plan
+        founding = plan.founding
+        later = 0 if founding.rolls else founding.last - founding.rounds
+        self._last = founding.rounds + founding.training.fine_tune + later
+        self._learner: Learner | None = None
+        self._network: Network | None = None  # with the state of its optimiser
+        self._rounds = 0
+        self._best = BestRound()
+
+    def train(self, t: int) -> None:
+        """Bring it up to round t. A peer that was absent has several rounds to train."""
+        for now in range(self._rounds + 1, min(t, self._last) + 1):
+            if self._learner is None:
+                self._learner = self._make()
+                if self._network is not None:
+                    restore(self._learner, local_state(self._learner) | self._network.local)
+            model = self._learner.initial() if self._network is None else self._network.vector
+            network = trained_alone(self._learner, model, range(now, now + 1), self._plan)
+            self._network = Network(network.vector, local_state(self._learner))
+            self._rounds = now
+            if self._measured.validates:
+                self._best.offer(network, self._measured.merit_of(network))
+        if self._rounds == self._last:
+            self._learner = None
+
+    def network(self) -> Network:
+        """Return it as it was in its best round; without a validation loader, in its last."""
+        assert self._network is not None
+        last = self._network
+        manifest = self._measured.manifest
+        return self._best.network or Network(last.vector, model_part(last.local, manifest))
+
+    def tensors(self) -> LocalState:
+        """Return all of it as arrays, under the names that a blend gives its network alone."""
+        if self._network is None:
+            return {}
+        manifest = self._measured.manifest
+        tensors = under("own/", self._network.tensors(manifest))
+        tensors["own.rounds"] = np.array([self._rounds])
+        return tensors | under("own.best/", self._best.tensors(manifest))
+
+    def restore(self, tensors: LocalState) -> None:
+        """Take over `tensors`. Raises ValueError for those of another model."""
+        manifest = self._measured.manifest
+        rounds = int(tensors["own.rounds"].item()) if "own.rounds" in tensors else 0
+        if rounds != self._rounds:
+            self._learner = None
+        self._rounds = rounds
+        self._network = Network.of(within("own/", tensors), manifest) if rounds else None
+        self._best.restore(within("own.best/", tensors), manifest)

@@ -1,0 +1,226 @@
+"""Ends a period with one network and a verdict, where outputs are not known and so cannot be mixed.
+
+Only a validation loader can show that tuning or training alone is better. Without one, a site
+takes the federated network.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Final
+
+import numpy as np
+
+from peer.learning.blend.blend import under, within
+from peer.learning.blend.candidates import FEDERATED, NETWORK, TUNED_HEAVILY
+from peer.learning.blend.networks import Network
+from peer.learning.learner import (
+    MAKING,
+    Learner,
+    LocalState,
+    Scores,
+    Vector,
+    Wrapper,
+    local_state,
+    restore,
+)
+from peer.learning.measured.alone import Alone, BestRound, trained_alone
+from peer.learning.measured.in_use import InUse
+from peer.learning.measured.learner import Measured
+from peer.learning.opaque.loaders import length_of, samples_in
+from peer.learning.opaque.weights import THAWED, model_part
+from peer.metrics.difference import MAX_SCORE
+from peer.metrics.headline import headline_of
+from peer.metrics.verdict import KEPT_MODEL, STEP_FAILS, Verdict
+from peer.plan import Plan
+
+TUNED_LIGHTLY: Final = "tuned-lightly"
+TUNED_MEAN: Final = "tuned-mean"
+STOPPED_EARLY: Final = "stopped-early"
+TUNING_ROUNDS: Final = 3
+"""[choice] Of the heavy tuning, which begins with a new optimiser, as round 1 does."""
+_VERDICT: Final = "verdict"
+_FEDERATED_PART: Final = "federated/"
+"""While a chosen network is exported, the state has the federated one's attributes under this."""
+
+
+class Choosing(Wrapper):
+    """A `Learner` around a `Measured` one. `make` returns an unused learner of the same module.
+
+    Once `conclude` has chosen a network, `evaluate` and the state are that network's.
+    """
+
+    whole: Measured
+
+    def __init__(self, whole: Measured, make: Callable[[], Learner], plan: Plan) -> None:
+        self.whole = whole
+        self._make = make
+        self._plan = plan
+        self._shares_frozen = False
+        self._chooses = plan.blends and whole.validates
+        self._trains_alone = whole.measure is not None and (plan.has_verdict or self._chooses)
+        self.alone = Alone(self._unused, whole, plan)
+        self._best = BestRound()
+        self._in_use = InUse(whole)
+        self._chosen: LocalState | None = None  # the `model_part` of the exported network
+        self.verdict: Verdict | None = None
+
+    def _unused(self) -> Learner:
+        learner = self._make()
+        if self._shares_frozen:
+            learner.share_frozen()  # type: ignore[attr-defined]
+        return learner
+
+    def fit(self, model: Vector, t: int) -> Vector:
+        """Return `model` [e] after the training of round t, and keep up what goes beside it."""
+        plan = self._plan
+        if self._chooses and t > 1 and (t <= plan.rounds or not plan.rolls):
+            network = self.whole.network(model)
+            self._best.offer(network, self.whole.merit_of(network))
+        trained = self.whole.fit(model, t)
+        if self._trains_alone:
+            self.alone.train(t)
+        return trained
+
+    def conclude(self, model: Vector, _advice: object, t: int | None = None) -> Vector:
+        """Choose a network and make the verdict, as far as the plan asks for them, of the federated
+        `model` [e] of round t (T if not given). Return the vector [e] to export."""
+        plan = self._plan
+        t = t or plan.rounds
+        if self._trains_alone:
+            self.alone.train(t + plan.founding.training.fine_tune)
+        name = FEDERATED
+        network = self.whole.network(model.copy())
+        if self._chooses:
+            name, network = self._best_candidate(network, t)
+        if plan.rolls:  # later renewals are compared with the model in use
+            self._best = BestRound()
+        warnings = {}
+        if plan.until is not None and not self._in_use.renew(network, name, t):
+            assert self._in_use.network is not None
+            name, network = self._in_use.candidate, self._in_use.network
+            warnings[KEPT_MODEL] = (
+                f"is still that of round {self._in_use.t}, since the renewal of round {t} was "
+                "clearly worse"
+            )
+        if failure := getattr(self.whole.whole, "step_failure", ""):
+            warnings[STEP_FAILS] = f"is no longer trained here, since the step fails: {failure}"
+        self._chosen = network.local
+        if plan.has_verdict:
+            self.verdict = self._verdict(name, network, warnings)
+        return network.vector
+
+    @property
+    def validates(self) -> bool:
+        """Whether the site has a validation loader, and a measure for it."""
+        return self.whole.validates
+
+    def reopen(self) -> None:
+        """Evaluate the federated model again."""
+        self._chosen = self.verdict = None
+
+    def _best_candidate(self, federated: Network, t: int) -> tuple[str, Network]:
+        """Return the best network on the validation loader, with its name.
+
+        [choice] Of several candidates one leads by chance, so it must beat the federated network by
+        a standard error.
+        """
+        measured = self.whole
+        name, best = FEDERATED, federated
+        most = measured.merit_of(federated)
+        for other, network in self._candidates(federated, t):
+            merit = measured.merit_of(network)
+            if merit > most or (math.isnan(most) and math.isfinite(merit)):
+                name, best, most = other, network, merit
+        if best is not federated:
+            lead = measured.judge.lead(best, federated, measured.for_choices)
+            if lead.spread is not None and lead.size <= lead.spread.error:
+                return FEDERATED, federated
+        return name, best
+
+    def _candidates(self, federated: Network, t: int) -> Iterator[tuple[str, Network]]:
+        plan = self._plan
+        if self._best.network is not None:
+            yield STOPPED_EARLY, self._best.network
+        learner = self._unused()
+        restore(learner, local_state(self.whole.whole))  # its optimiser goes on at its present rate
+        yield TUNED_LIGHTLY, trained_alone(learner, federated.vector, range(t + 1, t + 2), plan)
+        rounds = range(1, min(TUNING_ROUNDS, plan.rounds) + 1)
+        tuned = trained_alone(self._unused(), federated.vector, rounds, plan)
+        yield TUNED_MEAN, Network((federated.vector + tuned.vector) / 2, federated.local)
+        yield TUNED_HEAVILY, tuned
+        yield NETWORK, self.alone.network()
+
+    def _verdict(self, name: str, network: Network, warnings: dict[str, str]) -> Verdict:
+        headline = headline_of(self._plan)
+        loader = self.whole.loaders.test
+        ours = theirs = interval = None
+        if self.whole.measure is not None and loader is not None:
+            lead = self.whole.judge.lead(network, self.alone.network(), loader)
+            ours, theirs = (_score(headline.sign * own.merit) for own in (lead.ours, lead.theirs))
+            if lead.spread is not None and abs(lead.size) + lead.spread.margin <= MAX_SCORE:
+                difference = headline.sign * lead.size
+                interval = difference - lead.spread.margin, difference + lead.spread.margin
+        return Verdict(
+            rows=samples_in(loader) or length_of(loader) or 0,
+            federated=ours,
+            alone=theirs,
+            alone_model=NETWORK,
+            interval=interval,
+            maximise=headline.maximise,
+            parts={name: 1.0} if self._plan.blends else {},
+            warnings=warnings,
+            measured_by="nothing" if self.whole.measure is None else "evaluate",
+        )
+
+    def evaluate(self, model: Vector) -> Scores:
+        """Return the scores of `model` [e] on the test loader, and the verdict if there is one."""
+        measured = self.whole
+        network = measured.network(model) if self._chosen is None else Network(model, self._chosen)
+        scores = measured.scores_of(network, measured.loaders.test)
+        return Scores(*scores, scores.named, self.verdict)
+
+    def frozen_tensors(self) -> LocalState:
+        """Return the values of the exported network's frozen tensors."""
+        return self.whole.frozen_tensors() | within(THAWED, self._chosen or {})
+
+    def local_state(self) -> LocalState:
+        """Return the state of `whole`, and under `MAKING` the rest."""
+        state = local_state(self.whole)
+        making = self.alone.tensors() | under("best/", self._best.tensors(self.manifest))
+        making |= under("in-use/", self._in_use.tensors())
+        if self._chosen is not None:
+            federated = model_part(state, self.manifest)
+            making |= under(_FEDERATED_PART, federated) | {"chosen": np.ones(1, np.uint8)}
+            state = {n: own for n, own in state.items() if n not in federated} | self._chosen
+        if self.verdict is not None:
+            making[_VERDICT] = np.frombuffer(self.verdict.model_dump_json().encode(), np.uint8)
+        return state | under(MAKING, making)
+
+    def restore(self, state: LocalState) -> None:
+        """Take over a `local_state`. Raises ValueError for that of another model."""
+        making = within(MAKING, state)
+        self._chosen = model_part(state, self.manifest) if "chosen" in making else None
+        if self._chosen is not None:
+            state = {name: own for name, own in state.items() if name not in self._chosen}
+            state |= within(_FEDERATED_PART, making)
+        restore(self.whole, state)
+        self.alone.restore(making)
+        self._best.restore(within("best/", making), self.manifest)
+        self._in_use.restore(within("in-use/", making))
+        text = making.get(_VERDICT)
+        self.verdict = None if text is None else Verdict.model_validate_json(text.tobytes())
+
+    def groups(self) -> Mapping[str, Sequence[str]]:
+        """Return the tensors that each word of training.personal stands for."""
+        return self.whole.groups()
+
+    def share_frozen(self) -> None:
+        """See `peer.storage.checkpoint.follow_layout`."""
+        self._shares_frozen = True
+        self.whole.share_frozen()
+
+
+def _score(value: float) -> float | None:
+    return value if abs(value) <= MAX_SCORE else None

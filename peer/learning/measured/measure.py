@@ -1,0 +1,162 @@
+"""Calls the user's `evaluate`, and reads the numbers that it returns."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Callable, Mapping
+from typing import Any, Final, NamedTuple
+
+import numpy as np
+import torch
+from torch import nn
+
+from peer.base.logs import warn_once
+from peer.base.names import shown
+from peer.base.user_code import user_code_errors
+from peer.compute.seeding import seeded
+from peer.data.dataset.dataset import Array
+from peer.errors import UserError
+from peer.learning.learner import Scores
+from peer.learning.opaque.loaders import samples_in
+from peer.learning.task_check import UNNAMED, metric_name
+from peer.learning.training.own_step.generators import generators_left
+from peer.metrics.headline import headline_named, headline_of
+from peer.metrics.rows import MetricRow
+from peer.plan import Plan
+from peer.wording import flag
+
+MOST_NUMBERS: Final = 32
+"""[choice] Named numbers that are reported; every row of a run has them."""
+_COLUMNS: Final = {*MetricRow.model_fields, "round", "node", "graph", "method", "seed", "site"}
+"""Names that exported tables use already."""
+_FORMS: Final = "return a number, a dict of numbers by name, or an array with one for each sample"
+
+
+class EvaluationError(UserError):
+    """The user's `evaluate` has raised."""
+
+
+class Result(NamedTuple):
+    """What one call of `evaluate` has returned.
+
+    `merit` is the number that decides, with the sign that makes larger better, and NaN if it is not
+    finite. `of_samples` [m] has the merit of each sample, if `evaluate` gives that.
+    """
+
+    numbers: dict[str, float]
+    merit: float
+    of_samples: Array | None = None
+
+
+class Measure:
+    """The user's `evaluate`, of whose numbers the plan's headline metric decides."""
+
+    def __init__(self, evaluate: Callable[[nn.Module, Any], Any], plan: Plan) -> None:
+        self._evaluate = evaluate
+        self._is_named = plan.task.metric is not None
+        self.headline = headline_of(plan)
+        self._in_percent: set[str] = set()
+
+    def of(self, module: nn.Module, loader: Any) -> Result:
+        """Return the result of a module on a loader. Every call has the same random draws, those of
+        the seed 0, so that two networks meet the same batches.
+
+        Raises EvaluationError when `evaluate` fails, and UserError when it returns no such number.
+        """
+        with (
+            user_code_errors("evaluate failed", kind=EvaluationError),
+            seeded(0),
+            generators_left(loader),
+            torch.enable_grad(),
+        ):
+            returned = self._evaluate(module, loader)
+        arrays = self._named(returned)
+        with np.errstate(all="ignore"):
+            arrays = {name: self._as_share(name, values) for name, values in arrays.items()}
+            numbers = {name: float(values.mean()) for name, values in arrays.items()}
+        merits = self.headline.sign * arrays[self.headline.name]
+        if not np.isfinite(merits).all():
+            return Result(numbers, math.nan)
+        is_of_samples = merits.size > 1 and samples_in(loader) in (None, merits.size)
+        return Result(numbers, float(merits.mean()), merits if is_of_samples else None)
+
+    def scores(self, result: Result) -> Scores:
+        """Return a result as a row has it."""
+        numbers = dict(result.numbers)
+        accuracy = numbers.pop("accuracy", math.nan)
+        loss = numbers.pop("loss", math.nan)
+        named = {name: value if math.isfinite(value) else None for name, value in numbers.items()}
+        return Scores(accuracy if math.isfinite(accuracy) else None, loss, named=named)
+
+    def _named(self, returned: Any) -> dict[str, Array]:
+        """Return the values [m] of each name, the deciding ones first."""
+        deciding = self.headline.name
+        if hasattr(returned, "_asdict"):
+            returned = returned._asdict()
+        if not isinstance(returned, Mapping):
+            if (values := _values(returned)) is None:
+                raise UserError(f"evaluate returned a {type(returned).__name__}", _FORMS)
+            if not self._is_named:
+                raise UserError(
+                    "evaluate returns a number without a name, and the plan does not say whether "
+                    "more of it is better",
+                    _how_to_state(),
+                )
+            return {deciding: values}
+        found = {_reported_name(key): _values(value) for key, value in returned.items()}
+        arrays = {name: values for name, values in found.items() if values is not None}
+        if deciding == UNNAMED and len(arrays) == 1:
+            arrays[UNNAMED] = next(iter(arrays.values()))
+        if deciding not in arrays:
+            raise UserError(
+                f"the plan's metric is {deciding}, and evaluate returns "
+                + (shown([*arrays]) or "no number"),
+                _how_to_state(),
+            )
+        names = [*dict.fromkeys([deciding, *arrays])]
+        if len(names) > MOST_NUMBERS:
+            warn_once(f"only the first {MOST_NUMBERS} numbers of evaluate are reported")
+        return {name: arrays[name] for name in names[:MOST_NUMBERS]}
+
+    def _as_share(self, name: str, values: Array) -> Array:
+        """Return an accuracy, or another metric that is shown in percent, from 0 to 1."""
+        if not headline_named(name).share:
+            return values
+        if values.mean() < 0 or values.mean() > 100:
+            raise UserError(
+                f"evaluate returns {values.mean():g} as {name}, which is no share",
+                "give that number another name",
+            )
+        if values.mean() > 1 + 1e-6:
+            self._in_percent.add(name)
+            warn_once(f"evaluate's {name} exceeds 1, so it is read as percent")
+        return (values / 100 if name in self._in_percent else values).clip(max=1)
+
+
+def _reported_name(key: object) -> str:
+    name = metric_name(re.sub(r"\s+", " ", str(key)))
+    return f"eval_{name}" if name in _COLUMNS - {"accuracy", "loss"} else name
+
+
+def _values(given: Any) -> Array | None:
+    """Return a number or a flat array as values [m]; None for anything else."""
+    if isinstance(given, torch.Tensor):
+        given = given.detach().cpu().double()
+    if isinstance(given, tuple | str | None):  # a tuple is usually (loss, accuracy)
+        return None
+    try:
+        values = np.asarray(given, np.float64)
+    except (TypeError, ValueError, RuntimeError):
+        return None
+    return values.reshape(-1) if values.size and values.squeeze().ndim <= 1 else None
+
+
+def _how_to_state() -> str:
+    return (
+        "name the number that decides, and whether it is better high or low: "
+        + flag("metric", "NAME")
+        + " and "
+        + flag("direction", "max")
+        + "; in a fleet, bootstrap init takes both"
+    )

@@ -1,0 +1,135 @@
+"""Loaders that give a part of a user's loader, so that `evaluate` can tell how much it varies.
+
+They leave out whole batches, or else whole samples of a plain DataLoader. None is looked into.
+"""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Container, Iterator, Mapping, Sequence
+from itertools import islice
+from typing import Any, Final
+
+import numpy as np
+from torch.utils import data as torch_data
+
+from peer.learning.opaque.loaders import is_dataset, length_of
+from peer.metrics.difference import LEAST_UNITS
+
+GROUPS: Final = 10
+"""[choice] Groups of the jackknife at most. Each costs one evaluation of every network."""
+LEAST_BATCHES: Final = 4
+"""[choice] Fewer batches give no interval."""
+
+
+class SomeBatches:
+    """The first `count` batches of a loader, but for those that are `left_out`. All its other
+    attributes are the loader's."""
+
+    def __init__(self, loader: Any, count: int, left_out: Container[int] = range(0)) -> None:
+        self._loader = loader
+        self._count = count
+        self._left_out = left_out
+
+    def __iter__(self) -> Iterator[Any]:
+        batches = enumerate(islice(self._loader, self._count))
+        return (batch for number, batch in batches if number not in self._left_out)
+
+    def __len__(self) -> int:
+        return sum(number not in self._left_out for number in range(self._count))
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("_"):
+            raise AttributeError(name)
+        return getattr(self._loader, name)
+
+
+class _SomeSamples(torch_data.Subset[Any]):
+    """A part of a Dataset, which has the Dataset's further attributes."""
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("_") or name == "dataset":
+            raise AttributeError(name)
+        return getattr(self.dataset, name)
+
+
+def beginning_of(loader: Any, samples: int) -> Any:
+    """Return a loader's first batches: enough for so many samples, and for `GROUPS` groups."""
+    count = length_of(loader)
+    if is_dataset(loader) and count is not None:
+        step = max(1, count // samples)
+        return loader if step == 1 else _some_samples(loader, [*range(0, count, step)])
+    wanted = max(GROUPS, -(-samples // (getattr(loader, "batch_size", None) or samples)))
+    if count is not None and count <= wanted:
+        return loader
+    if isinstance(loader, list | tuple):
+        return loader[:wanted]
+    return SomeBatches(loader, wanted) if _is_iterated(loader) else loader
+
+
+def jackknives(loader: Any) -> Iterator[list[Any]]:
+    """Yield ways to divide a loader, the best one first. Each way is a list of loaders, of which
+    each lacks one group. An `evaluate` may use its loader so that only a later way changes it."""
+    count = length_of(loader)
+    if is_dataset(loader) and count is not None:
+        if count >= LEAST_UNITS:
+            yield [_some_samples(loader, rest) for rest in _all_but_a_group(count)]
+        return
+    if not _is_iterated(loader):
+        return
+    if count is None:
+        count = sum(1 for _ in loader)
+    if count >= GROUPS:
+        yield _by_batches(loader, count)
+    if _batches_single_samples(loader) and len(loader.dataset) >= LEAST_UNITS:
+        yield [_of_samples(loader, rest) for rest in _all_but_a_group(len(loader.dataset))]
+    if LEAST_BATCHES <= count < GROUPS:
+        yield _by_batches(loader, count)
+
+
+def _is_iterated(loader: Any) -> bool:
+    """Tell whether iterating it gives batches. A dict or a graph would give its keys."""
+    is_keyed = isinstance(loader, Mapping) or hasattr(type(loader), "keys")
+    return hasattr(type(loader), "__iter__") and not is_keyed
+
+
+def _all_but_a_group(count: int) -> list[list[int]]:
+    """Groups are runs, because neighbours in a loader may be alike, as in a series."""
+    groups = np.array_split(np.arange(count), min(GROUPS, count))
+    return [[*range(group[0]), *range(group[-1] + 1, count)] for group in groups]
+
+
+def _by_batches(loader: Any, count: int) -> list[Any]:
+    if isinstance(loader, list | tuple):
+        return [[loader[number] for number in rest] for rest in _all_but_a_group(count)]
+    every = set(range(count))
+    return [SomeBatches(loader, count, every - set(rest)) for rest in _all_but_a_group(count)]
+
+
+def _batches_single_samples(loader: Any) -> bool:
+    """Tell whether a loader makes its batches of all samples of a Dataset, in torch's own way."""
+    if not isinstance(loader, torch_data.DataLoader):
+        return False
+    batcher = loader.batch_sampler
+    orders = (torch_data.SequentialSampler, torch_data.RandomSampler)
+    return type(batcher) is torch_data.BatchSampler and type(batcher.sampler) in orders
+
+
+def _of_samples(loader: Any, numbers: Sequence[int]) -> Any:
+    """Return a loader of the same class and options, whose Dataset has only some samples."""
+    dataset = _some_samples(loader.dataset, numbers)
+    sampler = torch_data.SequentialSampler(dataset)
+    batcher = copy.copy(loader.batch_sampler)
+    batcher.sampler = sampler
+    other = copy.copy(loader)
+    # A DataLoader refuses new values of these by assignment.
+    vars(other).update(dataset=dataset, sampler=sampler, batch_sampler=batcher, _iterator=None)
+    return other
+
+
+def _some_samples(dataset: Any, numbers: Sequence[int]) -> Any:
+    if type(dataset) is torch_data.TensorDataset:
+        return torch_data.TensorDataset(*(tensor[list(numbers)] for tensor in dataset.tensors))
+    if type(dataset).__module__.startswith("datasets."):  # that of Hugging Face
+        return dataset.select(numbers)
+    return _SomeSamples(dataset, numbers)

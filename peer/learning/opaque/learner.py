@@ -1,0 +1,159 @@
+"""The learner of one module, which the user's step trains as in a plain loop."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final, NoReturn
+
+import numpy as np
+from torch import nn
+
+from peer.base.logs import warn_once
+from peer.base.rng import Purpose, integer_seed
+from peer.compute.seeding import seeded
+from peer.compute.steps import Step
+from peer.errors import UserError
+from peer.learning.learner import ATTRIBUTES, STEP, UNTESTED, LocalState, Scores, Vector
+from peer.learning.opaque.loaders import length_of, samples_in
+from peer.learning.opaque.weights import THAWED, Weights, manifest_of
+from peer.learning.training.own_step.step import OwnStep
+from peer.plan import Plan
+
+_MODES: Final = f"{STEP}modes"
+"""Whether each part of the module is in training mode, if the step has changed that."""
+
+
+class OpaqueLearner:
+    """Trains the module that `make` returns by a `step` on a `loader`, at peer `index`.
+
+    No other network uses this module, and nothing scores it: see `peer.learning.measured`. So all
+    that the step leaves on it is there in the next round, whether it can be stored or not. Making
+    the learner raises UserError for a module that has no vector.
+    """
+
+    has_own_step = True
+
+    def __init__(
+        self, make: Callable[[], nn.Module], step: Step, loader: Any, plan: Plan, index: int
+    ) -> None:
+        self._make = make
+        self._module = make()
+        self._loader = loader
+        self._seed = plan.seed
+        self._index = index
+        self._parts = [*self._module.modules()]
+        self._first_modes = self._modes()
+        self._step = OwnStep(self._module, step, plan.rounds)
+        self._bind(shares_frozen=False)
+        self.samples = max(1, samples_in(loader) or length_of(loader) or 1)
+        if loader is not None and samples_in(loader) is None:
+            warn_once(
+                "the training loader has no dataset with a length, so where sites are weighed by "
+                "their samples, this one counts by its batches, or as one"
+            )
+
+    def _bind(self, *, shares_frozen: bool) -> None:
+        self.manifest = manifest_of(self._module, shares_frozen=shares_frozen)
+        self._weights = Weights(self._module, self.manifest, self._make)
+        self._state = self._weights.local_state()
+        self._before_round = 0, self._state
+        self.start_from(self._weights.vector())
+
+    def share_frozen(self) -> None:
+        """Make the frozen tensors part of the vector. Call before the learner is used."""
+        self._bind(shares_frozen=True)
+
+    def start_from(self, model: Vector) -> None:
+        """Make `model` [e] this learner's w_0. Call before the learner is used."""
+        self._initial = model
+        self._initial.flags.writeable = False
+
+    def initial(self) -> Vector:
+        """Return w_0 [e]."""
+        return self._initial
+
+    def fit(self, model: Vector, t: int) -> Vector:
+        """Return `model` [e] after the step of round t; as it is once the step's schedule has
+        ended. Raises UserError when the step fails."""
+        if self._before_round[0] != t:
+            self._before_round = t, self._state
+        state = self._state = self._before_round[1]
+        self._step.state = _of_step(state)
+
+        def load_weights() -> None:
+            self._weights.load(model, state)
+            for part, mode in zip(self._parts, state.get(_MODES, self._first_modes), strict=False):
+                part.training = bool(mode)
+
+        with seeded(integer_seed(self._seed, Purpose.DROPOUT, index=self._index, t=t)):
+            has_trained = self._step.run(lambda: self._loader, t, load_weights)
+        local = self._weights.local_state()
+        if not has_trained:
+            return model.copy()
+        trained = self._weights.vector()
+        if np.isfinite(trained).all():  # otherwise the peer goes back, and so must its optimiser
+            self._state = local | self._step.state
+            if self._modes() != self._first_modes:
+                self._state[_MODES] = np.array(self._modes())
+        return trained
+
+    def _modes(self) -> list[bool]:
+        return [part.training for part in self._parts]
+
+    @property
+    def step_failure(self) -> str:
+        """Why the last round has trained nothing; empty if it has trained."""
+        return self._step.failure
+
+    @property
+    def lost(self) -> list[str]:
+        """The attributes that the step has set, and that no file can hold."""
+        return self._step.attributes.lost
+
+    def with_trained_module(self, use: Callable[[nn.Module], Any]) -> Any:
+        """Return what a function makes of the very module that the last `fit` has trained."""
+        self._step.forget_module()
+        return use(self._module.eval())
+
+    def module(self, model: Vector) -> nn.Module:
+        """Return the learner's own module, in evaluation mode, with the weights of `model` [e] and
+        the attributes of its state. For export; the next call of `fit` changes it."""
+        self._step.forget_module()
+        self._weights.load(model, self._state)
+        self._step.attributes.load(self._state.get(ATTRIBUTES))
+        return self._module.eval()
+
+    def frozen_tensors(self) -> LocalState:
+        """Return the values of the frozen tensors by name; nobody may change them."""
+        return self._weights.frozen_tensors(self._state)
+
+    def local_state(self) -> LocalState:
+        """Return all that the step has left beside the vector. Nothing changes these arrays."""
+        return dict(self._state)
+
+    def restore(self, state: LocalState) -> None:
+        """Take over a `local_state`. Raises ValueError for that of another model."""
+        for name in self.manifest.local:
+            if name not in state or state[name].shape != self._state[name].shape:
+                raise ValueError("the local state is that of another model")
+        local = self.manifest.local
+        self._state = {n: own for n, own in state.items() if n in local or n.startswith(STEP)}
+        self._before_round = 0, self._state
+
+    def evaluate(self, _model: Vector, /) -> Scores:
+        """Return no scores: only the user's `evaluate` has any."""
+        return UNTESTED
+
+    def _refuse(self, *_: Any, **__: Any) -> NoReturn:
+        raise UserError("only your own code knows how to call this module", "take its network()")
+
+    predict = train_losses = held_losses = _refuse
+
+
+def _of_step(state: LocalState) -> LocalState:
+    """Return the part of a state that `OwnStep` has made."""
+    return {
+        name: value
+        for name, value in state.items()
+        if name.startswith(STEP) and name != _MODES and not name.startswith(THAWED)
+    }

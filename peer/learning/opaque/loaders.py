@@ -1,0 +1,111 @@
+"""A site's loaders, as the user has given them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sized
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from peer.base.names import printable, shown
+from peer.base.sources import Sources, is_object
+from peer.base.user_code import import_data_function, takes, user_code_errors
+from peer.errors import UserError
+from peer.plan import Plan
+from peer.wording import flag
+
+_FORMS = "give (train, test) or (train, validation, test), as loaders or any other iterables"
+
+
+class Loaders(NamedTuple):
+    """What a step trains on, what chooses among networks, and what only tests them."""
+
+    train: Any
+    validation: Any = None
+    test: Any = None
+
+
+def loaders_of(site: Any, name: str = "data") -> Loaders:
+    """Return the loaders in what a user has given for a site. Raises UserError."""
+    if not isinstance(site, tuple | list) or len(site) not in (2, 3):
+        raise UserError(f"{name}: panmesh cannot divide a {type(site).__name__} here", _FORMS)
+    if hasattr(site[0], "__array__") and hasattr(site[1], "__array__"):
+        raise UserError(
+            f"{name} has arrays, which may be (x, y) or (train, test)",
+            "put them into loaders, and " + _FORMS,
+        )
+    loaders = Loaders(site[0], site[1] if len(site) == 3 else None, site[-1])
+    for side, loader in loaders._asdict().items():
+        if isinstance(loader, Iterator):
+            raise UserError(
+                f"{name}: the {side} loader is an iterator, which gives only one pass",
+                "give a list, or an object whose __iter__ begins anew",
+            )
+    if loaders.validation is not None and loaders.validation is loaders.test:
+        raise UserError(
+            f"{name}: the validation loader is the test loader, and no choice may see that",
+            "give (train, test), or other samples to validate",
+        )
+    return loaders
+
+
+def site_loaders(sources: Sources, plan: Plan, index: int) -> Loaders:
+    """Return the loaders of peer `index`. Raises UserError.
+
+    The data are those of one site, a dict or a list of all sites' data, or a function or its import
+    path that returns either. A function of one argument gets the index.
+    """
+    data = sources.data
+    if data is None:
+        raise UserError("the step needs loaders", "name them: " + flag("data", "MODULE:FUNCTION"))
+    if not is_object(data) or callable(data):
+        data = _called(sources, index)
+    if isinstance(data, list) and len(data) == plan.n and isinstance(data[0], tuple):
+        return loaders_of(data[index], f"data[{index}]")
+    if not isinstance(data, Mapping):
+        return loaders_of(data)
+    sites = {str(name).strip(): site for name, site in data.items()}
+    names = plan.partition.names or [*sites]
+    if len(sites) != plan.n or set(names) != sites.keys():
+        raise UserError(
+            f"data has the sites {shown([*sites])}, and the plan has others",
+            "a device needs its own site's data, and a simulation those of all n peers",
+        )
+    return loaders_of(sites[names[index]], f"data[{printable(names[index])!r}]")
+
+
+def _called(sources: Sources, index: int) -> Any:
+    """Return what the user's function gives. It is called once, since loading may take long."""
+    function = sources.data
+    if not is_object(function):
+        function = import_data_function(function.replace("{index}", str(index)))
+    arguments = () if takes(function, 0) else (index,)
+    key = ("result of", str(sources.texts.data).replace("{index}", str(index)), *arguments)
+    if key not in sources.scans:
+        with user_code_errors("data: the function failed"):
+            sources.scans[key] = function(*arguments)
+    return sources.scans[key]
+
+
+def samples_in(loader: Any) -> int | None:
+    """Return the number of samples of a pass, as far as a loader tells it without one. Of anything
+    but a DataLoader or a Dataset, that is None."""
+    batcher = getattr(loader, "batch_sampler", None)
+    counted = (
+        getattr(batcher, "sampler", None),
+        getattr(loader, "dataset", None),
+        loader if is_dataset(loader) else None,
+    )
+    return next((count for count in map(length_of, counted) if count is not None), None)
+
+
+def is_dataset(given: Any) -> bool:
+    """Tell whether it is a Dataset of torch or of Hugging Face, whose items are single samples."""
+    return any(kind.__name__ == "Dataset" for kind in type(given).__mro__)
+
+
+def length_of(given: Any) -> int | None:
+    """Return its length, or None. A DataLoader of a stream has `__len__`, and raises."""
+    if isinstance(given, Sized):
+        with suppress(TypeError, NotImplementedError):
+            return len(given)
+    return None

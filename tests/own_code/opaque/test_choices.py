@@ -1,0 +1,78 @@
+"""The user's measure decides the matching, the final network and the verdict."""
+
+import pytest
+import torch
+
+from peer.errors import UserError
+from tests.own_code.opaque.programs import federation, hits, last_scores, site, step
+
+pytestmark = pytest.mark.long
+
+
+@pytest.mark.parametrize(
+    ("factor", "offset", "validates"), [(1, 0, False), (-1000, 5, True), (1e-4, -3, False)]
+)
+def test_groups_are_found_whatever_the_scale_and_the_sign_of_the_measure(factor, offset, validates):
+    sites = [site(i, shift=i % 2, validates=validates) for i in range(6)]
+    population = federation(
+        sites,
+        evaluate=lambda module, loader: factor * float(hits(module, loader)) + offset,
+        direction="max" if factor > 0 else "min",
+    )
+    last_scores(population)
+    for index, peer in enumerate(population.peers):
+        assert peer.matcher.bag == {j for j in range(6) if j % 2 == index % 2 and j != index}
+
+
+@pytest.mark.parametrize("validates", [False, True])
+def test_sites_that_are_alike_stay_together(validates):
+    population = federation([site(i, validates=validates) for i in range(6)])
+    last_scores(population)
+    assert not any(peer.matcher.apart for peer in population.peers)
+
+
+def test_the_test_loader_changes_no_model():
+    def models(shift):
+        sites = [(*site(i, validates=True)[:2], site(i, shift=shift)[1]) for i in range(3)]
+        population = federation(sites)
+        last_scores(population)
+        return [model.tolist() for model in population.exported]
+
+    assert models(0) == models(1)
+
+
+def test_a_site_that_fedavg_harms_takes_another_network():
+    sites = [site(i, shift=int(i == 0), validates=True) for i in range(4)]
+    scores = last_scores(federation(sites, method="random", final={"blend": True}))
+    assert scores[0].named["hits"] > 0.7
+    assert "federated" not in scores[0].verdict.parts
+
+
+def test_small_sites_gain_by_their_own_measure():
+    sites = [site(i, train=6, signal=1.5) for i in range(8)]
+    verdicts = [scores.verdict for scores in last_scores(federation(sites, rounds=12))]
+    assert all(verdict.measured_by == "evaluate" for verdict in verdicts)
+    assert sum(verdict.outcome == "gain" for verdict in verdicts) >= 4
+    assert all(verdict.outcome != "loss" for verdict in verdicts)
+
+
+def test_a_layer_that_only_the_step_makes_is_refused_if_evaluate_needs_it():
+    def averaging(module, batches, t):
+        step(module, batches, t)
+        module.twin = torch.nn.Linear(8, 3)
+
+    population = federation(
+        [site(0), site(1)], train=averaging, evaluate=lambda module, data: hits(module.twin, data)
+    )
+    with pytest.raises(UserError, match="evaluate needs what the training step has done to"):
+        population.step()
+
+
+def test_a_renewal_that_is_clearly_worse_is_not_taken():
+    def ruining(module, batches, t):
+        step(module, batches if t < 12 else [(x, (y + 1) % 3) for x, y in batches], t)
+
+    population = federation([site(0), site(1)], train=ruining, until="open", renew=6)
+    scores = last_scores(population, 24)[0]
+    assert scores.named["hits"] > 0.7
+    assert "clearly worse" in scores.verdict.warnings["kept-model"]
