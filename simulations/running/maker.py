@@ -12,7 +12,7 @@ from peer.base.logs import warn_once
 from peer.base.sources import Sources
 from peer.data.dataset.dataset import Dataset
 from peer.errors import StreamedDataError, UserError
-from peer.learning.task_check import check_app_plan
+from peer.learning.task_check import check_app_plan, check_measured_plan
 from peer.learning.training.tasks import task_for
 from peer.plan import CentralPlan, CflPlan, DefencePlan, FinalPlan, MatchingPlan, Plan
 from peer.plan.catalog import OWN
@@ -43,7 +43,8 @@ class ComputeOptions:
     exchanges nothing). `precision`: of the engine's products, float32 or bfloat16. `task`: import
     path of a custom task. `step`: that of a training step. `objects`: see `of`.
     `flower`: a Flower app, whose peers are always trained one after another.
-    `evaluate`: import path of the function that measures a module.
+    `evaluate`: import path of the function that measures a module; then, too, peers are trained
+    one after another.
     """
 
     reference: bool = False
@@ -81,6 +82,8 @@ class ComputeOptions:
         else:
             task_for(plan, self.sources.task)
             check_step(plan, self.sources)
+        if self.evaluate is not None:
+            self._check_measure(plan)
         if plan.data == OWN and self.data is None and self.flower is None:
             raise UserError(
                 "the plan wants each peer's own data", "name data to split: " + flag("data", "SPEC")
@@ -106,6 +109,27 @@ class ComputeOptions:
                 f"{self.threat.attack} changes the data, which a Flower app loads itself",
                 "take an attack on the model, such as sign-flip",
             )
+
+    def _check_measure(self, plan: Plan) -> None:
+        sources = self.sources
+        sources.load_evaluate()
+        check_measured_plan(plan, sources)
+        if self._mixed:
+            raise UserError(
+                "with evaluate, peers are trained one at a time, and the engine's precision has no "
+                "effect",
+                "leave out " + flag("precision"),
+            )
+        if sources.is_opaque and self.threat is not None and self.threat.means.poisons:
+            raise UserError(
+                f"{self.threat.attack} changes samples, which only your code reads",
+                "take an attack on the model, such as sign-flip",
+            )
+
+    @property
+    def needs_learners(self) -> bool:
+        """Whether every peer needs a learner of its own, since the engine cannot run this code."""
+        return self.flower is not None or self.evaluate is not None
 
     def threat_to(self, plan: Plan) -> Threat | None:
         """Return the threat to a run of `plan`, if there is one."""
@@ -170,7 +194,7 @@ class PopulationMaker:
         """
         plan = simulated(plan)
         threat = self.compute.threat_to(plan)
-        if self.compute.reference or self.compute.flower is not None:
+        if self.compute.reference or self.compute.needs_learners:
             return self._of_learners(plan, threat)
         if plan.groups_by_gain:  # the engine averages whole models only
             warn_once("a tailored plan of auto trains one peer at a time, in this process")
@@ -210,7 +234,7 @@ class PopulationMaker:
     def export_marks(self, plan: Plan) -> dict[str, str]:
         """Return the metadata that make exports of the last population's models, if it has a
         pretrained base: bare, a head or an adapter is of no use. Raises UserError."""
-        if self.compute.flower is not None:
+        if self.compute.needs_learners:
             return {}
         from peer.data.pretrained.base import uses_base
         from peer.export.model import export_marks
