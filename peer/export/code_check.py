@@ -10,7 +10,7 @@ from peer.base.code_probe import CodeProbe
 from peer.base.logs import warn_once
 from peer.data.dataset.card import ModelCard
 from peer.errors import OtherCodeError
-from peer.learning.learner import Learner, Vector, Wrapper
+from peer.learning.learner import Learner, Vector, innermost
 from peer.learning.personal import PartlyPersonal
 from peer.storage.checkpoint import Checkpoint
 from peer.storage.module_files import CodeAtUpgrade
@@ -26,18 +26,18 @@ def prober_of(learner: Learner, card: ModelCard) -> Prober:
     from peer.learning.training.code_probes import Prober
     from peer.learning.training.torch_learner import TorchLearner
 
-    while isinstance(learner, Wrapper):
-        learner = learner.whole
-    assert isinstance(learner, TorchLearner)
-    return Prober(learner, card)
+    whole = innermost(learner)
+    assert isinstance(whole, TorchLearner)
+    return Prober(whole, card)
 
 
 def probe_of_model(
     learner: Learner, card: ModelCard, model: Vector, like: CodeProbe | None = None
 ) -> CodeProbe | None:
     """Return the probe of the learner's `model` [e], for the input of the probe `like` if one is
-    given. Returns None for a built-in model, and for a module that takes no made-up input."""
-    if card.factory is None:
+    given. Returns None for a built-in or an opaque model, and for a module that takes no made-up
+    input."""
+    if card.factory is None or card.is_opaque:
         return None
     if isinstance(learner, PartlyPersonal):
         model = learner.joined(model)
@@ -82,6 +82,8 @@ def probe_of_unused(
     One without any probe gets a warning if the code has changed since the state's upgrade. The code
     of that time need not be the model's, so this is no reason to refuse it.
     """
+    if card.is_opaque:
+        return None
     if (probes := checkpoint.probes) is not None:
         return probe_of_code(unused, card, probes.of_code) if probes.of_model is None else None
     at_upgrade = None if card.factory is None else CodeAtUpgrade.around(folder)

@@ -6,6 +6,7 @@ import threading
 import warnings
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
@@ -43,11 +44,12 @@ from peer.export.python_terms import in_python_terms
 from peer.learning.blend.blend import SINGLE, single_in
 from peer.learning.blend.network_cost import NetworkCost
 from peer.learning.learner import (
+    ATTRIBUTES,
     Learner,
     LocalState,
     WithOutputs,
-    frozen_tensors,
     local_state,
+    model_tensors,
     take_tensors,
 )
 from peer.learning.training.tallied_tasks import task_of_labels
@@ -55,6 +57,7 @@ from peer.learning.training.tasks import task_of
 from peer.plan.catalog import LANGUAGE_MODEL
 from peer.storage.checkpoint import Checkpoint, follow_layout
 from peer.storage.made_alone import MARK
+from peer.storage.model_files import attributes_apart
 
 if TYPE_CHECKING:
     from torch import nn
@@ -146,9 +149,9 @@ class LearnedModel:
         return self._arrays()
 
     def _arrays(self) -> LocalState:
-        named = self._learner.manifest.named(self.checkpoint.exported, self.checkpoint.local)
-        named.pop(SINGLE, None)
-        return named | frozen_tensors(self._learner)
+        with self._lock:
+            named = model_tensors(self._learner, self.checkpoint.exported, self.checkpoint.local)
+        return {name: own for name, own in named.items() if name not in (SINGLE, ATTRIBUTES)}
 
     def predict(self, inputs: Any) -> npt.NDArray[Any]:
         """Return the class number [m] of each input, or its value in the label's unit.
@@ -346,12 +349,11 @@ class LearnedModel:
         """
         out = user_path(out)
         form = format_of(out, form, adapter=self.has_adapter)
-        forms = self._forms
         writers: dict[str, Callable[[Path], None]] = {
             "safetensors": self._write_safetensors,
-            "torch": lambda file: programs.write_torch(forms.traceable(), self.card, file),
-            "onnx": lambda file: programs.write_onnx(forms.traceable(), self.card, file),
-            "peft": lambda folder: forms.adapted().save(folder, card_text(self.card)),
+            "torch": partial(self._write_program, programs.write_torch),
+            "onnx": partial(self._write_program, programs.write_onnx),
+            "peft": lambda folder: self._forms.adapted().save(folder, card_text(self.card)),
         }
         if form not in writers:
             raise UserError(f"there is no format {form!r}", f"there are {', '.join(writers)}")
@@ -360,8 +362,13 @@ class LearnedModel:
         with self._lock, plain_torch():
             writers[form](out)
 
+    def _write_program(
+        self, write: Callable[[programs.Traceable, ModelCard, Path], None], out: Path
+    ) -> None:
+        write(self._forms.traceable(), self.card, out)
+
     def _write_safetensors(self, out: Path) -> None:
-        metadata = self._marks()
+        metadata = self._marks() | attributes_apart(self.checkpoint.local)[1]
         if self._single is not None:
             metadata[SINGLE_MARK] = self._single.model_dump_json()
         arrays = self._arrays()
@@ -395,6 +402,18 @@ def _in_c_order(arrays: LocalState) -> LocalState:
     return {name: np.asarray(array, order="C") for name, array in arrays.items()}
 
 
+def learned_model(
+    learner: Learner, card: ModelCard, checkpoint: Checkpoint, device: str
+) -> LearnedModel:
+    """Return the model of a learner that has a checkpoint's local state. Raises ValueError if that
+    has the attributes of another module."""
+    if not card.is_opaque:
+        return LearnedModel(learner, card, checkpoint, device)
+    from peer.export.opaque_model import OpaqueModel  # it imports torch
+
+    return OpaqueModel(learner, card, checkpoint, device)
+
+
 @plain_torch()
 def model_of_tensors(
     card: ModelCard,
@@ -416,7 +435,7 @@ def model_of_tensors(
     follow_layout(learner, None, asked=with_frozen)
     model = take_tensors(learner, tensors)
     checkpoint = Checkpoint(plan, 0, t, model, model, {}, {}, local=local_state(learner))
-    return LearnedModel(learner, card, checkpoint, device)
+    return learned_model(learner, card, checkpoint, device)
 
 
 def _unpickled(tensors: bytes, marks: dict[str, str], facts: dict[str, Any]) -> LearnedModel:

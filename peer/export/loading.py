@@ -10,7 +10,7 @@ from typing import Any
 
 import numpy as np
 from pydantic import ValidationError
-from safetensors import SafetensorError, safe_open
+from safetensors import SafetensorError
 
 from peer.base.sources import is_object
 from peer.base.user_code import BARE, HELD, check_importable
@@ -19,15 +19,16 @@ from peer.data.pretrained.base import Base
 from peer.errors import UserError
 from peer.export.code_check import check_model, check_same_code, probe_of_unused
 from peer.export.formats.programs import first_line
-from peer.export.learned import SINGLE_MARK, LearnedModel, model_of_tensors
+from peer.export.learned import SINGLE_MARK, LearnedModel, learned_model, model_of_tensors
 from peer.export.own_code import with_code
 from peer.learning.blend.blend import SINGLE
 from peer.learning.flower.arrays import LAYOUT
-from peer.learning.learner import Learner, LocalState, frozen_tensors, restore
+from peer.learning.learner import ATTRIBUTES, Learner, LocalState, frozen_tensors, restore
 from peer.learning.personal import PartlyPersonal
 from peer.learning.task_check import TASK_METRICS
 from peer.plan.catalog import HUB
 from peer.storage.checkpoint import Checkpoint, completed, follow_layout, usable_checkpoint
+from peer.storage.model_files import read_model_file
 from peer.storage.run_directory import replica_states
 from peer.storage.state import MODEL_CARD
 from peer.wording import either, flag
@@ -81,7 +82,17 @@ def model_in(
     if (probes := checkpoint.probes) is not None:
         check_same_code(probes.of_code, of_code, state)
         check_model(learner, card, checkpoint.exported, probes.of_model, state)
-    return LearnedModel(learner, card, checkpoint, device)
+    try:
+        return learned_model(learner, card, checkpoint, device)
+    except ValueError:
+        raise _other_layout(state) from None
+
+
+def _other_layout(state: Path) -> UserError:
+    return UserError(
+        f"the model of {state} has changed: its factory makes another layout now",
+        "install the code of before; or lift any pin, and start the peer with the new code",
+    )
 
 
 def with_weights_of(
@@ -99,10 +110,7 @@ def with_weights_of(
     except ValueError:
         fits = False
     if not fits:
-        raise UserError(
-            f"the model of {state} has changed: its factory makes another layout now",
-            "install the code of before; or lift any pin, and start the peer with the new code",
-        )
+        raise _other_layout(state)
     checkpoint.check_frozen(learner.manifest, state)
     return learner, checkpoint
 
@@ -112,9 +120,7 @@ def model_of_export(
 ) -> LearnedModel:
     """Return the model of a safetensors export; see `load_model`."""
     try:
-        with safe_open(path, framework="numpy") as file:
-            metadata = file.metadata() or {}
-            arrays = {name: file.get_tensor(name) for name in file.keys()}  # noqa: SIM118
+        arrays, metadata = read_model_file(path)
         if SINGLE_MARK in metadata:
             arrays[SINGLE] = np.frombuffer(metadata[SINGLE_MARK].encode(), np.uint8)
         card = _with_task(read_card(metadata["card"], path), task)
@@ -152,12 +158,13 @@ def _own_model_of_tensors(
     card: ModelCard, tensors: LocalState, plan: str, t: int, *, device: str
 ) -> LearnedModel:
     """Return the `model_of_tensors` of a factory that the caller has chosen. Raises UserError
-    unless it has all of these tensors: its frozen weights come from the factory."""
+    unless it has all of these tensors: its frozen weights come from the factory, but for those of
+    an opaque module, whose step may have changed them."""
     with suppress(ValueError):
         learned = model_of_tensors(card, tensors, plan, t, device=device)
-        frozen = frozen_tensors(learned._learner)
+        frozen = {} if card.is_opaque else frozen_tensors(learned._learner)
         tied = learned._forms.tied_names()
-        if learned._arrays().keys() == tensors.keys() - {SINGLE, *tied} and all(
+        if learned._arrays().keys() == tensors.keys() - {SINGLE, ATTRIBUTES, *tied} and all(
             np.array_equal(weights, tensors[name]) for name, weights in frozen.items()
         ):
             return learned

@@ -38,6 +38,8 @@ STEP = "step/"
 """Prefix of the state of the optimisers that a user's training step keeps."""
 ATTRIBUTES = f"{STEP}attributes"
 """The bytes of what that step has set on the module beside its tensors."""
+THAWED = f"{STEP}thawed/"
+"""Prefix of the frozen tensors that a step has changed after all, such as a moving average."""
 
 
 @dataclass(frozen=True)
@@ -113,8 +115,8 @@ class Manifest:
 
     def named(self, vector: Vector, state: LocalState) -> LocalState:
         """Return a model's tensors by name: those of `vector` [e], the local, personal and `FINAL`
-        ones."""
-        added = (name for name in state if name.startswith(FINAL))
+        ones, and what a step has changed beside them: `ATTRIBUTES` and `THAWED`."""
+        added = filter(_is_added, state)
         kept = (name for name in (*self.local, *self.personal, *added) if name in state)
         return self.unflatten(vector) | {name: state[name] for name in kept}
 
@@ -130,6 +132,11 @@ class Manifest:
             sha.update(value.tobytes())
         sha.update(self.frozen_digest.encode())
         return sha.hexdigest()[:32]
+
+
+def _is_added(name: str) -> bool:
+    """Tell whether a name of the local state belongs to the model, although no manifest has it."""
+    return name == ATTRIBUTES or name.startswith((FINAL, THAWED))
 
 
 class _ScoreFields(NamedTuple):
@@ -320,10 +327,26 @@ class AppLearner(ABC):
         """Return the tensors of a `model` [e] and a local `state`, as the app has them."""
 
 
-def has_own_step(learner: object) -> bool:
-    """Tell whether the user's code trains a learner's model."""
+@runtime_checkable
+class Opaque(Protocol):
+    """A learner that leaves a module as its user made it. Its complex numbers are pairs in the
+    vector, and its step may change frozen tensors."""
+
+    def for_state_dict(self, tensors: LocalState) -> LocalState:
+        """Return a model's tensors as the module's `load_state_dict` takes them."""
+        ...
+
+
+def innermost(learner: object) -> object:
+    """Return a learner without all its wrappers."""
     while isinstance(learner, Wrapper):
         learner = learner.whole
+    return learner
+
+
+def has_own_step(learner: object) -> bool:
+    """Tell whether the user's code trains a learner's model."""
+    learner = innermost(learner)
     return isinstance(learner, AppLearner) or getattr(learner, "has_own_step", False)
 
 
@@ -336,8 +359,7 @@ def has_own_measure(learner: object) -> bool:
 
 def app_in(learner: object) -> AppLearner | None:
     """Return the `AppLearner` that a learner is or wraps, if any."""
-    while isinstance(learner, Wrapper):
-        learner = learner.whole
+    learner = innermost(learner)
     return learner if isinstance(learner, AppLearner) else None
 
 
@@ -379,7 +401,25 @@ def tensors_of(learner: Learner, model: Vector) -> LocalState:
     """Return all tensors of a peer's model by name: those of `model` [e], and what it keeps."""
     if (app := app_in(learner)) is not None:
         return app.exported(model, local_state(learner))
-    return learner.manifest.named(model, local_state(learner)) | frozen_tensors(learner)
+    return model_tensors(learner, model, local_state(learner))
+
+
+def model_tensors(learner: Learner, model: Vector, state: LocalState) -> LocalState:
+    """Return the `tensors_of` a learner that has this local `state`. Frozen tensors have their own
+    names there, also if a step has changed them."""
+    named = learner.manifest.named(model, state)
+    tensors = {name: own for name, own in named.items() if not name.startswith(THAWED)}
+    tensors |= frozen_tensors(learner)
+    whole = innermost(learner)
+    return whole.for_state_dict(tensors) if isinstance(whole, Opaque) else tensors
+
+
+def in_real_numbers(tensors: LocalState) -> LocalState:
+    """Return tensors as a vector has them: a complex one [...] as [..., 2]."""
+    return {
+        name: np.stack([own.real, own.imag], -1) if np.iscomplexobj(own) else own
+        for name, own in tensors.items()
+    }
 
 
 def take_tensors(learner: Learner, tensors: LocalState) -> Vector:
@@ -387,10 +427,25 @@ def take_tensors(learner: Learner, tensors: LocalState) -> Vector:
 
     Raises ValueError for the tensors of another model.
     """
-    state = {name: tensors.get(name, own) for name, own in local_state(learner).items()}
-    kept = {name: value for name, value in state.items() if not name.startswith(FINAL)}
-    restore(learner, kept | {name: own for name, own in tensors.items() if name.startswith(FINAL)})
+    tensors = in_real_numbers(tensors)
+    state = {n: tensors.get(n, own) for n, own in local_state(learner).items() if not _is_added(n)}
+    state |= {name: own for name, own in tensors.items() if _is_added(name)}
+    restore(learner, state)
+    if isinstance(innermost(learner), Opaque) and (thawed := _thawed_in(tensors, learner)):
+        restore(learner, state | thawed)
     return learner.manifest.flatten(tensors)
+
+
+def _thawed_in(tensors: LocalState, learner: Learner) -> LocalState:
+    """Return the frozen tensors of a model that are not the learner's. Raises ValueError."""
+    thawed = {}
+    for name, own in frozen_tensors(learner).items():
+        given = tensors.get(name, own)
+        if given.shape != own.shape:
+            raise ValueError(f"no array {name!r} of shape {own.shape}")
+        if not np.array_equal(given, own, equal_nan=True):
+            thawed[THAWED + name] = given
+    return thawed
 
 
 def digest(learner: Learner) -> str:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Mapping
+from functools import cache
 from typing import Any
 
 import numpy as np
@@ -17,7 +18,7 @@ Array = npt.NDArray[Any]
 
 _NAMES = {
     "f8": "F64", "f4": "F32", "f2": "F16", "b1": "BOOL", "i8": "I64", "i4": "I32", "i2": "I16",
-    "i1": "I8", "u8": "U64", "u4": "U32", "u2": "U16", "u1": "U8",
+    "i1": "I8", "u8": "U64", "u4": "U32", "u2": "U16", "u1": "U8", "c8": "C64",
 }  # fmt: skip
 """What the format calls numpy's types."""
 
@@ -48,6 +49,19 @@ def tensor_file(
     yield len(said).to_bytes(8, "little") + said
     for tensor in tensors.values():
         yield raw(tensor)
+
+
+@cache
+def reads_complex() -> bool:
+    """Tell whether the installed safetensors knows complex numbers; that came with its 0.7."""
+    from safetensors import SafetensorError
+    from safetensors.numpy import load
+
+    try:
+        load(b"".join(tensor_file({"number": np.zeros(1, np.complex64)})))
+    except (SafetensorError, KeyError):
+        return False
+    return True
 
 
 def raw(tensor: Array) -> memoryview:

@@ -83,7 +83,7 @@ class TorchForms:
 
     def tied_names(self) -> dict[str, str]:
         """Return the further names of tied weights, all of which `load_state_dict` asks for."""
-        if self.card.factory is None:
+        if self.card.factory is None or self.card.is_opaque:  # its tensors have all their names
             return {}
         learner: Any = self._torch_model()[0]
         return dict(getattr(learner, "whole", learner).tied_names())

@@ -16,6 +16,7 @@ from peer.errors import UserError
 from peer.learning.learner import ATTRIBUTES, STEP, UNTESTED, LocalState, Scores, Vector
 from peer.learning.opaque.loaders import length_of, samples_in
 from peer.learning.opaque.weights import THAWED, Weights, manifest_of
+from peer.learning.training.own_step.attributes import Attributes
 from peer.learning.training.own_step.step import OwnStep
 from peer.plan import Plan
 
@@ -122,6 +123,23 @@ class OpaqueLearner:
         self._weights.load(model, self._state)
         self._step.attributes.load(self._state.get(ATTRIBUTES))
         return self._module.eval()
+
+    def put_on(self, module: nn.Module, model: Vector) -> nn.Module:
+        """Return a new `module` of the factory, after making it what the method `module` returns.
+        Many a module cannot be copied."""
+        attributes = Attributes(module)
+        Weights(module, self.manifest, self._make).load(model, self._state)
+        attributes.load(self._state.get(ATTRIBUTES))
+        return module.eval()
+
+    @property
+    def class_name(self) -> str:
+        """That of the module."""
+        return type(self._module).__name__
+
+    def for_state_dict(self, tensors: LocalState) -> LocalState:
+        """Return a model's tensors as the module's `load_state_dict` takes them."""
+        return self._weights.for_state_dict(tensors)
 
     def frozen_tensors(self) -> LocalState:
         """Return the values of the frozen tensors by name; nobody may change them."""

@@ -4,21 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import cache
-from typing import Final
 
 import numpy as np
 import torch
 from torch import Tensor, nn
 from torch.nn.parameter import is_lazy
 
+from peer.base.files.tensor_file import reads_complex
 from peer.base.logs import warn_once
 from peer.base.names import shown
+from peer.data.dataset.dataset import Array
 from peer.errors import UserError
-from peer.learning.learner import ATTRIBUTES, STEP, Entry, LocalState, Manifest, Vector
+from peer.learning.learner import ATTRIBUTES, THAWED, Entry, LocalState, Manifest, Vector
 from peer.learning.modules.digests import joint_digest, tensor_digest
 
-THAWED: Final = f"{STEP}thawed/"
-"""Prefix of the frozen tensors that a step has changed after all, such as a moving average."""
+__all__ = ["THAWED", "Weights", "manifest_of", "model_part"]
 
 
 def model_part(state: LocalState, manifest: Manifest) -> LocalState:
@@ -136,6 +136,19 @@ class Weights:
                 found[name] = _floats(own[name])
         return found
 
+    def for_state_dict(self, tensors: LocalState) -> LocalState:
+        """Return a model's tensors as `load_state_dict` takes them: with complex numbers in place
+        of pairs, and tied ones under all their names."""
+        found = dict(tensors)
+        first_names: dict[int, str] = {}
+        own = self._module.state_dict(keep_vars=True)
+        for name in own.keys() & tensors.keys():
+            first_names[id(own[name])] = name
+            if own[name].is_complex():
+                found[name] = _complex(tensors[name])
+        tied = {name: first_names.get(id(tensor)) for name, tensor in own.items()}
+        return {name: found[first] for name, first in tied.items() if first} | found
+
     def _frozen_sums(self) -> dict[str, float]:
         """A change through `.data` shows in no version of a tensor, but in its sum."""
         tensors = self._tensors(self._manifest.frozen) if self._manifest.frozen else {}
@@ -164,6 +177,17 @@ class Weights:
 def _real(tensor: Tensor) -> Tensor:
     """Return a tensor's own values without a gradient; of a complex one [...], as [..., 2]."""
     return torch.view_as_real(tensor.detach()) if tensor.is_complex() else tensor.detach()
+
+
+def _complex(pairs: Vector) -> Array:
+    """Return pairs [..., 2] as complex numbers [...], if a file of these could be read again."""
+    if reads_complex():
+        return np.ascontiguousarray(pairs, np.float32).view(np.complex64)[..., 0]
+    warn_once(
+        "the model's files have complex tensors as pairs, which load_state_dict refuses; "
+        "safetensors 0.7 or later can hold them"
+    )
+    return pairs
 
 
 def _floats(tensor: Tensor) -> Vector:

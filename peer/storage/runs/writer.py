@@ -127,17 +127,16 @@ class RunWriter:
         self, index: int, tensors: LocalState, marks: Mapping[str, str] | None = None
     ) -> None:
         """Write the final model of a peer by the names of its tensors, with further metadata
-        `marks`. Raises StateError."""
+        `marks`. `read_model_file` returns them, with the attributes. Raises StateError."""
         from peer.base.files.tensor_file import tensor_file
+        from peer.storage.model_files import attributes_apart
 
+        tensors, attributes = attributes_apart(tensors)
+        metadata = RUN.metadata | {"plan": self.plan.digest, **(marks or {}), **attributes}
         path = self.path / MODELS / f"peer-{index:03}.safetensors"
         with storing(path):
             path.parent.mkdir(exist_ok=True)
-            write_atomically(
-                path,
-                tensor_file(tensors, RUN.metadata | {"plan": self.plan.digest, **(marks or {})}),
-                mode=OWNER_ONLY,
-            )
+            write_atomically(path, tensor_file(tensors, metadata), mode=OWNER_ONLY)
 
     def write_traffic(self, traffic: Mapping[str, Any]) -> None:
         """Replace traffic.json: nested mappings of byte counts, by direction and message kind."""

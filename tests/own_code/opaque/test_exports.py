@@ -1,0 +1,132 @@
+"""What is exported of an opaque module is the module that was trained and scored."""
+
+import pickle
+import threading
+
+import pytest
+import torch
+from safetensors.torch import load_file
+from torch import nn
+
+from peer.base.sources import Sources
+from peer.errors import UserError
+from peer.export.model import load_model, model_of_tensors
+from peer.learning.measured.build import opaque_card
+from peer.storage.model_files import read_model_file
+from peer.storage.runs.writer import RunWriter
+from tests.own_code.opaque import programs
+from tests.own_code.opaque.programs import federation, last_scores, site
+
+pytestmark = pytest.mark.long
+
+
+class Awkward(nn.Module):
+    """It has tied, complex, narrow and frozen weights and an attribute, and cannot be copied."""
+
+    def __init__(self):
+        super().__init__()
+        self.first = nn.Linear(8, 8)
+        self.second = nn.Linear(8, 8)
+        self.second.weight = self.first.weight
+        self.head = nn.Linear(8, 3).bfloat16()
+        self.phase = nn.Parameter(torch.ones(8, dtype=torch.complex64))
+        self.average = nn.Parameter(torch.zeros(3), requires_grad=False)
+        self.register_buffer("calls", torch.zeros((), dtype=torch.int64))
+        self.mean = 0.0
+        self.lock = threading.Lock()
+
+    def forward(self, x, scale=1):
+        hidden = self.second(self.first(((x - self.mean) * self.phase).real))
+        return scale * (self.head(hidden.bfloat16()).float() + self.average)
+
+
+def step(module, batches, t):
+    module.mean = torch.cat([x for x, _ in batches]).mean(0)
+    programs.step(module, batches, t)
+    module.average.data.lerp_(module.head.bias.detach().float(), 0.5)
+    module.calls += 1
+
+
+@torch.no_grad()
+def fit(module, batches):
+    return -sum(nn.functional.cross_entropy(module(x), y) for x, y in batches).item()
+
+
+SITES = [site(i, validates=True, shift=int(i == 0), train=24, size=24) for i in range(3)]
+X = next(iter(SITES[0][2]))[0]
+
+
+@pytest.fixture(scope="module")
+def trained():
+    """Return the plan, and each site's tensors, scores and model."""
+    keys = {"method": "random", "final": {"blend": True}, "rounds": 3}
+    population = federation(SITES, model=Awkward, train=step, evaluate=fit, **keys)
+    scores = last_scores(population)
+    plan = population.plan
+    card = opaque_card(plan, Sources({}, Awkward, step=step, evaluate=fit))
+    tensors = [population.tensors(i, model) for i, model in enumerate(population.exported)]
+    return plan, tensors, scores, [model_of_tensors(card, own, plan.digest, 3) for own in tensors]
+
+
+def test_the_reported_score_is_that_of_the_network(trained):
+    _, _, scores, models = trained
+    assert "federated" not in scores[0].verdict.parts
+    for loaders, own, model in zip(SITES, scores, models, strict=True):
+        network = model.network()
+        assert type(network) is Awkward and not network.training
+        assert network.head.weight.dtype == torch.bfloat16
+        assert network.average.any() and not hasattr(network, "optimiser")
+        assert fit(network, loaders[2]) == own.named["hits"]
+
+
+def test_an_export_and_a_pickle_give_the_same_network(trained, tmp_path):
+    model = trained[3][0]
+    model.export(tmp_path / "model.safetensors")
+    loaded = load_model(tmp_path / "model.safetensors", model=Awkward)
+    for other in (loaded, pickle.loads(pickle.dumps(model))):
+        assert repr(other) == "<LearnedModel: your own Awkward; network() returns it>"
+        assert torch.equal(other.module()(X), model.network()(X))
+    with pytest.raises(UserError, match="makes another network"):
+        load_model(tmp_path / "model.safetensors", model=programs.network)
+
+
+def test_load_state_dict_takes_an_export_and_the_model_of_a_run(trained, tmp_path):
+    plan, tensors, _, models = trained
+    models[0].export(tmp_path / "model.safetensors")
+    with RunWriter(tmp_path / "run", plan) as writer:
+        writer.write_model(0, tensors[0])
+    of_run = tmp_path / "run" / "models" / "peer-000.safetensors"
+    network = models[0].network()
+    for file in (tmp_path / "model.safetensors", of_run):
+        plain = Awkward()
+        plain.load_state_dict(load_file(file), strict=True)
+        plain.mean = network.mean
+        assert torch.equal(plain(X), network(X))
+    again = model_of_tensors(models[0].card, read_model_file(of_run)[0], plan.digest, 3)
+    assert torch.equal(again.network()(X), network(X))
+
+
+def test_predict_calls_forward_with_what_is_given(trained):
+    model = trained[3][1]
+    wanted = model.network()(X)
+    assert torch.equal(model.predict(X), wanted)
+    assert torch.equal(model.predict(X.numpy()), wanted)
+    assert torch.equal(model.predict((X, 2)), 2 * wanted)
+    assert torch.equal(model.predict({"scale": 2, "x": X.numpy()}), 2 * wanted)
+    with pytest.raises(UserError, match=r"does not take these inputs: TypeError: .*'y'"):
+        model.predict({"x": X, "y": X})
+
+
+def test_what_needs_a_guess_is_refused(trained, tmp_path):
+    model = trained[3][1]
+    for call in (
+        lambda: model.export(tmp_path / "model.pt2"),
+        lambda: model.export(tmp_path / "model.onnx"),
+        lambda: model.scores(X),
+        lambda: model.interval(X),
+        lambda: model.with_threshold(0.5),
+        model.estimator,
+    ):
+        with pytest.raises(UserError, match="only your own code knows"):
+            call()
+    assert not [*tmp_path.iterdir()]
