@@ -69,6 +69,9 @@ class Verdict(BaseModel):
         description="evaluate: the user's function decides, by `interval`; nothing: there is none, "
         "and panmesh is not sure what to measure",
     )
+    shared: Annotated[bool | None, OMITTED_IF_NONE] = Field(
+        default=None, description="set where evaluate is known to test all sites on the same rows"
+    )
 
     @model_serializer(mode="wrap")
     def _without_default_parts(self, serialise: SerializerFunctionWrapHandler) -> dict[str, Any]:

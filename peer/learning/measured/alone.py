@@ -83,6 +83,12 @@ class Alone:
         if self._rounds == self._last:
             self._learner = None
 
+    def take(self, network: Network) -> None:
+        """Take a network that has had all its rounds elsewhere, and train no more."""
+        self._network = network
+        self._rounds = self._last
+        self._best = BestRound()
+
     def network(self) -> Network:
         """Return it as it was in its best round; without a validation loader, in its last."""
         assert self._network is not None

@@ -20,7 +20,7 @@ from peer.base.rng import Purpose, generator
 from peer.data.dataset.dataset import Array
 from peer.learning.training.tasks import unscaled
 from peer.plan.methods import ALONE
-from simulations.experiments.sites.jobs import Trial, site_models
+from simulations.experiments.sites.jobs import Trial
 
 LEVEL = 0.01
 """[choice] The chance of any false group, shared among all pairs of sites."""
@@ -46,7 +46,7 @@ def groups_by_networks(trial: Trial) -> list[list[str]] | None:
     if trial.keeps_outputs or plan.n > MOST_SITES or min(map(len, tests)) < LEAST_SAMPLES:
         return None
     errors: list[list[Array]] = [[] for _ in tests]
-    for model in counted(site_models(trial, ALONE), plan.n, "comparing the sites"):
+    for model in counted(trial.models(ALONE), plan.n, "comparing the sites"):
         for at_site, rows in zip(errors, tests, strict=True):
             scores = model.scores_of(trial.inputs_for(model, rows))
             labels = unscaled(data.test_y[rows], data.target)

@@ -13,11 +13,12 @@ import tomli_w
 
 from peer.base.files.spreadsheet import csv_text
 from peer.base.files.user_files import write_output
-from peer.base.sources import Sources, is_object
+from peer.base.sources import UNMEASURED, Sources, is_object
 from peer.base.user_code import HELD
 from peer.data.pretrained.base import uses_base
 from peer.data.sources.objects import has_folders
 from peer.learning.blend.registry import tell_of_limits
+from peer.plan import Plan
 from peer.plan.catalog import CUSTOM, ESTIMATORS
 from peer.plan.methods import ALONE
 from peer.plan.tables.data import TablePlan
@@ -25,8 +26,9 @@ from peer.storage.run_directory import MODELS, PLAN, SUMMARY, read_json, write_j
 from simulations.experiments.sites import DEFAULT_METHODS
 from simulations.experiments.sites.findings import Findings
 from simulations.experiments.sites.jobs import Trial, run_trial
+from simulations.experiments.sites.outputs import OutputResults
 from simulations.experiments.sites.own_training import usual_k
-from simulations.experiments.sites.page import introduction, write_report
+from simulations.experiments.sites.page import write_report
 from simulations.experiments.sites.planning import (
     REPORT,
     SCORES,
@@ -38,6 +40,7 @@ from simulations.experiments.sites.planning import (
 )
 from simulations.experiments.sites.results import Results
 from simulations.experiments.sites.samples import SiteData
+from simulations.experiments.sites.trials import BaseTrial
 from simulations.experiments.sites.workers import Workers
 from simulations.reports.html import PLOTS, SITES_PAGE
 from simulations.running.maker import ComputeOptions
@@ -57,12 +60,14 @@ class Audience:
         progress: is told how many jobs are done, and how many there are.
         introduce: is told in some lines what the data are, before the training begins.
         reword: puts a sentence that names flags into the caller's terms.
+        keeps_files: whether the experiment's directory stays.
     """
 
     notes: Sequence[str]
     progress: Callable[[float, float], None]
     introduce: Callable[[Sequence[str]], None] = lambda _lines: None
     reword: Callable[[str], str] = str
+    keeps_files: bool = True
 
 
 class Experiment:
@@ -83,11 +88,8 @@ class Experiment:
         changes: Mapping[str, Any],
         device: str = "cpu",
     ) -> None:
-        if methods is None:
-            # All but the first need single models.
-            by_sums = changes.get("share") == "sums" or changes.get("epsilon")
-            methods = DEFAULT_METHODS[:1] if by_sums else DEFAULT_METHODS
-        self.methods = [*dict.fromkeys(name for name in methods if name != ALONE), ALONE]
+        methods = default_methods(changes) if methods is None else methods
+        self.methods = with_local_last(methods)
         self.seeds = list(dict.fromkeys(seeds))
         self._sources = sources
         self._device = device
@@ -126,18 +128,15 @@ class Experiment:
         for place, seed in enumerate(self.seeds):
             trial, data = self._trial(seed, out)
             if results is None:
-                results = Results(trial, self.methods)
-                self._introduce(trial, data, audience)
+                results = OutputResults(self.planned, trial, self.methods)
+                self._begin(trial, data)
+                audience.introduce(results.introduction)
                 workers = workers_for(trial)
             run_trial(trial, self.methods, workers, partial(show, place))
             results.add(trial, data)
-            write_output(out / PREDICTIONS, csv_text(results.predictions))
-            write_output(out / SCORES, csv_text(results.records()))
+            write_scores(results)
         assert results is not None
-        findings = Findings(results)
-        _write_findings(findings)
-        write_report(self.planned, findings, audience.notes, audience.reword)
-        return findings
+        return conclude(results, audience, self.planned.plan)
 
     def _trial(self, seed: int, out: Path) -> tuple[Trial, SiteData]:
         how = (self.planned.task, self._device)
@@ -151,15 +150,47 @@ class Experiment:
             trial.dataset = trial.dataset.in_memory()
         return trial, data
 
-    def _introduce(self, trial: Trial, data: SiteData, audience: Audience) -> None:
+    def _begin(self, trial: Trial, data: SiteData) -> None:
         most = max(len(site.train) for site in data.sites)
         tell_of_limits(trial.plan, trial.dataset, most, self.planned.task)
         if trial.plan.model == CUSTOM and trial.dataset.base is None:
             trial.card(ALONE)  # a module that does not fit must not cost an earlier experiment
         sources = {} if is_object(self._sources.data) else data.files()
         is_spec_of_images = str(trial.compute.data).startswith("images:")
-        _begin(trial, sources, is_folders=is_spec_of_images or has_folders(self._sources.data))
-        audience.introduce(introduction(self.planned, trial))
+        form = "FILE"
+        if is_spec_of_images or has_folders(self._sources.data):
+            form = "images:FOLDER"
+        elif HELD in (trial.compute.data or "") and not trial.dataset.features:
+            form = "MODULE:FUNCTION"
+        plan = with_sums(trial.plan, trial.plan.final.sums)
+        begin(trial, plan, sources, form, has_base=trial.dataset.base is not None)
+
+
+def default_methods(changes: Mapping[str, Any]) -> Sequence[str]:
+    """Return the methods for a user who names none, and makes these `changes` of the plan."""
+    by_sums = changes.get("share") == "sums" or changes.get("epsilon")
+    return DEFAULT_METHODS[:1] if by_sums else DEFAULT_METHODS  # the others need single models
+
+
+def with_local_last(methods: Sequence[str]) -> list[str]:
+    """Return each method once, and `local` at the end in any case."""
+    return [*dict.fromkeys(name for name in methods if name != ALONE), ALONE]
+
+
+def write_scores(results: Results) -> None:
+    """Write the scores and the predictions of the seeds so far."""
+    out = results.first.out
+    if results.predictions:
+        write_output(out / PREDICTIONS, csv_text(results.predictions))
+    write_output(out / SCORES, csv_text(results.records()))
+
+
+def conclude(results: Results, audience: Audience, planned: Plan) -> Findings:
+    """Return the findings of all seeds, and write their files and the page."""
+    findings = Findings(results)
+    _write_findings(findings)
+    write_report(planned, findings, audience.notes, audience.reword)
+    return findings
 
 
 def run_summaries(out: Path) -> list[dict[str, Any]]:
@@ -183,10 +214,12 @@ def _write_findings(findings: Findings) -> None:
         write_json(out / VERDICTS, facts | choice | {"methods": findings.figures})
 
 
-def _begin(trial: Trial, sources: dict[str, str], *, is_folders: bool) -> None:
-    """Remove an earlier experiment's files, and no others; write the plan."""
+def begin(
+    trial: BaseTrial, plan: Plan, sources: dict[str, str], form: str, *, has_base: bool
+) -> None:
+    """Remove an earlier experiment's files, and no others; write the `plan` for devices. `sources`
+    are the sites' files, and `form` is how a device names its data."""
     out = trial.out
-    plan = with_sums(trial.plan, trial.plan.final.sums)
     out.mkdir(parents=True, exist_ok=True)
     for name in (REPORT, SITES_PAGE, PREDICTIONS, SCORES, VERDICTS, GROUPS):
         (out / name).unlink(missing_ok=True)
@@ -195,10 +228,8 @@ def _begin(trial: Trial, sources: dict[str, str], *, is_folders: bool) -> None:
     names = [plan.name_of(index) for index in range(plan.n)]
     sites = [{"index": i, "name": name, "file": sources.get(name)} for i, name in enumerate(names)]
     write_json(out / SITES, {"version": 1, "data": trial.compute.data, "sites": sites})
-    flags = "--data images:FOLDER" if is_folders else "--data FILE"
-    if HELD in (trial.compute.data or "") and not (trial.dataset.features or is_folders):
-        flags = "--data MODULE:FUNCTION"
-    if plan.model == CUSTOM and trial.dataset.base is None:
+    flags = f"--data {form}"
+    if plan.model == CUSTOM and not has_base:
         flags += " --model MODULE:FUNCTION"
     elif trial.compute.model is not None:
         flags += " --model hf:FOLDER" if plan.model == CUSTOM else f" --model {plan.model}"
@@ -206,6 +237,8 @@ def _begin(trial: Trial, sources: dict[str, str], *, is_folders: bool) -> None:
         flags += " --task MODULE:NAME"
     if trial.compute.step is not None:
         flags += " --train MODULE:FUNCTION"
+    if trial.compute.evaluate not in (None, UNMEASURED):
+        flags += " --evaluate MODULE:FUNCTION"
     named = plan.model_dump(include={"method", "model", "rounds", "seed"})
     write_output(
         out / PLAN,

@@ -9,14 +9,14 @@ from typing import Any
 
 from peer.learning.blend.blend import single_in
 from peer.metrics import difference_text
-from peer.metrics.bag_groups import forms_groups, shows_bag_groups
+from peer.metrics.bag_groups import shows_bag_groups
 from peer.metrics.remedy import remedy_lines
 from peer.metrics.verdict_figures import count_verdicts
 from peer.plan.methods import ALONE, AUTO
 from peer.wording import either, flag
-from simulations.experiments.sites.alike import UNTESTED, groups_by_networks, groups_sentence
-from simulations.experiments.sites.jobs import BEST
-from simulations.experiments.sites.results import Results, verdicts_of
+from simulations.experiments.sites.alike import groups_sentence
+from simulations.experiments.sites.baselines import BEST
+from simulations.experiments.sites.results import Results
 from simulations.reports.groups import bag_groups_of, groups_among, named_groups
 from simulations.reports.outcome import result_in
 
@@ -37,19 +37,19 @@ class Findings:
         self.plan = results.first.plan
         # The last method is `local`, which gets a verdict only if it is the only one.
         judged = results.methods[:-1] or results.methods
-        found = {method: verdicts_of(results, method) for method in judged}
+        found = {method: results.verdicts(method) for method in judged}
         self.tables = {method: table for method, table in found.items() if table is not None}
         self.figures = {method: self._figures_of(method) for method in self.tables}
         self.best = recommended({method: own["verdicts"] for method, own in self.figures.items()})
         self.groups = groups_among(map(results.first.folder, results.methods))
         trial = results.first
         goes_by_bags = self.groups is None and (shows_bag_groups(self.plan) or not trial.pooled)
-        forming = [method for method in results.methods if forms_groups(trial.plan_of(method))]
+        forming = [*filter(results.looks_for_groups, results.methods)]
         self.bag_groups = None
         if goes_by_bags and forming:
             self.bag_groups = bag_groups_of(trial.folder(AUTO if AUTO in forming else forming[0]))
         self._is_open = self.groups is None and self.bag_groups is None
-        self._by_networks = groups_by_networks(trial) if self._is_open else None
+        self._by_networks = results.groups_by_networks() if self._is_open else None
 
     @cached_property
     def opening(self) -> str:
@@ -72,7 +72,9 @@ class Findings:
         `bag_groups` have the answer."""
         if not self._is_open:
             return ""
-        return UNTESTED if self._by_networks is None else groups_sentence(self._by_networks)
+        if self._by_networks is None:
+            return self.results.why_no_groups
+        return groups_sentence(self._by_networks)
 
     @property
     def named_groups(self) -> dict[str, Any]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import copy
-import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -12,7 +11,6 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 import numpy as np
-from safetensors.numpy import load_file
 
 from peer.base.logs import collected_warnings, warn_once
 from peer.data.dataset.card import ModelCard
@@ -36,7 +34,6 @@ from peer.learning.training.tasks import Task, task_for
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM, ESTIMATORS
 from peer.plan.methods import ALONE
-from peer.storage.run_directory import MODELS
 from simulations.experiments.sites import baselines, pooling
 from simulations.experiments.sites.baselines import BEST as BEST  # noqa: PLC0414
 from simulations.experiments.sites.baselines import Scored
@@ -44,20 +41,19 @@ from simulations.experiments.sites.local_runs import LocalRun, run_site, write_r
 from simulations.experiments.sites.own_training import with_training
 from simulations.experiments.sites.planning import with_sums
 from simulations.experiments.sites.store import stored_in
+from simulations.experiments.sites.trials import BaseTrial, evaluated_every
 from simulations.experiments.sites.workers import MOST_WORKERS, Workers
 from simulations.running.maker import ComputeOptions, PopulationMaker
 from simulations.running.plans import simulated
 from simulations.running.run import Progress, changed, run_population
-from simulations.running.study import CELLS
 
 _POOLING = "pooled models"
-_EVALUATIONS = 10
 _PARTS = 6
 """Jobs among which the sites' own models are shared."""
 
 
 @dataclass
-class Trial:
+class Trial(BaseTrial):
     """One seed: its plan and data, and then the `scores` of all test rows by method, and the kind
     of each site's blend alone. With `exports`, every site's model is written by name."""
 
@@ -75,7 +71,6 @@ class Trial:
     """Of a custom task, the raw outputs of each site's test rows by method."""
     chosen: list[str] = field(default_factory=list)
     pooled: str = ""
-    """The name in `scores` of the best model of all sites' rows; empty if there is none."""
     changes: Mapping[str, Any] = field(default_factory=dict)
     """The user's dotted keys of the plan."""
 
@@ -120,12 +115,9 @@ class Trial:
 
     @property
     def suits_workers(self) -> bool:
-        """Whether other processes can do the jobs. Each would take memory of its own on a GPU."""
-        sources = self.compute.sources
-        paths = [own for own in (sources.model, sources.task, sources.step) if isinstance(own, str)]
-        if self.compute.device != "cpu" or any(path.startswith("__main__:") for path in paths):
-            return False
-        return not any(map(_is_frozen_by_pickle, (self.dataset.train_x, self.dataset.test_x)))
+        """Whether other processes can do the jobs."""
+        inputs = (self.dataset.train_x, self.dataset.test_x)
+        return self.can_travel and not any(map(_is_frozen_by_pickle, inputs))
 
     @property
     def task(self) -> Task:
@@ -153,13 +145,12 @@ class Trial:
             return x
         return np.hstack([x, model.card.own.inputs(data.test_cells[rows])])
 
-    def folder(self, method: str) -> Path:
-        """Return the run directory of a method."""
-        return self.out / CELLS / f"{method}-{self.plan_of(method).digest[:12]}"
-
-    def tensors(self, method: str, index: int) -> dict[str, Array]:
-        """Return the final model of a site by the names of its tensors, once the method has run."""
-        return load_file(self.folder(method) / MODELS / f"peer-{index:03}.safetensors")
+    def models(self, method: str) -> Iterator[LearnedModel]:
+        """See `BaseTrial`."""
+        plan = self.plan_of(method)
+        common = self.card(method)
+        for index in range(plan.n):
+            yield _site_model(self, plan, index, common, self.tensors(method, index))
 
     def tests_of(self, index: int | None) -> Array:
         """Return the test rows of a peer; for None, those of the sites without a peer."""
@@ -218,7 +209,7 @@ def run_trial(
         jobs = _jobs(trial, methods, store, after_round if workers.in_process else None)
         if workers.in_process and store is not None and trial.has_costly_networks:
             jobs[first] = jobs.pop(first)  # it can take the networks of `local`, but not give them
-        noting = {name: partial(_with_notes, job) for name, job in jobs.items()}
+        noting = {name: partial(with_notes, job) for name, job in jobs.items()}
         for name, (result, notes) in workers.run(noting):
             results[name] = result
             for note in notes:
@@ -245,7 +236,7 @@ def _fill(trial: Trial, methods: Sequence[str], found: _Found) -> None:
         trial.outputs[name] = [part.outputs for part in parts if part.outputs is not None]
 
 
-def _with_notes(job: Callable[[], Any]) -> tuple[Any, list[str]]:
+def with_notes(job: Callable[[], Any]) -> tuple[Any, list[str]]:
     """Return a job's result and its notes, which nobody would hear in a worker."""
     with collected_warnings() as notes:
         return job(), notes
@@ -301,16 +292,12 @@ def _method(
             plan,
             trial.folder(method),
             maker=maker,
-            evaluate_every=_evaluated_every(plan),
+            evaluate_every=evaluated_every(plan),
             models=True,
             progress=progress,
         )
-    models = enumerate(site_models(trial, method))
+    models = enumerate(trial.models(method))
     return _Found({(method, i): _scored(trial, method, i, model) for i, model in models})
-
-
-def _evaluated_every(plan: Plan) -> int:
-    return max(1, plan.rounds // _EVALUATIONS)
 
 
 def _scored(trial: Trial, method: str, index: int, model: LearnedModel) -> Scored:
@@ -319,18 +306,8 @@ def _scored(trial: Trial, method: str, index: int, model: LearnedModel) -> Score
     others = trial.test_inputs(None)
     scores = np.concatenate([*map(model.scores_of, (x, others) if len(others) else (x,))])
     if trial.exports:
-        folder = trial.out / MODELS / method
-        folder.mkdir(parents=True, exist_ok=True)
-        model.export(folder / f"{_file_names(trial.plan)[index]}.safetensors", "safetensors")
+        trial.export(method, index, model)
     return Scored(scores, model.outputs_of(x) if trial.keeps_outputs else None)
-
-
-def site_models(trial: Trial, method: str) -> Iterator[LearnedModel]:
-    """Yield the final model of each site, once the method has run."""
-    plan = trial.plan_of(method)
-    common = trial.card(method)
-    for index in range(plan.n):
-        yield _site_model(trial, plan, index, common, trial.tensors(method, index))
 
 
 def _site_model(
@@ -360,14 +337,6 @@ def _with_prior_in_bias(
         return tensors
     others = {name: tensor for name, tensor in tensors.items() if name != PRIOR}
     return others | {bias: folded.tensors(learner.manifest)[bias]}
-
-
-def _file_names(plan: Plan) -> list[str]:
-    """Return a harmless name of a file for each site."""
-    names = [re.sub(r"[^\w.-]|^[.-]", "_", plan.name_of(i))[:50] for i in range(plan.n)]
-    if len({name.casefold() for name in names}) == plan.n:
-        return names
-    return [f"{index}-{name}" for index, name in enumerate(names)]
 
 
 def _own_models(trial: Trial, index: int, store: Store | None) -> OwnModels:
@@ -407,12 +376,12 @@ def _local(trial: Trial, indices: Sequence[int]) -> _Found:
     found = _Found()
     for index in indices:
         learner, card = trial.prepare(plan, index)
-        run = run_site(plan, index, learner, _evaluated_every(plan))
+        run = run_site(plan, index, learner, evaluated_every(plan))
         model = _site_model(trial, plan, index, card, run.tensors)
         if PRIOR in model.checkpoint.local and not trial.plan.training.prior:
             # No bias takes the prior in, and the file of `local` must fit the user's class.
             plain = changed(plan, {"training.prior": False})
-            run = run_site(plain, index, trial.prepare(plain, index)[0], _evaluated_every(plan))
+            run = run_site(plain, index, trial.prepare(plain, index)[0], evaluated_every(plan))
             run = run._replace(lacks_prior=True)
             model = _site_model(trial, plan, index, card, run.tensors)
         found.local[index] = run

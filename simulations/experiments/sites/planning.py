@@ -8,12 +8,12 @@ from typing import Any, NamedTuple
 
 from peer.base.logs import warn_once
 from peer.base.names import printable, shown
-from peer.base.sources import Sources, as_sources
+from peer.base.sources import UNMEASURED, Sources, as_sources
 from peer.data.encoding.summary import merge
 from peer.data.loading.array_data import ArrayData
 from peer.data.loading.loading import infer_task, read_data
 from peer.errors import UserError
-from peer.learning.task_check import task_kind
+from peer.learning.task_check import measure_keys, task_kind
 from peer.learning.training.tasks import task_for
 from peer.plan import Plan
 from peer.plan.catalog import OWN
@@ -62,6 +62,18 @@ def with_public_ranges(plan: Plan, sources: Sources, task: str, device: str) -> 
         return plan
     summaries = read_sites(sources, plan, task, device).summaries
     return plan.model_copy(update={"encoding": merge(dict(enumerate(summaries)), plan)})
+
+
+def measure_changes(
+    sources: Sources, direction: str | None, changes: Mapping[str, Any]
+) -> dict[str, Any]:
+    """Return the user's `changes` of the plan, with the metric that decides and its direction.
+    Raises UserError."""
+    metric = changes.get("task.metric")
+    direction = direction or changes.get("task.direction")
+    if sources.texts.evaluate not in (None, UNMEASURED):
+        return {**changes, **measure_keys(metric, direction)}
+    return {**changes, "task.direction": direction} if direction else {**changes}
 
 
 def check_out(out: Path, *, overwrite: bool) -> None:

@@ -1,36 +1,28 @@
-"""The results of the trials: scores by method and site, predictions, and verdicts."""
+"""The results of the trials: scores by method and site, and their tables."""
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Iterable, Iterator, Sequence
 from statistics import fmean, stdev
-from typing import Literal
+from typing import Any, Literal
 
 import numpy as np
 
 from peer.base.names import printable
-from peer.data.dataset.dataset import Array
-from peer.data.dataset.partition import deal
-from peer.export.answers.printing import prediction_cells
-from peer.learning.blend.blend import LEAST_PROBABLE, shares_of
-from peer.learning.blend.comparison import compare, errors_of, evaluate, with_parts
-from peer.learning.learner import columns_of
-from peer.learning.training.tasks import Metrics, unscaled
-from peer.metrics.headline import headline_named, headline_of, positive_of
-from peer.metrics.rows import MetricRow
+from peer.learning.training.tasks import Metrics
+from peer.metrics.bag_groups import forms_groups
+from peer.metrics.headline import headline_named, headline_of
 from peer.metrics.verdict_text import ONE_CLASS_MARK
 from peer.observing.overview import METHODS, OTHER_METHOD, SUMMED
 from peer.plan.methods import ALONE, AUTO
-from peer.storage.runs.rows import read_topology
-from peer.views.web.intervals import PooledModel
-from simulations.experiments.sites.baselines import OWN_ESTIMATORS
-from simulations.experiments.sites.jobs import BEST, Trial
+from simulations.experiments.sites.baselines import BEST, OWN_ESTIMATORS
 from simulations.experiments.sites.pooling import BOOSTING, LINEAR
-from simulations.experiments.sites.samples import SiteData
+from simulations.experiments.sites.trials import BaseTrial
 from simulations.reports.latex import Column, Sheet, Value
-from simulations.reports.verdicts import VerdictTable, verdict_table
-from simulations.running.study import final_scores
+from simulations.reports.verdicts import VerdictTable
 
+_SIZES = ("training rows", "test rows")
 _BASELINES = {
     "local-linear": "is a linear model of each site's own rows",
     "local-trees": "is a forest of extra trees of each site's own rows",
@@ -44,47 +36,68 @@ _OF_NETWORKS = {
 _POOLED = {BOOSTING: "gradient boosting", LINEAR: "a linear model"}
 
 
-class Results:
-    """What the seeds come to. `metrics[method][seed][site]` are a site's metrics by name."""
+class Results(ABC):
+    """What the seeds come to. `metrics[method][seed][site]` are a site's metrics by name.
 
-    def __init__(self, first: Trial, methods: Sequence[str]) -> None:
+    `sizes` [2, sites] are the numbers of training and of test rows, None where only the user's code
+    knows them. `positive` is that one of two classes.
+    """
+
+    has_scores = True
+    why_no_groups: str
+    """What is said if neither a method nor `groups_by_networks` has looked for groups."""
+
+    def __init__(
+        self,
+        first: BaseTrial,
+        methods: Sequence[str],
+        sizes: Sequence[Sequence[int | None]],
+        positive: str | None = None,
+    ) -> None:
         self.first, self.methods = first, methods
-        self.positive = positive_of(first.plan, first.dataset.class_names)
-        self.headline = headline_of(first.plan).for_class(self.positive)
+        self.sizes = sizes
+        self.positive = positive
+        self.headline = headline_of(first.plan).for_class(positive)
         self.metrics: dict[str, dict[int, list[Metrics]]] = {}
         self.chosen: dict[int, list[str]] = {}
-        self.predictions: list[tuple[object, ...]] = [
-            ("method", "seed", "site", "row", "prediction")
-        ]
-        groups = (first.dataset.train_group, first.dataset.test_group)
-        self.sizes = [np.bincount(np.asarray(g), minlength=first.plan.n).tolist() for g in groups]
+        self.predictions: list[tuple[object, ...]] = []
 
-    def add(self, trial: Trial, data: SiteData) -> None:
-        """Take in a finished trial of the sites of `data`."""
-        plan, dataset = trial.plan, trial.dataset
-        task = trial.task
-        y = unscaled(dataset.test_y, dataset.target)
-        tests = [np.flatnonzero(dataset.test_group == index) for index in range(plan.n)]
-        places = data.places_of_tests()
-        self.chosen[plan.seed] = trial.chosen
-        for method, scores in trial.scores.items():
-            found = [dict(task.metrics(y[own], scores[own])) if len(own) else {} for own in tests]
-            if method in self.methods:  # only the rows have the loss, and metrics of one's own
-                for index, score in final_scores(trial.folder(method), self.headline).items():
-                    found[index].setdefault(self.headline.name, score)
-            elif trial.keeps_outputs:
-                for index, outputs in enumerate(trial.outputs[method]):
-                    own = evaluate(trial.scorer(plan), outputs, dataset.test_y[tests[index]])
-                    row = MetricRow(t=plan.rounds, index=index, **columns_of(own))
-                    found[index].setdefault(self.headline.name, self.headline.of(row))
-            self.metrics.setdefault(method, {})[plan.seed] = found
-            if dataset.is_tallied or scores.ndim > 2:  # a mask is nothing for a cell of a table
-                continue
-            cells = prediction_cells(task.predict(scores), dataset.class_names, dataset.target)
-            self.predictions += [
-                (method, plan.seed, *place, " ".join(own))
-                for place, own in zip(places, cells, strict=True)
-            ]
+    @abstractmethod
+    def verdicts(self, method: str) -> VerdictTable | None:
+        """Return the table of a method in the first seed."""
+
+    @property
+    @abstractmethod
+    def introduction(self) -> list[str]:
+        """Some lines on what is learned, and from which data."""
+
+    @property
+    def title(self) -> str:
+        """That of the page."""
+        return f"{self.first.plan.n} sites train a network"
+
+    @property
+    def facts(self) -> dict[str, int]:
+        """How many sites and rows there are, as far as that is known."""
+        n = self.first.plan.n
+        facts = {"sites": n}
+        for name, sizes in zip(_SIZES, self.sizes, strict=True):
+            if None not in sizes:
+                facts[name] = sum(size or 0 for size in sizes)
+        return facts
+
+    @property
+    def own_meanings(self) -> dict[str, str]:
+        """The `explanations` that differ from those for tables."""
+        return {} if self.has_estimators else _OF_NETWORKS
+
+    def looks_for_groups(self, method: str) -> bool:
+        """Tell whether a method's bags say which sites belong together."""
+        return forms_groups(self.first.plan_of(method))
+
+    def groups_by_networks(self) -> list[list[str]] | None:
+        """Return the names of the sites whose networks are alike; None if that is not tested."""
+        return None
 
     @property
     def has_estimators(self) -> bool:
@@ -105,6 +118,8 @@ class Results:
     @property
     def _names(self) -> list[str]:
         """The metrics, the headline first."""
+        if not self.has_scores:
+            return []
         sites = self.metrics[ALONE][self.first.plan.seed]
         return list(dict.fromkeys([self.headline.name, *(name for own in sites for name in own)]))
 
@@ -146,7 +161,8 @@ class Results:
         labels = {"site": [printable(plan.name_of(i), 40) + mark for i, mark in enumerate(marks)]}
         columns = [
             Column(heading, [Value(size) for size in sizes[: plan.n]], "{:,.0f}".format)
-            for heading, sizes in zip(("training rows", "test rows"), self.sizes, strict=True)
+            for heading, sizes in zip(_SIZES, self.sizes, strict=True)
+            if any(size is not None for size in sizes)
         ]
         columns += [
             Column(name, [Value(own.mean) for own in self._of_sites(name)], headline.number)
@@ -175,7 +191,7 @@ class Results:
         known = (
             METHODS
             | _BASELINES
-            | ({} if self.has_estimators else _OF_NETWORKS)
+            | self.own_meanings
             | ({self.first.plan.method: SUMMED} if self.first.plan.by_sums else {})
         )
         for name in _POOLED:
@@ -195,52 +211,24 @@ class Results:
                     name = self.first.plan.name_of(i)
                     yield (method, seed, name, *sizes, chosen, *map(site.get, names))
 
-    def _has_one_class(self, index: int) -> bool:
-        if self.first.dataset.is_tallied:  # the labels stay in their batches
-            return False
-        labels = self.first.dataset.test_y[self.first.tests_of(index)]
-        return self.first.plan.task.kind == "classification" and len(np.unique(labels)) == 1
+    def predicted(self) -> list[dict[str, Any]]:
+        """Return the `predictions` for programs."""
+        return as_dicts(self.predictions) if self.predictions else []
+
+    def _has_one_class(self, index: int) -> bool:  # noqa: ARG002
+        return False
 
     def _of_sites(self, method: str) -> list[Value]:
         sites = zip(*self.metrics[method].values(), strict=True)
         return [_value(own.get(self.headline.name) for own in seeds) for seeds in sites]
 
 
+def as_dicts(rows: Iterable[Sequence[object]]) -> list[dict[str, Any]]:
+    """Return the lines after a header, each by its names."""
+    header, *lines = rows
+    return [dict(zip(map(str, header), line, strict=True)) for line in lines]
+
+
 def _value(values: Iterable[float | None]) -> Value:
     known = [float(value) for value in values if value is not None and np.isfinite(value)]
     return Value(fmean(known) if known else None, stdev(known) if len(known) > 1 else None)
-
-
-def verdicts_of(results: Results, method: str) -> VerdictTable | None:
-    """Return the table of a method in the first seed."""
-    trial = results.first
-    plan, data = trial.plan_of(method), trial.dataset
-    scorer = trial.scorer(plan)
-    target = data.target
-
-    def outputs(name: str, index: int) -> Array:
-        if trial.keeps_outputs:
-            return trial.outputs[name][index]
-        scores = trial.scores[name][trial.tests_of(index)]
-        if target is None:
-            return np.asarray(np.log(scores.clip(LEAST_PROBABLE)))
-        return np.asarray((scores[:, None] - target.centre) / target.scale)
-
-    rows = []
-    pooled_errors = {}
-    has_pooled = trial.pooled in trial.scores
-    for index, kind in enumerate(trial.chosen):
-        pair = outputs(plan.method, index), outputs(BEST, index)
-        site = deal(data, plan, index, own=False)
-        verdict = compare(scorer, index, site, *pair, kind=kind)
-        verdict = with_parts(verdict, shares_of(trial.tensors(plan.method, index)))
-        rows.append(MetricRow(t=plan.rounds, index=index, verdict=verdict))
-        if has_pooled and (
-            errors := errors_of(scorer, site, outputs(trial.pooled, index), pair[1])
-        ):
-            pooled_errors[index] = errors.federated
-    pooled = None
-    if has_pooled:
-        scores = dict(enumerate(results.scores(trial.pooled)))
-        pooled = PooledModel(results.pooled_meaning(trial.pooled), scores, pooled_errors)
-    return verdict_table(plan, rows, read_topology(trial.folder(plan.method)), pooled)

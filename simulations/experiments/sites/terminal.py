@@ -34,9 +34,10 @@ def print_findings(
     console.out("", findings.opening.replace("\N{NO-BREAK SPACE}", " "), sep="\n")
     if findings.tables:
         _print_verdicts(findings, console, is_brief=is_brief)
-    elif findings.plan.n <= _PRINTED_SITES:
+    elif results.has_scores and findings.plan.n <= _PRINTED_SITES:
         _print(results.by_site(results.methods), console)
-    _print(results.by_method(marks_best=console.is_terminal), console)
+    if results.has_scores:
+        _print(results.by_method(marks_best=console.is_terminal), console)
     for name, text in results.explanations():
         if not (is_brief and name in findings.tables):
             console.print(Text(f"{name} {text}.", "dim"))

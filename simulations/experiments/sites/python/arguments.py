@@ -45,6 +45,7 @@ class Arguments(BaseModel):
     ]
     rounds: int | None = Field(ge=1)
     metric: str | None
+    direction: Literal["max", "min"] | None
     share: Literal["models", "sums"] | None
     epsilon: float | None = Field(gt=0)
     plan: Annotated[dict[str, Any], BeforeValidator(_dotted)]

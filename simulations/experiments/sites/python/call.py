@@ -24,6 +24,7 @@ from peer.data.pretrained.base import planned_model
 from peer.data.sources.objects import IMAGE_OPTIONS
 from peer.data.sources.spec import encoded
 from peer.errors import UserError
+from peer.learning.measured.deciding import with_measure
 from peer.learning.training.schedule import samples_per_round
 from peer.learning.training.tasks import Task
 from peer.metrics import METRICS
@@ -37,7 +38,8 @@ from peer.runtime.python.progress import call_progress
 from peer.wording import for_python
 from simulations.experiments.sites.experiment import Audience, Experiment, run_summaries
 from simulations.experiments.sites.jobs import Trial
-from simulations.experiments.sites.planning import check_out
+from simulations.experiments.sites.measured.experiment import MeasuredExperiment
+from simulations.experiments.sites.planning import check_out, measure_changes
 from simulations.experiments.sites.python import arguments
 from simulations.experiments.sites.python.result import SitesResult, result_of
 from simulations.experiments.sites.workers import Workers
@@ -67,8 +69,10 @@ def simulate_sites(
     rounds: int | None = None,
     task: Task | type[Task] | str | None = None,
     train: Callable[..., Any] | str | None = None,
+    evaluate: Callable[..., Any] | str | None = None,
     device: str = "cpu",
     metric: str | None = None,
+    direction: str | None = None,
     share: str | None = None,
     epsilon: float | None = None,
     plan: Mapping[str, Any] | Plan | None = None,
@@ -81,7 +85,8 @@ def simulate_sites(
     Args:
         data: a frame of pandas or polars, the path of a table, or a dict by site name. A site has
             a frame, a DataLoader, a Dataset, a folder of images, a pair (train, test) of these, or
-            arrays (x, y). Folders take the options `size` and `colour`.
+            arrays (x, y). Folders take the options `size` and `colour`. With `evaluate`, a site has
+            (train, test) or (train, validation, test), as loaders or any other iterables.
         label: the column to predict.
         site: the column that names a row's site.
         model: a callable that returns a torch module, without arguments or of (shape, outputs);
@@ -90,7 +95,11 @@ def simulate_sites(
         seeds: one seed, or a list of them.
         task: a `Task`, its class, or a name such as "regression"; by default the labels decide.
         train: your own training step, which is called as train(module, batches, t) once a round.
+        evaluate: your own measure, which is called as evaluate(module, loader) and returns a
+            number, numbers by name, or an array with a value for each sample.
         device: where to train: cpu, cuda or auto.
+        metric: the name of the metric that decides; with `evaluate`, one of its numbers.
+        direction: "max" or "min", for whether that metric is better high or low.
         plan: keys of the plan to change, such as {"training.lr": 0.01}.
         out: a directory for the files of `simulate sites`; without it, none stay.
 
@@ -112,6 +121,7 @@ def simulate_sites(
             seeds=seeds,
             rounds=rounds,
             metric=metric,
+            direction=direction,
             share=share,
             epsilon=epsilon,
             plan=plan,
@@ -119,16 +129,23 @@ def simulate_sites(
             overwrite=overwrite,
         )
         data = by_site(data)
-        is_table = arguments.check_data(data, label, site)
         options = {"label": label, "group": site, **options}
         options = {key: _plain(value) for key, value in options.items() if value is not None}
-        roles = arguments.roles_of(options) if is_table else _without_roles(options)
+        # Only `with_measure` tells whether panmesh must be able to read the sites of own code.
+        may_be_opaque = model is not None and isinstance(data, Mapping)
+        roles = None if may_be_opaque else _roles_of(data, options)
         if arguments.is_path(data):
             data = f"table:{encoded(os.fspath(data))}"
         is_built_in = isinstance(model, str) and model in MODELS
         own_model = None if is_built_in else model
-        sources = sources_of(data, options, model=own_model, task=task, step=train)
-        changes = given.changes
+        sources = sources_of(
+            data, options, model=own_model, task=task, step=train, evaluate=evaluate
+        )
+        device = checked_device(device)
+        sources = with_measure(sources, metric=given.changes.get("task.metric"), device=device)
+        if roles is None:
+            roles = TablePlan() if sources.is_opaque else _roles_of(data, options)
+        changes = measure_changes(sources, given.direction, given.changes)
         if model is not None:
             changes["model"] = (
                 model if is_built_in else planned_model(sources.texts.model) or CUSTOM
@@ -141,21 +158,22 @@ def simulate_sites(
                 check_out(folder, overwrite=given.overwrite)
         stack.enter_context(_one_thread())
         show = stack.enter_context(call_progress("training"))
+        kind = Experiment if sources.evaluate is None else MeasuredExperiment
         with arguments.blaming_plan_only_for(given.plan):
-            experiment = Experiment(
+            experiment = kind(
                 sources,
                 roles,
                 methods=given.methods,
                 seeds=given.seeds,
                 changes=changes,
-                device=checked_device(device),
+                device=device,
             )
         reword = partial(for_python, arguments=_NAMES)
-        audience = Audience(notes, progress=show, reword=reword)
+        audience = Audience(notes, progress=show, reword=reword, keeps_files=given.out is not None)
         with ExitStack() as running:
 
-            def workers_for(trial: Trial) -> Workers:
-                gains = _gains_by_workers(experiment, trial)
+            def workers_for(work: Trial | float) -> Workers:
+                gains = _gains_by_workers(experiment, work)
                 return running.enter_context(Workers((), in_process=not gains))
 
             findings = experiment.run(folder, workers_for, audience)
@@ -184,19 +202,27 @@ def _plain(value: Any) -> Any:
     return value.tolist() if hasattr(value, "tolist") and not hasattr(value, "iloc") else value
 
 
-def _without_roles(options: Mapping[str, Any]) -> TablePlan:
-    """Return the [table] of data that are none. Raises UserError for an option of tables."""
+def _roles_of(data: Any, options: Mapping[str, Any]) -> TablePlan:
+    """Return the plan's [table]. Raises UserError for data that panmesh cannot read, and for an
+    option of tables where the data are none."""
+    if arguments.check_data(data, options.get("label"), options.get("group")):
+        return arguments.roles_of(options)
     for name in options:
         if name not in ("label", "omit", "test", "standardise", "version", *IMAGE_OPTIONS):
             raise UserError(f"{name} is for tables, and the data have no columns", "leave it out")
     return TablePlan()
 
 
-def _gains_by_workers(experiment: Experiment, trial: Trial) -> bool:
-    """Tell whether the work is long, and needs no method or metric that only this process has."""
-    plan = trial.plan
+def _gains_by_workers(experiment: Experiment | MeasuredExperiment, work: Trial | float) -> bool:
+    """Tell whether the `work`, a first trial or the seconds of all, is long, and needs no method or
+    metric that only this process has."""
     methods = experiment.methods
-    if METRICS or not METHODS.keys() >= set(methods) or not trial.suits_workers:
+    if METRICS or not METHODS.keys() >= set(methods):
+        return False
+    if not isinstance(work, Trial):
+        return work > _SECONDS_WITHOUT_WORKERS
+    trial, plan = work, work.plan
+    if not trial.suits_workers:
         return False
     rounds = len(experiment.seeds) * plan.n * plan.rounds
     if trial.has_costly_networks:

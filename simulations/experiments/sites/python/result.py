@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import io
 import warnings
-from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -22,8 +21,8 @@ from peer.text.markup import escape
 from simulations.experiments.sites.alike import UNTESTED
 from simulations.experiments.sites.experiment import Audience
 from simulations.experiments.sites.findings import Findings
-from simulations.experiments.sites.jobs import site_models
 from simulations.experiments.sites.planning import REPORT
+from simulations.experiments.sites.results import as_dicts
 from simulations.experiments.sites.terminal import print_findings
 
 _COLUMNS = 120
@@ -65,7 +64,7 @@ class SitesResult:
         models: each site's `LearnedModel`, by name.
         models_by_method: the same for every method.
         scores: a dict of metrics for each method, seed and site.
-        predictions: a dict for each method, seed and test row.
+        predictions: a dict for each method, seed and test row; none with `evaluate`.
         verdicts: each site's verdict against training alone, by name.
         verdict: that of the whole federation; None where it has none.
         groups: the names of the sites that learn together, by `auto` if it ran. Where no method has
@@ -93,12 +92,14 @@ class SitesResult:
     report: Report
     plan: Plan
     _text: str
+    _why_no_groups: str = UNTESTED
 
     def __getattribute__(self, name: str) -> Any:
         """Warn only the programs that read `groups`, and keep it a field for all others."""
         value = super().__getattribute__(name)
         if name == "groups" and not value:
-            note = f"{UNTESTED} So groups is empty; up to release 0.6.0 it was [[*result.models]]."
+            note = self._why_no_groups
+            note += " So groups is empty; up to release 0.6.0 it was [[*result.models]]."
             warnings.warn(note, PanmeshWarning, stacklevel=2)
         return value
 
@@ -119,8 +120,7 @@ def result_of(findings: Findings, audience: Audience) -> SitesResult:
     names = [plan.name_of(index) for index in range(plan.n)]
     figures = findings.figures.get(plan.method, {})
     models: dict[str, dict[str, LearnedModel]] = {
-        method: _BySite(zip(names, site_models(trial, method), strict=True))
-        for method in results.methods
+        method: _BySite(zip(names, trial.models(method), strict=True)) for method in results.methods
     }
     text = io.StringIO()
     console = Console(
@@ -128,24 +128,16 @@ def result_of(findings: Findings, audience: Audience) -> SitesResult:
     )
     print_findings(findings, audience.notes, console, audience.reword, is_brief=True)
     console.out(f"\nThe result's report, scores and verdicts have more on {shown(names)}.")
-    predictions = _records(results.predictions)
-    if plan.task.kind != "custom" and trial.dataset.class_names is None:
-        number = int if trial.dataset.target is None else float
-        predictions = [row | {"prediction": number(row["prediction"])} for row in predictions]
     return SitesResult(
         models=models[plan.method],
         models_by_method=models,
-        scores=_records(results.records()),
-        predictions=predictions,
+        scores=as_dicts(results.records()),
+        predictions=results.predicted(),
         verdicts=_BySite({verdict["site"]: verdict for verdict in figures.get("sites", ())}),
         verdict=figures.get("verdicts", {}).get("federation"),
         groups=findings.named_groups["groups"],
         report=Report((trial.out / REPORT).read_text("utf-8")),
         plan=Plan.load(trial.out / PLAN),
         _text=text.getvalue().strip(),
+        _why_no_groups=results.why_no_groups,
     )
-
-
-def _records(rows: Iterable[Sequence[object]]) -> list[dict[str, Any]]:
-    header, *lines = rows
-    return [dict(zip(map(str, header), line, strict=True)) for line in lines]

@@ -1,0 +1,1 @@
+"""The experiment on sites where the user's `evaluate` gives every score."""

@@ -1,0 +1,98 @@
+"""The results of trials whose scores and verdicts are in the rows of their runs."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from peer.learning.opaque.loaders import Loaders, samples_in
+from peer.learning.training.tasks import Metrics
+from peer.metrics.rows import MetricRow
+from peer.plan.methods import ALONE, AUTO
+from peer.storage.runs.rows import final_rows, read_metrics, read_topology
+from simulations.experiments.sites.baselines import BEST
+from simulations.experiments.sites.measured.trial import MeasuredTrial
+from simulations.experiments.sites.results import Results
+from simulations.reports.verdicts import VerdictTable, verdict_table
+
+_WITH_VALIDATION = {
+    AUTO: "averages a site's network with those that help it, and then takes the best of it and "
+    "its tuned forms on the validation loader",
+    BEST: 'is "alone": the network of local, as it was in its best round on the validation loader',
+}
+_WITHOUT_VALIDATION = {
+    AUTO: "averages a site's network with those that help it on its first training batches",
+    BEST: 'is "alone": without a validation loader, that is the network of local',
+}
+_WITHOUT_MEASURE = {AUTO: "averages the networks of all sites, since nothing measures which help"}
+
+
+class MeasuredResults(Results):
+    """The `Results` of sites with these `loaders`."""
+
+    first: MeasuredTrial
+    why_no_groups = "Nobody has looked for groups: none of these methods does."
+
+    def __init__(
+        self, first: MeasuredTrial, methods: Sequence[str], loaders: Sequence[Loaders]
+    ) -> None:
+        trained = [samples_in(site.train) for site in loaders]
+        super().__init__(first, methods, [trained, [samples_in(site.test) for site in loaders]])
+        self.has_scores = first.has_measure
+        self._validating = sum(site.validation is not None for site in loaders)
+        tested = {id(getattr(site.test, "dataset", site.test)) for site in loaders}
+        self._shares_test = len(tested) == 1
+
+    def add(self, trial: MeasuredTrial) -> None:
+        """Take in a finished trial."""
+        rows = {method: final_rows(read_metrics(trial.folder(method))) for method in self.methods}
+        if trial.baselines:
+            rows[BEST] = [baseline.row for baseline in trial.baselines]
+        for method, found in rows.items():
+            in_order = sorted(found, key=lambda row: row.index)
+            self.metrics.setdefault(method, {})[trial.plan.seed] = [*map(_numbers, in_order)]
+        self.chosen[trial.plan.seed] = ["network"] * trial.plan.n
+
+    def verdicts(self, method: str) -> VerdictTable | None:
+        """See `Results`."""
+        if method == ALONE:
+            return None
+        folder = self.first.folder(method)
+        rows = read_metrics(folder)
+        if self._shares_test:  # only a simulation can see that
+            rows = [*map(_with_shared_test, rows)]
+        return verdict_table(self.first.plan_of(method), rows, read_topology(folder))
+
+    def looks_for_groups(self, method: str) -> bool:
+        """See `Results`. `auto` needs a measure for that."""
+        return super().looks_for_groups(method) and (self.has_scores or method != AUTO)
+
+    @property
+    def own_meanings(self) -> dict[str, str]:
+        """See `Results`."""
+        if not self.has_scores:
+            return _WITHOUT_MEASURE
+        return _WITH_VALIDATION if self._validating else _WITHOUT_VALIDATION
+
+    @property
+    def introduction(self) -> list[str]:
+        """See `Results`."""
+        headline = self.headline
+        measure = f"evaluate decides by its {headline.title}; "
+        measure += f"{'higher' if headline.maximise else 'lower'} is better"
+        if not self.has_scores:
+            measure = "nothing measures the models"
+        sizes = [f"{count:,} {name}" for name, count in self.facts.items()]
+        n = self.first.plan.n
+        return [measure, f"{', '.join(sizes)}; {self._validating} of {n} have a validation loader"]
+
+
+def _numbers(row: MetricRow) -> Metrics:
+    """Return all that `evaluate` has named in a row."""
+    common = {"accuracy": row.accuracy, "loss": row.loss}
+    return {name: value for name, value in common.items() if value is not None} | row.metrics
+
+
+def _with_shared_test(row: MetricRow) -> MetricRow:
+    if row.verdict is None:
+        return row
+    return row.model_copy(update={"verdict": row.verdict.model_copy(update={"shared": True})})

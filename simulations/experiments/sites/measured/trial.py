@@ -1,0 +1,197 @@
+"""Runs the methods of one seed, whose learners score their own models by `evaluate`."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from peer.base.logs import warn_once
+from peer.base.sources import UNMEASURED
+from peer.data.dataset.card import ModelCard
+from peer.data.dataset.dataset import Dataset
+from peer.export.model import LearnedModel, model_of_tensors
+from peer.learning.blend.access import concluding_in
+from peer.learning.blend.networks import Network
+from peer.learning.blend.progress import plan_alone
+from peer.learning.build import prepare
+from peer.learning.learner import Learner, columns_of
+from peer.learning.measured.choosing import Choosing
+from peer.learning.opaque.weights import model_part
+from peer.metrics.rows import MetricRow
+from peer.plan import Plan
+from peer.plan.methods import ALONE
+from simulations.experiments.sites.jobs import with_notes
+from simulations.experiments.sites.own_training import usual_k, with_training
+from simulations.experiments.sites.trials import BaseTrial, evaluated_every
+from simulations.experiments.sites.workers import Workers
+from simulations.populations.central import CentralPopulation
+from simulations.populations.lockstep import Population
+from simulations.populations.reference import ReferencePopulation
+from simulations.running.maker import ComputeOptions, PopulationMaker
+from simulations.running.plans import simulated
+from simulations.running.run import Progress, changed, run_population
+
+
+class Baseline(NamedTuple):
+    """A site's best `network` alone, and a `row` with its scores on the test loader."""
+
+    network: Network
+    row: MetricRow
+
+
+@dataclass
+class MeasuredTrial(BaseTrial):
+    """One seed. `changes` are the user's dotted keys of the plan. There is a `dataset` only where
+    panmesh's own step trains. `run_measured` adds each site's `baselines`, if any are needed."""
+
+    plan: Plan
+    compute: ComputeOptions
+    out: Path
+    changes: Mapping[str, Any]
+    dataset: Dataset | None = None
+    baselines: list[Baseline] = field(default_factory=list)
+
+    @property
+    def has_measure(self) -> bool:
+        """Whether anything scores the models."""
+        return self.compute.evaluate != UNMEASURED
+
+    def plan_of(self, method: str) -> Plan:
+        """See `BaseTrial`. `local` is the plain loop, and every other method has verdicts."""
+        keys: dict[str, Any] = {"method": method, "final.verdict": True}
+        is_rival = method not in (ALONE, self.plan.method)
+        if is_rival:
+            keys["matching.k"] = self.changes.get("matching.k", usual_k(self.plan.n))
+        plan = simulated(changed(self.plan, keys))
+        if is_rival and plan.tailored and self.dataset is not None:
+            return with_training(plan, self.dataset, self.changes)
+        return plan_alone(plan) if method == ALONE else plan
+
+    def prepare(self, plan: Plan, index: int) -> tuple[Learner, ModelCard]:
+        """Return an unused learner of a site, and its card. Raises UserError."""
+        sources, device = self.compute.sources, self.compute.device
+        return prepare(
+            plan, index, dealt=True, dataset=self.dataset, sources=sources, device=device
+        )
+
+    def models(self, method: str) -> Iterator[LearnedModel]:
+        """See `BaseTrial`."""
+        plan = self.plan_of(method)
+        _, card = self.prepare(plan, 0)
+        for index in range(plan.n):
+            tensors = self.tensors(method, index)
+            yield model_of_tensors(
+                card, tensors, plan.digest, plan.rounds, device=self.compute.device
+            )
+
+
+def run_measured(
+    trial: MeasuredTrial,
+    methods: Sequence[str],
+    workers_for: Callable[[float], Workers],
+    done: Callable[[float, int], None],
+) -> None:
+    """Run the methods into the trial's directory. Raises UserError.
+
+    `workers_for` chooses the workers by the seconds that the jobs after `local` would take on one
+    core. `done` is told how many runs are finished, and how many there are.
+    """
+    others = [method for method in methods if method != ALONE]
+    needs_baselines = bool(others) and trial.has_measure
+    runs = 1 + needs_baselines + len(others)
+    finished = 0.0
+
+    def after_round(_method: str, t: int) -> None:
+        done(finished + t / (trial.plan.rounds + 1), runs)
+
+    # It comes first, so that a loader with a state of its own is as in the user's own loop.
+    began = time.perf_counter()
+    _run_method(trial, ALONE, after_round)
+    seconds = (time.perf_counter() - began) * (runs - 1)
+    finished = 1
+    done(finished, runs)
+    is_shared = len(others) > 1 and trial.can_travel
+    workers = workers_for(seconds) if is_shared else Workers((), in_process=True)
+    if needs_baselines:
+        sites = range(trial.plan.n)
+        jobs = {str(index): partial(_baseline, trial, index) for index in sites}
+        found = {}
+        for name, baseline in _results(workers, jobs):
+            found[int(name)] = baseline
+            done(finished + len(found) / len(sites), runs)
+        trial.baselines = [found[index] for index in sites]
+        finished += 1
+    progress = after_round if workers.in_process else None
+    for _ in _results(workers, {own: partial(_run_method, trial, own, progress) for own in others}):
+        finished += 1
+        done(finished, runs)
+
+
+def _results(workers: Workers, jobs: Mapping[str, Callable[[], Any]]) -> Iterator[tuple[str, Any]]:
+    """Yield each job's name and result, after its notes."""
+    noting = {name: partial(with_notes, job) for name, job in jobs.items()}
+    for name, (result, notes) in workers.run(noting):
+        for note in notes:
+            warn_once(note)
+        yield name, result
+
+
+def _run_method(trial: MeasuredTrial, method: str, progress: Progress | None) -> None:
+    plan = trial.plan_of(method)
+    # Between the rounds of `local`, nothing may touch what the user's loaders share.
+    every = plan.rounds if method == ALONE else evaluated_every(plan)
+    with _WithBaselines(trial) as maker:
+        run_population(
+            plan,
+            trial.folder(method),
+            maker=maker,
+            evaluate_every=every,
+            models=True,
+            progress=progress,
+        )
+
+
+def _baseline(trial: MeasuredTrial, index: int) -> Baseline:
+    """Return the model alone that a device of the plan's method would compare with."""
+    plan = trial.plan_of(trial.plan.method)
+    choosing = _choosing_in(trial.prepare(plan, index)[0])
+    measured = choosing.whole
+    is_plain_loop = trial.dataset is None and not (measured.validates or plan.training.personal)
+    if is_plain_loop:  # nothing stops it early, so `local` has trained it already
+        tensors = trial.tensors(ALONE, index)
+        manifest = measured.manifest
+        network = Network(manifest.flatten(tensors), model_part(tensors, manifest))
+    else:
+        choosing.alone.train(plan.rounds + plan.training.fine_tune)
+        network = choosing.alone.network()
+    scores = measured.scores_of(network, measured.loaders.test)
+    return Baseline(network, MetricRow(t=plan.rounds, index=index, **columns_of(scores)))
+
+
+def _choosing_in(learner: Learner) -> Choosing:
+    choosing = concluding_in(learner)
+    assert isinstance(choosing, Choosing)
+    return choosing
+
+
+class _WithBaselines(PopulationMaker):
+    """Gives each learner its site's model alone, which is thus trained once for all methods."""
+
+    def __init__(self, trial: MeasuredTrial) -> None:
+        super().__init__(trial.compute, dataset=trial.dataset)
+        self._baselines = trial.baselines
+
+    def make(self, plan: Plan) -> Population:
+        population = super().make(plan)
+        if isinstance(population, CentralPopulation):
+            learners = population.clients.learners
+        else:
+            assert isinstance(population, ReferencePopulation)
+            learners = population.learners
+        for learner, baseline in zip(learners, self._baselines, strict=False):
+            _choosing_in(learner).alone.take(baseline.network)
+        return population
