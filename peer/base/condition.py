@@ -76,6 +76,10 @@ class Cause(StrEnum):
     """The table has the columns `names`, which the federation's models do not read."""
     COLUMNS_LACKING = "columns-lacking"
     """The table lacks the federation's columns `names`, which count as missing."""
+    KEPT_MODEL = "kept-model"
+    """The last renewal was clearly worse than the model in use, which therefore stays."""
+    STEP_FAILS = "step-fails"
+    """The user's step has failed in the last round, as it does when its schedule has ended."""
 
 
 BLOCKING = frozenset(

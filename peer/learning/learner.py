@@ -350,6 +350,20 @@ def has_own_step(learner: object) -> bool:
     return isinstance(learner, AppLearner) or getattr(learner, "has_own_step", False)
 
 
+def step_failure(learner: object) -> str:
+    """Return why the user's step has not trained in the last round; empty if it has."""
+    while isinstance(learner, Wrapper) and not hasattr(learner, "step_failure"):
+        learner = learner.whole
+    return getattr(learner, "step_failure", "")
+
+
+def kept_from(learner: object) -> int | None:
+    """Return the round of the model in use, if that has stayed at the last renewal."""
+    while isinstance(learner, Wrapper) and not hasattr(learner, "kept_from"):
+        learner = learner.whole
+    return getattr(learner, "kept_from", None)
+
+
 def has_own_measure(learner: object) -> bool:
     """Tell whether a learner's losses are made of the user's `evaluate`, and so are not in nats."""
     while isinstance(learner, Wrapper) and not hasattr(learner, "has_own_measure"):

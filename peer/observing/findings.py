@@ -77,6 +77,9 @@ WORDS: Final[Mapping[str, str]] = {
     "lack it; {change} would bring it in",
     Cause.COLUMNS_LEFT_OUT: "the column {names} is left out; {change} would bring it in",
     Cause.COLUMNS_LACKING: "the table lacks the column {names}, which counts as missing",
+    Cause.KEPT_MODEL: "the last renewal was clearly worse, so an earlier model stays in use",
+    Cause.STEP_FAILS: "the training step fails, or its schedule has ended, so nothing is trained "
+    "there at present; the device's own log has the error",
 }
 """What others are told of each cause. An owner reads the notice's own text instead."""
 _OF_TABLES: Final[Mapping[str, str]] = {

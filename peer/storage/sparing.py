@@ -1,7 +1,7 @@
 """How a resting device spares its disk: a checkpoint leaves out what another file has already.
 
 That is the model of the round before, and the common models of the usable checkpoint. Its own
-model is always in it.
+model is always in it. On any device, the usable checkpoint is the only copy of the model in use.
 """
 
 from __future__ import annotations
@@ -11,7 +11,9 @@ from pathlib import Path
 
 import numpy as np
 
+from peer.learning.blend.renewals import IN_USE, MODEL, STANDING, Standing, stored_model
 from peer.learning.learner import MAKING, LocalState, Vector
+from peer.metrics.verdict import Verdict
 from peer.plan import Plan
 from peer.storage.checkpoint import (
     USABLE,
@@ -21,6 +23,8 @@ from peer.storage.checkpoint import (
     file_name_of,
     read_checkpoint,
 )
+
+_VERDICT = f"{MAKING}verdict"
 
 
 class Sparing:
@@ -34,6 +38,7 @@ class Sparing:
     def shorten(self, checkpoint: Checkpoint, *, has_diverged: bool) -> Checkpoint:
         """Return what is written of a checkpoint: all of it, unless the device rests after it."""
         plan = self._plan
+        checkpoint = _without_model_in_use(checkpoint, is_usable=plan.periods.ends(checkpoint.t))
         is_hurried = plan.rolls and checkpoint.t < plan.rounds
         if not plan.pace or is_hurried or checkpoint.t >= plan.last:
             return checkpoint
@@ -50,6 +55,41 @@ class Sparing:
         if before is None or has_diverged:
             return checkpoint
         return referring_back(checkpoint, before)
+
+
+def _without_model_in_use(checkpoint: Checkpoint, *, is_usable: bool) -> Checkpoint:
+    """A usable checkpoint is that model. Any other keeps only its standing, as a sign of it."""
+    dropped = MODEL if is_usable else IN_USE
+    local = checkpoint.local
+    kept = {n: own for n, own in local.items() if n == STANDING or not n.startswith(dropped)}
+    return checkpoint if len(kept) == len(local) else replace(checkpoint, local=kept)
+
+
+def with_model_in_use(checkpoint: Checkpoint, plan: Plan, path: Path) -> Checkpoint:
+    """Return a checkpoint of a state directory with the model in use, for its next renewal.
+
+    If the usable checkpoint is damaged, that renewal is taken as it is.
+    """
+    if checkpoint.t >= plan.last:
+        return checkpoint
+    usable: Checkpoint | None = checkpoint
+    known = LocalState()
+    if STANDING in checkpoint.local:
+        # One that has a verdict in any other round had finished, and its rounds were raised since.
+        if not (plan.periods.ends(checkpoint.t) or _VERDICT in checkpoint.local):
+            usable = read_checkpoint(path / USABLE) if (path / USABLE).exists() else None
+    elif checkpoint.t == plan.rounds and (text := checkpoint.local.get(_VERDICT)) is not None:
+        # Its plan had no renewals at first.
+        parts = Verdict.model_validate_json(text.tobytes()).parts
+        known = Standing(t=checkpoint.t, parts=parts).tensors()
+    else:
+        return checkpoint
+    if usable is None:
+        return checkpoint
+    known |= {name: own for name, own in usable.local.items() if name.startswith(IN_USE)}
+    of_model = {name: own for name, own in usable.local.items() if not name.startswith(MAKING)}
+    model = stored_model(usable.exported, of_model)
+    return replace(checkpoint, local=checkpoint.local | known | model)
 
 
 def _common_models(checkpoint: Checkpoint) -> LocalState:

@@ -26,14 +26,25 @@ from peer.learning.blend import comparison
 from peer.learning.blend.alone.own_models import MakeLearner
 from peer.learning.blend.blend import LEAST_PROBABLE, PREFIX, Blend, Inputs, Part, encoding_of
 from peer.learning.blend.candidates import NETWORK
+from peer.learning.blend.in_use import FinalModel, ModelInUse
 from peer.learning.blend.networks import Network, Networks
 from peer.learning.blend.progress import OWN, TRIAL, Progress, plan_alone
 from peer.learning.blend.registry import candidates_of
+from peer.learning.blend.renewals import renewal_warnings, standing_in
 from peer.learning.blend.summary import LEAST_SHARED, ErrorSummary, summarise
 from peer.learning.blend.weighing import weights
 from peer.learning.blend.weighing.single import NetworkChoice, for_others
 from peer.learning.blend.weighing.site_candidates import Made
-from peer.learning.learner import MAKING, LocalState, Scores, Vector, Wrapper, local_state, restore
+from peer.learning.learner import (
+    MAKING,
+    LocalState,
+    Scores,
+    Vector,
+    Wrapper,
+    local_state,
+    restore,
+    step_failure,
+)
 from peer.learning.training.budget import spent_by
 from peer.learning.training.scoring import Scorer
 from peer.learning.training.tallied_tasks import Tallied, task_of_labels
@@ -108,6 +119,8 @@ class Finishing(Wrapper):
         self._choice: NetworkChoice | None = None
         if chooses_network:
             self._choice = NetworkChoice(self._scorer, data, self.alone, self.progress)
+        self._in_use = ModelInUse(self._scorer, data, self.alone, self.progress)
+        self.step_failure = ""
         self._is_rolling = False
         # In such a blend the own network is seldom used, so it waits until that is known.
         waits = (plan.has_sums or plan.tailors_blend) and not plan.has_verdict
@@ -126,7 +139,10 @@ class Finishing(Wrapper):
         self._is_rolling = self._plan.rolls and t > self._plan.rounds
         if not self._is_rolling:
             self.alone.keep_up(t, *self._tracks)
-        return self.whole.fit(model, t)
+        trained = self.whole.fit(model, t)
+        if t <= self._plan.last:  # later rounds only tune
+            self.step_failure = step_failure(self.whole)
+        return trained
 
     def weigh(self, model: Vector) -> None:
         """Measure the candidates that come of the federated `model` [e] on the validation rows."""
@@ -146,6 +162,8 @@ class Finishing(Wrapper):
         self.progress.summary = replace(summarise(errors), folds=candidates.folds())
         if self._scorer.task is REGRESSION:
             self.progress.validated = {name: own * units for name, own in errors.items()}
+        if self._plan.rolls and self._plan.until is not None:
+            self.progress.weighed = {name: own * units for name, own in errors.items()}
         if self._plan.until is None:
             self.alone.forget()
 
@@ -169,6 +187,7 @@ class Finishing(Wrapper):
         plan = self._plan
         progress = self.progress
         shares = dict[str, float]()
+        parts: Mapping[str, float] = {}
         progress.blend = progress.verdict = None
         t = t or plan.rounds
         if plan.blends and progress.summary is None:
@@ -192,12 +211,17 @@ class Finishing(Wrapper):
                 single = self._choice.record(name, network, blend, shares)
                 if plan.final.single_network:
                     blend = Blend({name: 1.0}, {name: network})
+                    shares = {name: 1.0}
                 blend = replace(blend, single=single)
             self._keep(blend, name, network)
             model = network.vector
-            shares = {**blend.weights}
+            parts = blend.weights
+        if plan.until is not None:
+            model, parts = self._renewed(model, parts, shares, t)
         if plan.has_verdict:
-            progress.verdict = comparison.with_parts(self._verdict(model), shares)
+            verdict = comparison.with_parts(self._verdict(model), {**parts})
+            warnings = verdict.warnings | renewal_warnings(self.kept_from, self.step_failure)
+            progress.verdict = verdict.model_copy(update={"warnings": warnings})
         self._is_rolling = plan.rolls
         if t >= plan.last:
             progress.networks = {}
@@ -205,6 +229,27 @@ class Finishing(Wrapper):
             progress.curve = None
             self.alone.forget()
         return model
+
+    def _renewed(
+        self, model: Vector, parts: Mapping[str, float], shares: Mapping[str, float], t: int
+    ) -> tuple[Vector, Mapping[str, float]]:
+        """Return the vector [e] and the parts of the model that is in use after round t: those
+        given, unless that final model is clearly worse. `shares` are those of its candidates."""
+        progress = self.progress
+        new = FinalModel(self._networks.current(model), progress.blend, parts)
+        old = self._in_use.renew(new, shares, t)
+        progress.weighed = {}
+        if old is None:
+            return model, parts
+        progress.blend = old.blend
+        restore(self.whole, local_state(self.whole) | old.network.local)
+        return old.network.vector, old.parts
+
+    @property
+    def kept_from(self) -> int | None:
+        """The round of the model in use, if that has stayed at the last renewal."""
+        standing = standing_in(self.progress.in_use)
+        return None if standing is None else standing.kept_from
 
     @property
     def validates(self) -> bool:

@@ -12,6 +12,7 @@ from peer.data.dataset.dataset import Array
 from peer.data.encoding.own import OwnEncoding
 from peer.learning.blend.blend import Blend, NetworksOf, as_tensor, under, within
 from peer.learning.blend.networks import Network
+from peer.learning.blend.renewals import IN_USE
 from peer.learning.blend.summary import ErrorSummary
 from peer.learning.learner import MAKING, LocalState
 from peer.metrics.groups import Place
@@ -41,8 +42,9 @@ def plan_of_track(plan: Plan, track: str) -> Plan:
 
 
 def without_own_networks(state: LocalState) -> LocalState:
-    """Return a learner's local state without the tracks' networks, which it then trains anew."""
-    of_tracks = (f"{MAKING}{OWN}", f"{MAKING}{TRIAL}", f"{MAKING}curve")
+    """Return a learner's local state without the tracks' networks, which it then trains anew,
+    and without the model in use, which its next renewal then replaces."""
+    of_tracks = (f"{MAKING}{OWN}", f"{MAKING}{TRIAL}", f"{MAKING}curve", IN_USE)
     return {name: tensor for name, tensor in state.items() if not name.startswith(of_tracks)}
 
 
@@ -71,7 +73,9 @@ class Progress:
     sums, and `checksum` is that of the rows which the peer had when it got them. Of a
     regression, `validated` has the errors [m, 1] that the summary is of; they never leave. `place`
     is the site's among the groups, if the common models have looked for any. `curve` has
-    the trial network's errors [rounds, m] on validation samples, for early stopping."""
+    the trial network's errors [rounds, m] on validation samples, for early stopping. `in_use`
+    has the tensors of `peer.learning.blend.in_use`. In a rolling plan, `weighed` has the
+    candidates' residuals [m, k] until the end of the round that has measured them."""
 
     networks: dict[str, Network] = field(default_factory=dict)
     rounds: dict[str, int] = field(default_factory=dict)
@@ -83,6 +87,8 @@ class Progress:
     validated: dict[str, Array] = field(default_factory=dict)
     place: Place | None = None
     curve: Array | None = None
+    in_use: LocalState = field(default_factory=dict)
+    weighed: dict[str, Array] = field(default_factory=dict)
 
     @property
     def has_ended(self) -> bool:
@@ -121,7 +127,8 @@ class Progress:
             making["place"] = as_tensor(self.place)
         if self.verdict is not None:
             making["verdict"] = np.frombuffer(self.verdict.model_dump_json().encode(), np.uint8)
-        return under(MAKING, making) | ({} if self.blend is None else self.blend.tensors(networks))
+        blend = {} if self.blend is None else self.blend.tensors(networks)
+        return under(MAKING, making) | self.in_use | blend
 
     def restore(
         self,
@@ -155,4 +162,5 @@ class Progress:
         self.place = None if place is None else Place.model_validate_json(place.tobytes())
         text = making.get("verdict")
         self.verdict = None if text is None else Verdict.model_validate_json(text.tobytes())
+        self.in_use = {name: own for name, own in state.items() if name.startswith(IN_USE)}
         self.blend = Blend.of(state, networks, shape, k)

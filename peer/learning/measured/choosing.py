@@ -15,6 +15,7 @@ import numpy as np
 from peer.learning.blend.blend import under, within
 from peer.learning.blend.candidates import FEDERATED, NETWORK, TUNED_HEAVILY
 from peer.learning.blend.networks import Network
+from peer.learning.blend.renewals import renewal_warnings
 from peer.learning.learner import (
     MAKING,
     Learner,
@@ -24,6 +25,7 @@ from peer.learning.learner import (
     Wrapper,
     local_state,
     restore,
+    step_failure,
 )
 from peer.learning.measured.alone import Alone, BestRound, trained_alone
 from peer.learning.measured.in_use import InUse
@@ -32,7 +34,7 @@ from peer.learning.opaque.loaders import length_of, samples_in
 from peer.learning.opaque.weights import THAWED, model_part
 from peer.metrics.difference import MAX_SCORE
 from peer.metrics.headline import headline_of
-from peer.metrics.verdict import KEPT_MODEL, STEP_FAILS, Verdict
+from peer.metrics.verdict import Verdict
 from peer.plan import Plan
 
 TUNED_LIGHTLY: Final = "tuned-lightly"
@@ -62,9 +64,10 @@ class Choosing(Wrapper):
         self._trains_alone = whole.measure is not None and (plan.has_verdict or self._chooses)
         self.alone = Alone(self._unused, whole, plan)
         self._best = BestRound()
-        self._in_use = InUse(whole)
+        self._in_use = InUse(whole, plan)
         self._chosen: LocalState | None = None  # the `model_part` of the exported network
         self.verdict: Verdict | None = None
+        self.step_failure = ""
 
     def _unused(self) -> Learner:
         learner = self._make()
@@ -79,6 +82,8 @@ class Choosing(Wrapper):
             network = self.whole.network(model)
             self._best.offer(network, self.whole.merit_of(network))
         trained = self.whole.fit(model, t)
+        if t <= plan.last:  # later rounds only tune
+            self.step_failure = step_failure(self.whole)
         if self._trains_alone:
             self.alone.train(t)
         return trained
@@ -96,20 +101,19 @@ class Choosing(Wrapper):
             name, network = self._best_candidate(network, t)
         if plan.rolls:  # later renewals are compared with the model in use
             self._best = BestRound()
-        warnings = {}
-        if plan.until is not None and not self._in_use.renew(network, name, t):
-            assert self._in_use.network is not None
-            name, network = self._in_use.candidate, self._in_use.network
-            warnings[KEPT_MODEL] = (
-                f"is still that of round {self._in_use.t}, since the renewal of round {t} was "
-                "clearly worse"
-            )
-        if failure := getattr(self.whole.whole, "step_failure", ""):
-            warnings[STEP_FAILS] = f"is no longer trained here, since the step fails: {failure}"
+        if plan.until is not None:
+            network, name = self._in_use.renew(network, name, t)
         self._chosen = network.local
         if plan.has_verdict:
+            warnings = renewal_warnings(self.kept_from, self.step_failure)
             self.verdict = self._verdict(name, network, warnings)
-        return network.vector
+        return network.vector.copy()
+
+    @property
+    def kept_from(self) -> int | None:
+        """The round of the model in use, if that has stayed at the last renewal."""
+        standing = self._in_use.standing
+        return None if standing is None else standing.kept_from
 
     @property
     def validates(self) -> bool:
@@ -189,14 +193,13 @@ class Choosing(Wrapper):
         """Return the state of `whole`, and under `MAKING` the rest."""
         state = local_state(self.whole)
         making = self.alone.tensors() | under("best/", self._best.tensors(self.manifest))
-        making |= under("in-use/", self._in_use.tensors())
         if self._chosen is not None:
             federated = model_part(state, self.manifest)
             making |= under(_FEDERATED_PART, federated) | {"chosen": np.ones(1, np.uint8)}
             state = {n: own for n, own in state.items() if n not in federated} | self._chosen
         if self.verdict is not None:
             making[_VERDICT] = np.frombuffer(self.verdict.model_dump_json().encode(), np.uint8)
-        return state | under(MAKING, making)
+        return state | under(MAKING, making) | self._in_use.tensors()
 
     def restore(self, state: LocalState) -> None:
         """Take over a `local_state`. Raises ValueError for that of another model."""
@@ -208,7 +211,7 @@ class Choosing(Wrapper):
         restore(self.whole, state)
         self.alone.restore(making)
         self._best.restore(within("best/", making), self.manifest)
-        self._in_use.restore(within("in-use/", making))
+        self._in_use.restore(state)
         text = making.get(_VERDICT)
         self.verdict = None if text is None else Verdict.model_validate_json(text.tobytes())
 

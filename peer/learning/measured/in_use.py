@@ -1,71 +1,69 @@
-"""Keeps the model that a device has in use, if a renewal is clearly worse."""
+"""Compares a renewed network with the one in use, by the user's measure."""
 
 from __future__ import annotations
 
 import math
-from typing import Final
 
-import numpy as np
-
-from peer.learning.blend.blend import under, within
+from peer.learning.blend.candidates import FEDERATED
 from peer.learning.blend.networks import Network
+from peer.learning.blend.renewals import Standing, model_in, standing_in, stored_model
 from peer.learning.learner import LocalState
 from peer.learning.measured.learner import Measured
-
-LEAST_SETBACK: Final = 0.05
-SETBACK_WITHOUT_INTERVAL: Final = 0.15
-"""[choice] In units of loss. A renewal must be at least so much worse, even if that is sure."""
+from peer.learning.opaque.weights import model_part
+from peer.plan import Plan
 
 
 class InUse:
-    """The `network` in use, the round `t` that made it, and the name of its `candidate`."""
+    """The `network` in use and its `standing`; both are None before the first."""
 
-    def __init__(self, measured: Measured) -> None:
+    def __init__(self, measured: Measured, plan: Plan) -> None:
         self._measured = measured
+        self._plan = plan
         self.network: Network | None = None
-        self.candidate = ""
-        self.t = 0
-        # Renewals that are each a little worse must not add up, so their setbacks are remembered.
-        self._behind_best = 0.0
+        self.standing: Standing | None = None
 
-    def renew(self, network: Network, candidate: str, t: int) -> bool:
-        """Take the network of round t into use unless it is clearly worse, and tell whether so."""
-        if self.network is not None and t > self.t and not self._accepts(network, self.network):
-            return False
-        self.network = network
-        self.candidate = candidate
-        self.t = t
-        return True
+    def renew(self, network: Network, candidate: str, t: int) -> tuple[Network, str]:
+        """Take the network of round t into use unless it is clearly worse. Return the network
+        that is in use then, and the name of its candidate."""
+        new = Standing(t=t, parts={candidate: 1.0})
+        before = self.standing
+        if self.network and before and before.may_stay(self._plan, self._measured, t):
+            judged = self._judged(before, self.network, new, network)
+            if judged is None:
+                self.standing = before.kept()
+                return self.network, next(iter(before.parts), FEDERATED)
+            new = judged
+        self.network = Network(network.vector.copy(), network.local)
+        self.standing = new
+        return network, candidate
 
-    def _accepts(self, new: Network, old: Network) -> bool:
+    def _judged(
+        self, before: Standing, old: Network, new: Standing, network: Network
+    ) -> Standing | None:
+        """Return the standing of the `new` `network`; None if it is clearly worse."""
         measured = self._measured
-        if not math.isfinite(before := measured.merit_of(old)):
-            return True
-        if not math.isfinite(now := measured.merit_of(new)):
-            return False
-        behind = max(0.0, self._behind_best + before - now)
-        measured.train_losses([new.vector], 0)  # it measures the unit
-        if now < before and behind > LEAST_SETBACK * measured.unit:
-            spread = measured.judge.lead(new, old, measured.for_choices).spread
-            if behind > (spread.margin if spread else SETBACK_WITHOUT_INTERVAL * measured.unit):
-                return False
-        self._behind_best = behind
-        return True
+        if not math.isfinite(theirs := measured.merit_of(old)):
+            return new
+        if not math.isfinite(ours := measured.merit_of(network)):
+            return None
+
+        def chance() -> float | None:
+            spread = measured.judge.lead(network, old, measured.for_choices).spread
+            return None if spread is None else spread.margin
+
+        return before.followed_by(new, theirs - ours, measured.unit_beside(theirs), chance)
 
     def tensors(self) -> LocalState:
-        """Return all of it as arrays by name."""
-        if self.network is None:
+        """Return all of it as a part of a learner's state."""
+        if self.network is None or self.standing is None:
             return {}
-        return under("network/", self.network.tensors(self._measured.manifest)) | {
-            "candidate": np.frombuffer(self.candidate.encode(), np.uint8),
-            "figures": np.array([self.t, self._behind_best], np.float64),
-        }
+        return self.standing.tensors() | stored_model(*self.network)
 
-    def restore(self, tensors: LocalState) -> None:
-        """Take over `tensors`. Raises ValueError for those of another model."""
+    def restore(self, state: LocalState) -> None:
+        """Take over the `tensors` in a state. Raises ValueError for those of another model."""
+        manifest = self._measured.manifest
         self.network = None
-        if tensors:
-            self.network = Network.of(within("network/", tensors), self._measured.manifest)
-            self.candidate = tensors["candidate"].tobytes().decode()
-            t, self._behind_best = tensors["figures"].tolist()
-            self.t = int(t)
+        self.standing = standing_in(state)
+        if self.standing is not None:
+            vector, local = model_in(state, manifest)
+            self.network = Network(vector, model_part(local, manifest))

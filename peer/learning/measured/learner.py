@@ -148,15 +148,14 @@ class Measured(Wrapper):
             return math.nan
 
     def train_losses(self, models: list[Vector], t: int) -> list[float]:  # noqa: ARG002
-        """Return how far each model [e] is behind the best one so far, in `unit`s, plus
+        """Return how far each model [e] is behind the best one so far, in units, plus
         `LEAST_LOSS`. So neither the scale nor the sign of the user's measure matters."""
         merits = [self.merit_of(self.network(model)) for model in models]
         if not (known := [merit for merit in merits if math.isfinite(merit)]):
             return [LEAST_LOSS] * len(models)
-        first, noise, best = self._scale or self._first_scale(known[0])
-        best = max(best, *known)
-        self._scale = first, noise, best
-        losses = [LEAST_LOSS + (best - merit) / self.unit for merit in merits]
+        unit = self.unit_beside(*known)
+        assert self._scale is not None
+        losses = [LEAST_LOSS + (self._scale[2] - merit) / unit for merit in merits]
         return [loss if math.isfinite(loss) else math.inf for loss in losses]
 
     def held_losses(self, models: list[Vector]) -> list[float]:
@@ -164,11 +163,11 @@ class Measured(Wrapper):
         site's own network would always win on its training samples."""
         return self.train_losses(models, 0) if self.validates else [LEAST_LOSS] * len(models)
 
-    @property
-    def unit(self) -> float:
-        """The difference of merits that counts as one unit of loss, once losses were asked for."""
-        assert self._scale is not None
-        first, noise, best = self._scale
+    def unit_beside(self, *merits: float) -> float:
+        """Note some finite merits, and return the difference that counts as one unit of loss."""
+        first, noise, best = self._scale or self._first_scale(merits[0])
+        best = max(best, *merits)
+        self._scale = first, noise, best
         learned = best - first
         if math.isnan(noise):  # without an idea of chance, only a large difference is one
             return learned or 1.0

@@ -226,6 +226,11 @@ class TorchLearner:
         return self._step is not None
 
     @property
+    def step_failure(self) -> str:
+        """Why the user's step has trained nothing in its last call; empty if it has trained."""
+        return "" if self._step is None else self._step.failure
+
+    @property
     def epsilon(self) -> float | None:
         """What is spent of epsilon, None without privacy."""
         return None if self._private is None else self._budget.epsilon

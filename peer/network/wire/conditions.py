@@ -171,6 +171,7 @@ class ToldCondition(_Told):
         if plan.hides_scores:
             # A site's code may hold figures of its data, such as the mean that it subtracts.
             told |= {"apart": None, "code": None}
+            told["notices"] = tuple(own for own in notices if own.cause != Cause.KEPT_MODEL)
         return self.model_copy(update=told)
 
     def shifted(self, seconds: float) -> ToldCondition:

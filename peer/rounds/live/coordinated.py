@@ -38,6 +38,7 @@ from peer.rounds.finisher import Experience, Finisher
 from peer.rounds.live.attendance import watch_attendance
 from peer.rounds.live.context import LiveRounds, PeerContext
 from peer.rounds.live.lateness import Stage, in_the_rounds
+from peer.rounds.live.model_notices import note_renewal, note_step
 from peer.rounds.live.snapshots import PATIENCE, RESTING_PATIENCE
 from peer.rounds.permutation import Permutation
 from peer.rounds.result import Result
@@ -45,6 +46,7 @@ from peer.rounds.rules import model_to_train
 from peer.rounds.waiting import missed_renewal
 from peer.storage.checkpoint import Checkpoint, PeerState
 from peer.storage.recorder import Stopwatch
+from peer.storage.sparing import with_model_in_use
 from peer.wording import flag
 
 log = logging.getLogger(__name__)
@@ -156,7 +158,7 @@ class Coordinated(LiveRounds):
         try:
             content = bytes.fromhex(assignment if isinstance(assignment, str) else "")
             self._assignment = ClusterAssignment.decode([content], self.plan.places)
-            restore(self.learner, checkpoint.local)
+            restore(self.learner, with_model_in_use(checkpoint, self.plan, self.state.path).local)
         except (ValueError, ProtocolError):
             raise StateError(f"the checkpoint in {self.state.path} is of no use") from None
         if (
@@ -169,6 +171,7 @@ class Coordinated(LiveRounds):
         self._recorder.resume(checkpoint)
         self.service.resume(checkpoint.t)
         self._model = checkpoint.exported
+        note_renewal(self.state.condition, self.learner)
         self._advance(checkpoint.t, None)
         if checkpoint.t < self.plan.last:
             self.finisher.reopen(self.learner)
@@ -359,6 +362,7 @@ class Coordinated(LiveRounds):
             start = self._context.carried
         trained: Vector = await self._in_worker(self.learner.fit, start, task.round)
         self._clock.lap("train")
+        note_step(self.state.condition, self.learner, task.round)
         await self._in_worker(self._recorder.keep_spent)
         if self._budget is not None and self._budget.exhausted:
             return None
@@ -402,6 +406,7 @@ class Coordinated(LiveRounds):
             diverged=self._diverged_in == t,
             notes=assignment.notes(self.index, self.plan),
         )
+        note_renewal(self.state.condition, self.learner)
         kept = {"standing": assignment.encode(self.plan.places).hex()}
         if self._p_is_former:
             kept[_FORMER_P] = "f270cb2"

@@ -38,12 +38,14 @@ from peer.rounds.live.context import LOOK, LiveRounds, PeerContext
 from peer.rounds.live.exchange import Probed, Received, SnapshotExchange
 from peer.rounds.live.laggards import Laggards
 from peer.rounds.live.lateness import Stage, in_the_rounds
+from peer.rounds.live.model_notices import note_renewal, note_step
 from peer.rounds.live.pace import Pace
 from peer.rounds.live.snapshots import Snapshot, SnapshotStore
 from peer.rounds.local_work import LocalWork
 from peer.rounds.result import Result
 from peer.storage.checkpoint import Checkpoint
 from peer.storage.recorder import Stopwatch
+from peer.storage.sparing import with_model_in_use
 
 log = logging.getLogger(__name__)
 
@@ -112,10 +114,11 @@ class GossipRounds(LiveRounds):
         self._recorder.resume(checkpoint)
         self.service.resume(checkpoint.t)
         try:
-            self._work.restore(checkpoint)
+            self._work.restore(with_model_in_use(checkpoint, self.plan, self.state.path))
         except ValueError as error:
             raise StateError(f"the checkpoint in {self.state.path} is of no use: {error}") from None
         self._show_tests()
+        note_renewal(self.state.condition, self.learner)
         if self.plan.rounds <= checkpoint.t < self.plan.last:
             self._work.reopen()
         if checkpoint.t < self.plan.last:
@@ -361,6 +364,7 @@ class GossipRounds(LiveRounds):
 
     async def _train(self, t: int) -> tuple[rules.Divergence, memoryview | None]:
         training, encoded = await self._in_worker(self._work.train, t)
+        note_step(self.state.condition, self.learner, t)
         self.exchange.samples = self.learner.samples  # a Flower app tells them only now
         if self.plan.privacy.enabled:
             await self._in_worker(self._recorder.keep_spent)
@@ -425,6 +429,7 @@ class GossipRounds(LiveRounds):
             **vars(self.exchange.tally),
         )
         self._show_tests()
+        note_renewal(self.state.condition, self.learner)
         self._notes, state = {}, self._work.state
         await self._commit(self._work.saved)
         if self.plan.periods.ends(end.t) and end.t < self.plan.last:

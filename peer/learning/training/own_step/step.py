@@ -76,57 +76,65 @@ class OwnStep:
         self.state: LocalState = {}
         self._state_of_module: LocalState | None = None
         self._calls = 0
-        self._keeps_state = False
+        self._keeps_state = True  # until a call has shown otherwise
         self._stepped: weakref.WeakSet[Optimizer] = weakref.WeakSet()
         self.failure = ""
 
     def run(self, loader: Callable[[], Any], t: int, load_weights: Callable[[], None]) -> bool:
         """Train the module in round t on what `loader` returns, after `load_weights`.
 
-        Return False if its schedule has ended. `state` then stays, and the module's weights are of
-        no use. Raises UserError for any other failure.
+        Return False if its schedule has ended, or if it fails after its `rounds`. `state` then
+        stays, the module's weights are of no use, and the next call tries again. Raises UserError
+        for any other failure.
         """
         self._calls += 1
         self.failure = ""
         batches = loader()
-        with (
-            user_code_errors("the training step failed"),
-            torch.enable_grad(),
-            generators_left(batches) as generators,
-        ):
+        with user_code_errors("the training step failed"), torch.enable_grad():
+            try:
+                self._train(loader, batches, t, load_weights)
+            except Exception as error:
+                self._state_of_module = None
+                self.failure = self._passing_failure(error, t)
+                if not self.failure:
+                    raise
+        if self.failure and t <= self._rounds:  # of later rounds, status and the verdict tell
+            warn_once(f"a network stays as it is before its last round, since {self.failure}")
+        return not self.failure
+
+    def _train(
+        self, loader: Callable[[], Any], batches: Any, t: int, load_weights: Callable[[], None]
+    ) -> None:
+        with generators_left(batches) as generators:
             stored = self._load(loader, t, load_weights)
             load_weights()
             for generator, state in zip(generators, stored.get(_GENERATORS, ()), strict=False):
                 generator.set_state(state)
             self._state_of_module = None
-            try:
-                with (
-                    self._watching_optimisers() if self._calls <= _WATCHED_CALLS else nullcontext()
-                ):
-                    self._step(self._module, batches, t)
-            except Exception as error:
-                if not self._has_ended(error, t):
-                    raise
-                self.failure = first_line(error)
-                warn_once(
-                    "the training step's schedule seems to have ended, so a network stays as it "
-                    f"is in each round in which the step fails: {self.failure}"
-                )
-                return False
+            with self._watching_optimisers() if self._calls <= _WATCHED_CALLS else nullcontext():
+                self._call(batches, t)
             self._save([generator.get_state() for generator in generators])
-        return True
+
+    def _call(self, batches: Any, t: int) -> None:
+        self._step(self._module, batches, t)
 
     def forget_module(self) -> None:
         """Note that somebody else has used the module, so that it must get the `state` again."""
         self._state_of_module = None
 
-    def _has_ended(self, error: Exception, t: int) -> bool:
-        """Tell whether an error of the step means no more than that its schedule is over."""
-        if isinstance(error, UserError):
-            return False
+    def _passing_failure(self, error: Exception, t: int) -> str:
+        """Return the words for an error that ends no run; none for any other.
+
+        A schedule may be a table or a formula, so after the step's rounds any of its errors may
+        mean the end of one. It may as well be a fault of the data, so it is not called that.
+        """
         frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
-        is_of_schedule = any(isinstance(own.f_locals.get("self"), LRScheduler) for own in frames)
-        return t > self._rounds or (is_of_schedule and t > 1)
+        is_of_step = any(frame.f_code is OwnStep._call.__code__ for frame in frames)
+        if isinstance(error, UserError) or not is_of_step:
+            return ""
+        if t > 1 and any(isinstance(own.f_locals.get("self"), LRScheduler) for own in frames):
+            return f"the training step's schedule has ended ({first_line(error)})"
+        return f"the training step fails ({first_line(error)})" if t > self._rounds else ""
 
     def _save(self, generators: list[torch.Tensor]) -> None:
         state = saved(self._state_dicts() | {_GENERATORS: generators})
@@ -174,7 +182,7 @@ class OwnStep:
                     setattr(module, name, self._of_factory[name])
         stored = state_dicts(self.state or self._initial)
         wanted = stored.keys() - {_GENERATORS, _SETTINGS_OF_0_6}
-        has_joined_late = t > 1 and not self.state and (self._calls == 1 or self._keeps_state)
+        has_joined_late = t > 1 and not self.state and self._keeps_state
         if has_joined_late or not wanted <= self._kept().keys():
             load_weights()
             self._let_step_make(wanted, loader())
@@ -203,7 +211,7 @@ class OwnStep:
             generators_left(batches),
             register_optimizer_step_pre_hook(stop),
         ):
-            self._step(self._module, batches, 1)
+            self._call(batches, 1)
         if missing := sorted(set(wanted) - self._kept().keys()):
             warn_once(
                 f"the training step does not make {shown(missing)} in round 1, so its stored state "
