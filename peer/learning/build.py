@@ -225,10 +225,33 @@ def check_sources(plan: Plan, sources: Sources) -> None:
     check_model(plan, sources.texts.model)
     task_for(plan, sources.task)
     if sources.evaluate is not None:
-        check_measured_plan(plan, sources)
+        check_measure(plan, sources)
     elif plan.task.kind != CUSTOM:
         check_metric(plan, TASK_METRICS[plan.task.kind])
     check_step(plan, sources)
+
+
+def check_measure(plan: Plan, sources: Sources) -> None:
+    """Raise UserError for an `evaluate` that cannot be loaded, or cannot decide under a plan."""
+    sources.load_evaluate()
+    check_measured_plan(plan, sources)
+    if model_of(plan.model).library == "sklearn":
+        raise UserError(
+            f"evaluate: the model {plan.model} is no torch module",
+            "take mlp, or a module of your own",
+        )
+    if uses_base(plan, sources.texts.model):
+        raise UserError(
+            "evaluate: of a pretrained model, panmesh trains a head or an adapter, which is no "
+            "module that takes your batches",
+            "make the whole model in a function of your own, and give that as " + flag("model"),
+        )
+    if plan.privacy.enabled:
+        raise UserError(
+            "privacy: evaluate sees the samples without noise, and epsilon does not count what it "
+            "chooses",
+            "leave out " + flag("evaluate"),
+        )
 
 
 def check_step(plan: Plan, sources: Sources) -> None:

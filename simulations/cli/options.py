@@ -98,6 +98,16 @@ StepSpec = Annotated[
         help="Your own training step: step(module, batches, t).", metavar="MODULE:FUNCTION"
     ),
 ]
+EvaluateSpec = Annotated[
+    str | None,
+    typer.Option(help="Your own measure: evaluate(module, loader).", metavar="MODULE:FUNCTION"),
+]
+MetricName = Annotated[
+    str | None, typer.Option(help="The number that decides, instead of the plan's.", metavar="NAME")
+]
+Direction = Annotated[
+    str | None, typer.Option(help="Whether that number is better high or low.", metavar="max|min")
+]
 Exact = Annotated[
     bool,
     typer.Option("--exact", help="Train one peer at a time: slower, but identical to live peers."),
@@ -198,10 +208,13 @@ class ComputeFlags:
         list[str] | None,
         _flower(help="Every peer's node config; {index} is its number.", metavar="KEY=VALUE"),
     ] = None
+    evaluate: EvaluateSpec = None
+    metric: MetricName = None
+    direction: Direction = None
 
     def resolve(self, attackers: AttackFlags) -> tuple[ComputeOptions, dict[str, Any]]:
         """Import the modules; return the options, and the changes to the plan. Raises UserError."""
-        from peer.learning.task_check import task_kind
+        from peer.learning.task_check import measure_keys, task_kind
         from simulations.running.maker import ComputeOptions
 
         import_methods(self.modules)
@@ -211,9 +224,11 @@ class ComputeFlags:
             False, self.exact, self.device.resolved, self.data, self.model, threat,
             self.precision.value, self.task if kind == "custom" else None, self.train,
             flower=FlowerApp.of(self.flower, self.run_config, self.node_config),
+            evaluate=self.evaluate,
         )  # fmt: skip
         data = None if self.data is None else OWN  # no run says that it had the plan's
-        return compute, {"task.kind": kind, "model": model_option(self.model), "data": data}
+        changes = {"task.kind": kind, "model": model_option(self.model), "data": data}
+        return compute, changes | measure_keys(self.metric, self.direction)
 
 
 @dataclass(frozen=True)
@@ -254,6 +269,8 @@ class RayFlags:
                 None if model_option(compute.model) else compute.model,
                 compute.task,
                 compute.step,
+                compute.evaluate,
+                compute.data if compute.sources.is_opaque else None,
             )
             imports += [path.partition(":")[0] for path in paths if path]
             gpus = int(compute.device == "cuda")

@@ -66,7 +66,7 @@ class RunRequest:
         """What live peers get beside the plan."""
         own = self.compute
         return ProcessInputs(
-            own.data, own.model, tuple(self.modules), own.task, own.step, own.flower
+            own.data, own.model, tuple(self.modules), own.task, own.step, own.flower, own.evaluate
         )
 
     @property
@@ -95,6 +95,7 @@ def run_plan(
 ) -> None:
     """Run a plan, print its summary, and write its report. Raises UserError."""
     out = request.out or Path("runs") / f"{plan.name}-{plan.method}"
+    request = replace(request, compute=request.compute.with_measure(plan))
     backend, compute = request.backend, request.compute
     if backend is None:
         usual = compute == ComputeOptions() and not request.modules and evaluate_every == 1
@@ -102,6 +103,11 @@ def run_plan(
         backend = Backend.PROCESSES if live else Backend.LABORATORY
     if cluster is not None and backend is not Backend.LABORATORY:
         raise UserError("--ray is for the laboratory", "use --backend laboratory")
+    if cluster is not None and compute.evaluate is not None:
+        raise UserError(
+            "with --evaluate, all peers of a run are trained in one process",
+            "leave out --ray; simulate compare spreads whole runs over a cluster",
+        )
     if backend is Backend.PROCESSES:
         if not request.suits_live_peers:
             problem = f"--attack, {_LABORATORY_FLAGS} are for the laboratory"
@@ -163,6 +169,7 @@ def run_one_scenario(
 ) -> None:
     """Run a scenario as `isolation_of` has chosen, print its summary, and write its report."""
     out = request.out or Path("runs") / f"{scenario.name}-{scenario.plan.method}"
+    request = replace(request, compute=request.compute.with_measure(scenario.plan))
     console = Console(highlight=False)
     console.print(f"{scenario.name}: {describe_topology(scenario.graphs)}", markup=False)
     rows = scenario.plan.rounds * scenario.plan.n

@@ -14,6 +14,9 @@ from simulations.cli.options import (
     AttackFlags,
     ComputeFlags,
     DataSpec,
+    Direction,
+    EvaluateSpec,
+    MetricName,
     ModelSpec,
     Modules,
     Peers,
@@ -105,6 +108,9 @@ def sweep(
     model: ModelSpec = None,
     task: TaskSpec = None,
     train: StepSpec = None,
+    evaluate: EvaluateSpec = None,
+    metric: MetricName = None,
+    direction: Direction = None,
     modules: Modules = None,
     processes: Annotated[
         int | None, typer.Option(min=1, help="Runs at a time; one per core if not given.")
@@ -120,11 +126,22 @@ def sweep(
     from simulations.experiments.sweep_process import CellOptions
     from simulations.scenarios.spec.scenario import find
 
-    flags = ComputeFlags(data=data, model=model, task=task, train=train, modules=modules)
+    flags = ComputeFlags(
+        data=data,
+        model=model,
+        task=task,
+        train=train,
+        evaluate=evaluate,
+        metric=metric,
+        direction=direction,
+        modules=modules,
+    )
     compute, changes = flags.resolve(AttackFlags())
     changes["rounds"] = rounds
+    chosen = _load(scenario).changed({f"plan.{key}": value for key, value in changes.items()})
+    compute = compute.with_measure(chosen.plan)
     runs.sweep(
-        _load(scenario).changed({f"plan.{key}": value for key, value in changes.items()}),
+        chosen,
         grid,
         out,
         home=find(scenario).parent,

@@ -3,12 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import cached_property
 from operator import methodcaller
 from typing import Any
 
 import numpy.typing as npt
 
-from peer.learning.learner import LocalState, Scores, Vector, frozen_tensors, local_state, restore
+from peer.learning.learner import (
+    LocalState,
+    Scores,
+    Vector,
+    frozen_tensors,
+    has_own_step,
+    local_state,
+    restore,
+)
 from simulations.engine.pool import Engine, Item
 
 
@@ -28,6 +37,11 @@ class EngineLearner:
     def epsilon(self) -> float | None:
         """What is spent of epsilon, None without privacy."""
         return self._engine.epsilon_of(self._i)
+
+    @cached_property
+    def has_own_step(self) -> bool:
+        """Whether the user's code trains the model, which no stack does."""
+        return not self._engine.stacked and self.at_learner(has_own_step)
 
     def initial(self) -> Vector:
         """Return w_0 [e]."""

@@ -22,6 +22,7 @@ from peer.learning.learner import (
     enter_round,
     tensors_of,
 )
+from peer.learning.opaque.loaders import check_all_sites
 from peer.learning.training.budget import spent_by
 from peer.learning.trial import check_same_model
 from peer.matching.base import PulledModels
@@ -55,6 +56,8 @@ def make_learners(
 
     if sources is not None and sources.flower is not None:
         return app_learners(sources, plan)
+    if sources is not None and sources.is_opaque:
+        check_all_sites(sources, plan)
     poisons = {} if threat is None else threat.poisons(plan)
     learners = [
         prepare(

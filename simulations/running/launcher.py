@@ -59,7 +59,8 @@ OnRow = Callable[[int, MetricRow], None]
 class ProcessInputs:
     """What processes get beside the plan: `data`, a data set instead of the plan's, `model`, the
     factory of a custom model, and `modules` to import, for methods of one's own. `task` is what
-    --task says, and `step` what --train says. `flower` is an app in place of them."""
+    --task says, `step` what --train says, and `evaluate` what --evaluate says. `flower` is an app
+    in place of them."""
 
     data: str | None = None
     model: str | None = None
@@ -67,6 +68,14 @@ class ProcessInputs:
     task: str | None = None
     step: str | None = None
     flower: FlowerApp | None = None
+    evaluate: str | None = None
+
+    @property
+    def sources(self) -> Sources:
+        """The data and the code."""
+        return Sources(
+            self.data, self.model, self.task, self.step, flower=self.flower, evaluate=self.evaluate
+        )
 
     @property
     def peer_flags(self) -> list[str]:
@@ -75,8 +84,9 @@ class ProcessInputs:
         model = [] if self.model is None else ["--model", self.model]
         task = [] if self.task is None else ["--task", self.task]
         step = [] if self.step is None else ["--train", self.step]
+        evaluate = [] if self.evaluate is None else ["--evaluate", self.evaluate]
         app = [] if self.flower is None else [*self.flower.flags, "--dealt"]
-        return [*data, *model, *task, *step, *app, *self.bootstrap_flags]
+        return [*data, *model, *task, *step, *evaluate, *app, *self.bootstrap_flags]
 
     @property
     def bootstrap_flags(self) -> list[str]:
@@ -91,10 +101,11 @@ class ProcessInputs:
         from peer.data.dataset.partition import deal
         from peer.data.pretrained.base import uses_base
         from peer.learning.build import check_sources, load_data
+        from peer.learning.opaque.loaders import check_all_sites
         from simulations.running.process_memory import check_processes, held_by_peer
 
         check_plan(plan, central=True, data=self.data)
-        sources = Sources(self.data, self.model, self.task, self.step, flower=self.flower)
+        sources = self.sources
         peers, forked = plan.n if peers is None else peers, forked and sys.platform == "linux"
         if self.flower is not None:
             check_app_plan(plan)
@@ -105,6 +116,10 @@ class ProcessInputs:
             raise UserError(
                 "the plan wants each peer's own data", "name data to split: --data SPEC"
             )
+        if sources.is_opaque:
+            check_all_sites(sources, plan)
+            check_processes(plan, peers, 0, forked=forked)
+            return
         if uses_base(plan, self.model):
             # Else every process would download the base, and compute the common test features.
             data = load_data(plan, sources, shared=True)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Self
 
 from peer.base.flower_app import FlowerApp
@@ -12,7 +12,7 @@ from peer.base.logs import warn_once
 from peer.base.sources import Sources
 from peer.data.dataset.dataset import Dataset
 from peer.errors import StreamedDataError, UserError
-from peer.learning.task_check import check_app_plan, check_measured_plan
+from peer.learning.task_check import TASK_METRICS, check_app_plan, check_metric
 from peer.learning.training.tasks import task_for
 from peer.plan import CentralPlan, CflPlan, DefencePlan, FinalPlan, MatchingPlan, Plan
 from peer.plan.catalog import OWN
@@ -72,6 +72,17 @@ class ComputeOptions:
         objects = objects.changed(data=self.data, model=self.model, task=self.task, step=self.step)
         return objects.changed(evaluate=self.evaluate).with_flower(self.flower)
 
+    def with_measure(self, plan: Plan) -> Self:
+        """Return the options with the step and the `evaluate` that the user's code implies under a
+        plan. A command asks once, before it runs anything. Raises UserError."""
+        from peer.learning.measured.deciding import with_measure
+
+        given = self.sources
+        if given.model is None:
+            return self
+        found = with_measure(given, metric=plan.task.metric, device=self.device)
+        return replace(self, **found.texts._asdict(), objects=found if found.has_objects else None)
+
     def check(self, plan: Plan) -> None:
         """Raise UserError when `plan` cannot be run with it, before anything is."""
         from peer.learning.build import check_step
@@ -84,6 +95,8 @@ class ComputeOptions:
             check_step(plan, self.sources)
         if self.evaluate is not None:
             self._check_measure(plan)
+        elif self.flower is None and plan.task.kind in TASK_METRICS:
+            check_metric(plan, TASK_METRICS[plan.task.kind])
         if plan.data == OWN and self.data is None and self.flower is None:
             raise UserError(
                 "the plan wants each peer's own data", "name data to split: " + flag("data", "SPEC")
@@ -111,9 +124,10 @@ class ComputeOptions:
             )
 
     def _check_measure(self, plan: Plan) -> None:
+        from peer.learning.build import check_measure
+
         sources = self.sources
-        sources.load_evaluate()
-        check_measured_plan(plan, sources)
+        check_measure(plan, sources)
         if self._mixed:
             raise UserError(
                 "with evaluate, peers are trained one at a time, and the engine's precision has no "

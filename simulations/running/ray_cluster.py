@@ -235,7 +235,10 @@ class RayCluster:
         return remote.remote(run, dataset, self.options.modules, versions(), counter)
 
     def send(self, plan: Plan, sources: Sources) -> Any:
-        """Put the data set of a run into the cluster's store, equal ones once."""
+        """Put the data set of a run into the cluster's store, equal ones once. Opaque sources have
+        none: the user's function makes their loaders on the node."""
+        if sources.is_opaque:
+            return None
         key = repr(key_of(plan, sources))
         if key not in self._sent:
             dataset = load_data(plan, sources, shared=True)
@@ -295,7 +298,7 @@ class _Counter:
 
 def _make(
     run: RemoteRun,
-    dataset: Dataset,
+    dataset: Dataset | None,
     modules: Sequence[str],
     expected: Mapping[str, str],
     counter: Any,
@@ -315,7 +318,7 @@ def _make(
 def prepare_node(
     plan: Plan,
     sources: Sources,
-    dataset: Dataset,
+    dataset: Dataset | None,
     modules: Sequence[str],
     expected: Mapping[str, str],
 ) -> None:
@@ -325,7 +328,8 @@ def prepare_node(
         raise UserError(f"a node of the cluster has {here}, this machine {dict(expected)}")
     for module in modules:
         import_module(module, "--import")
-    provide(key_of(plan, sources), dataset)
+    if dataset is not None:
+        provide(key_of(plan, sources), dataset)
 
 
 def key_of(plan: Plan, sources: Sources) -> tuple[Any, ...]:

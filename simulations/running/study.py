@@ -255,7 +255,7 @@ def run_studies(
 
 def _as_begun(compute: ComputeOptions, out: Path) -> ComputeOptions:
     """Return the options that give new runs the inputs of the finished runs in `out`."""
-    if compute.data is None:
+    if compute.data is None or compute.evaluate is not None:  # no earlier release had evaluate
         return compute
     runs = (file.parent for file in (out / CELLS).glob(f"*-{compute.inputs_digest}*/{SUMMARY}"))
     data = with_earlier_inputs(compute.data, runs, out, task=compute.task, model=compute.model)

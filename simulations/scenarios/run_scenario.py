@@ -6,7 +6,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Sequence
-from contextlib import nullcontext
+from contextlib import AbstractContextManager, nullcontext
 from enum import StrEnum
 from pathlib import Path
 from statistics import median
@@ -31,6 +31,7 @@ from simulations.running.run import PROCESSES, check_out, clear_run, keeping_rou
 from simulations.scenarios.spec.scenario import SCENARIO, Scenario
 from simulations.scenarios.spec.user_graphs import CLUSTER
 from simulations.scenarios.virtual.app_learning import AppLearning, check_app_scenario
+from simulations.scenarios.virtual.measured_learning import MeasuredLearning, check_opaque_scenario
 
 if TYPE_CHECKING:
     from simulations.scenarios.virtual.deferred_training import DeferredTraining
@@ -74,8 +75,6 @@ def run_scenario(
     anything runs when it cannot be run, or `out` holds a finished run that it was not told to
     overwrite.
     """
-    from simulations.scenarios.virtual.deferred_training import EngineLearning
-
     plan = scenario.plan
     compute = compute or ComputeOptions()
     check_virtual(scenario, compute)
@@ -83,9 +82,7 @@ def run_scenario(
     began = time.monotonic()
     last: dict[int, MetricRow] = {}
     with (
-        EngineLearning(scenario, compute, workers=workers)
-        if compute.flower is None
-        else nullcontext(AppLearning(scenario, compute.sources)) as learning,
+        _learning(scenario, compute, workers) as learning,
         RunWriter(clear_run(out, overwrite=overwrite), plan) as writer,
     ):
         write_atomically(out / SCENARIO, scenario.to_toml())
@@ -119,6 +116,18 @@ def run_scenario(
         return writer.write_summary(wall_s=time.monotonic() - began, extra=extra)
 
 
+def _learning(
+    scenario: Scenario, compute: ComputeOptions, workers: int | None
+) -> AbstractContextManager[DeferredTraining]:
+    from simulations.scenarios.virtual.deferred_training import EngineLearning
+
+    if compute.flower is not None:
+        return nullcontext(AppLearning(scenario, compute.sources))
+    if compute.evaluate is not None:
+        return nullcontext(MeasuredLearning(scenario, compute))
+    return EngineLearning(scenario, compute, workers=workers)
+
+
 def check_virtual(scenario: Scenario, compute: ComputeOptions) -> None:
     """Raise UserError for what the virtual network cannot run. Warn where it ignores the graph."""
     plan = scenario.plan
@@ -126,6 +135,8 @@ def check_virtual(scenario: Scenario, compute: ComputeOptions) -> None:
     compute.check(plan)
     if compute.flower is not None:
         check_app_scenario(scenario)
+    if compute.sources.is_opaque:
+        check_opaque_scenario(scenario)
     if scenario.has_nat:
         raise UserError("the virtual network has no NAT", _NAT_HINT)
     if compute.reference:
@@ -206,6 +217,8 @@ def run_real(
     check_real(scenario)
     if inputs.flower is not None:
         check_app_scenario(scenario)
+    if inputs.sources.is_opaque:
+        check_opaque_scenario(scenario)
     check_plan(plan, data=inputs.data)
     # Elsewhere than on Linux, containers have the memory of a virtual machine.
     are_here = isolation is not Isolation.CONTAINERS or sys.platform == "linux"

@@ -54,12 +54,8 @@ def site_loaders(sources: Sources, plan: Plan, index: int) -> Loaders:
     The data are those of one site, a dict or a list of all sites' data, or a function or its import
     path that returns either. A function of one argument gets the index.
     """
-    data = sources.data
-    if data is None:
-        raise UserError("the step needs loaders", "name them: " + flag("data", "MODULE:FUNCTION"))
-    if not is_object(data) or callable(data):
-        data = _called(sources, index)
-    if isinstance(data, list) and len(data) == plan.n and isinstance(data[0], tuple):
+    data = _given(sources, index)
+    if _lists_sites(data, plan):
         return loaders_of(data[index], f"data[{index}]")
     if not isinstance(data, Mapping):
         return loaders_of(data)
@@ -71,6 +67,27 @@ def site_loaders(sources: Sources, plan: Plan, index: int) -> Loaders:
             "a device needs its own site's data, and a simulation those of all n peers",
         )
     return loaders_of(sites[names[index]], f"data[{printable(names[index])!r}]")
+
+
+def check_all_sites(sources: Sources, plan: Plan) -> None:
+    """Raise UserError unless the data have loaders for each peer, as a simulation needs them."""
+    data = _given(sources, 0)
+    if not (isinstance(data, Mapping) or _lists_sites(data, plan)) and data is _given(sources, 1):
+        raise UserError(
+            "data has one site's loaders, and panmesh cannot divide what only your code reads",
+            "give a dict or a list of all sites' loaders, or a function of the peer's index",
+        )
+
+
+def _given(sources: Sources, index: int) -> Any:
+    data = sources.data
+    if data is None:
+        raise UserError("the step needs loaders", "name them: " + flag("data", "MODULE:FUNCTION"))
+    return _called(sources, index) if not is_object(data) or callable(data) else data
+
+
+def _lists_sites(data: Any, plan: Plan) -> bool:
+    return isinstance(data, list) and len(data) == plan.n and isinstance(data[0], tuple)
 
 
 def _called(sources: Sources, index: int) -> Any:

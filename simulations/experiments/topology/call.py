@@ -25,7 +25,7 @@ from peer.data.pretrained.base import planned_model
 from peer.errors import UserError
 from peer.learning.flower.build import OpenApp
 from peer.learning.flower.planning import app_changes
-from peer.learning.task_check import task_kind
+from peer.learning.task_check import measure_keys, task_kind
 from peer.learning.training.tasks import Task
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM, FLOWER, MODELS, OWN
@@ -65,6 +65,9 @@ def simulate_topology(
     model: Any = None,
     task: Task | type[Task] | str | None = None,
     train: Callable[..., Any] | str | None = None,
+    evaluate: Callable[..., Any] | str | None = None,
+    metric: str | None = None,
+    direction: str | None = None,
     flower: str | os.PathLike[str] | None = None,
     run_config: GivenConfig = None,
     node_config: GivenConfig = None,
@@ -93,7 +96,11 @@ def simulate_topology(
         model: a callable that returns a torch module, or the name of a built-in model.
         task: a `Task`, its class, or a name such as "regression". The plan then needs no task.kind.
         train: your own training step, which is called as train(module, batches, t) once a round.
-        flower: the folder of a Flower app, in place of data, model, task and train.
+        evaluate: your own measure, evaluate(module, loader), which returns a number or numbers by
+            name. With `train` and your own `model`, each node needs its own loaders in `data`.
+        metric: the name of the number that decides, instead of the plan's task.metric.
+        direction: "max" or "min", whether that number is better high or low.
+        flower: the folder of a Flower app, in place of data, model, task, train and evaluate.
         run_config: a dict of values for that app's run config.
         node_config: every peer's node config, in whose texts {index} is the peer's number.
         device: where to train: cpu, cuda or auto.
@@ -126,7 +133,7 @@ def simulate_topology(
         named = named_graphs(graphs, rounds)
         scripts = arguments.events_by_graph(events, named)
         variants = _variants(methods, seeds, len(named))
-        changes: dict[str, Any] = {} if data is None else {"data": OWN}
+        changes = measure_keys(metric, direction) | ({} if data is None else {"data": OWN})
         if callable(data) and not takes(data, 0):
             nodes = named[0].nodes
             data = dict(zip(nodes, by_site(data, len(nodes)).values(), strict=True))
@@ -137,7 +144,7 @@ def simulate_topology(
         if isinstance(model, str) and model in MODELS:
             changes["model"] = model
             model = None
-        sources = sources_of(data, options, model=model, task=task, step=train)
+        sources = sources_of(data, options, model=model, task=task, step=train, evaluate=evaluate)
         if sources.texts.model is not None:
             changes["model"] = planned_model(sources.texts.model) or CUSTOM
         if app is not None:
@@ -156,6 +163,8 @@ def simulate_topology(
                 chosen = changed(chosen, {"task.kind": task_kind(task)})
             tables = {"events": scripts[graph.name], "churn": churn, "links": links, "peers": peers}
             scenario = arguments.scenario_of(graph, chosen, tables)
+            if not runs:
+                compute = compute.with_measure(chosen)
             folder = root / f"{stem}-{chosen.method}-seed{chosen.seed}"
             check_virtual(scenario, compute)
             check_out(folder, overwrite=overwrite)

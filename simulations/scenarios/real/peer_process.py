@@ -201,6 +201,7 @@ def main() -> None:
     parser.add_argument("--model")
     parser.add_argument("--task")
     parser.add_argument("--train")
+    parser.add_argument("--evaluate")
     parser.add_argument("--flower")
     parser.add_argument("--run-config", action="append")
     parser.add_argument("--node-config", action="append")

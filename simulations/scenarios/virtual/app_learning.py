@@ -20,8 +20,8 @@ COMMON_PEERS = 16
 read them, so each model costs a call at each of them, and only a peer's last model is tested."""
 
 
-def check_app_scenario(scenario: Scenario) -> None:
-    """Raise UserError if a scenario changes the peers' data, which only their app can."""
+def change_of_data(scenario: Scenario) -> str | None:
+    """Say what a scenario does to its peers' data; None if it leaves them as they are."""
     plan = scenario.plan
     states = scenario.states
     changes = {
@@ -29,7 +29,12 @@ def check_app_scenario(scenario: Scenario) -> None:
         "moves peers to other clusters": any(c != plan.cluster_of(i) for i, c, _ in states),
         "poisons data": any(poison_of(attack, plan, i) for i, _, attack in states),
     }
-    if change := next((text for text, is_made in changes.items() if is_made), None):
+    return next((text for text, is_made in changes.items() if is_made), None)
+
+
+def check_app_scenario(scenario: Scenario) -> None:
+    """Raise UserError if a scenario changes the peers' data, which only their app can."""
+    if change := change_of_data(scenario):
         raise UserError(
             f"the scenario {change}, but a Flower app loads its data itself",
             "leave that out, and let the app do it by partition-id and server-round",

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Protocol, Self, TypeVar
 
-from peer.learning.learner import Learner, Manifest, Scores, Vector, app_in
+from peer.learning.learner import Learner, Manifest, Scores, Vector, app_in, has_own_measure
 from peer.learning.training.budget import spent_by
 from peer.matching.base import Evidence, MatcherSettings
 from peer.matching.panm.similarity import GradientEvidence
@@ -191,8 +191,10 @@ class Backlog:
 
     @cached_property
     def defers(self) -> bool:
-        """False for a Flower app: its state, and its number of samples, follow from each call."""
-        return app_in(self.learning.learners[0]) is None
+        """False for a Flower app: its state, and its number of samples, follow from each call.
+        False, too, with the user's measure, whose scores depend on the state of the moment."""
+        learner = self.learning.learners[0]
+        return app_in(learner) is None and not has_own_measure(learner)
 
     def train(self, i: int, t: int, model: Vector, work: LocalWork | None = None) -> Training:
         """Note that peer i begins the training of round t from `model`, which must not change."""

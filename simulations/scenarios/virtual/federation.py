@@ -75,7 +75,7 @@ class Finished(NamedTuple):
             return self.metric, self.topology
         update = columns_of(scores)
         if self.judgement is not None and (common := self.judgement.common) is not None:
-            update["on_common_test"] = {**common.metrics, "loss": common.loss}
+            update["on_common_test"] = {**common.metrics, "loss": columns_of(common)["loss"]}
         return self.metric.model_copy(update=update), self.topology
 
 
