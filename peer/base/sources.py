@@ -6,7 +6,8 @@ import copy
 import inspect
 import sys
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, NamedTuple
@@ -105,11 +106,15 @@ class Sources:
         return any(is_object(getattr(self, part)) for part in Texts._fields)
 
     @property
+    def has_own_module(self) -> bool:
+        """Whether the model is the user's, and neither built in nor pretrained."""
+        return self.model is not None and not str(self.texts.model).startswith("hf:")
+
+    @property
     def is_opaque(self) -> bool:
         """Whether the user's code both trains and measures the user's module, so that panmesh calls
         no `forward` and reads no sample. See `peer.learning.opaque`."""
-        is_own_module = self.model is not None and not str(self.texts.model).startswith("hf:")
-        return is_own_module and self.step is not None and self.evaluate is not None
+        return self.has_own_module and self.step is not None and self.evaluate is not None
 
     def changed(self, **parts: Any) -> Sources:
         """Return these sources with other parts, and with the same `scans`.
@@ -171,6 +176,19 @@ def is_object(given: Any) -> bool:
 def as_sources(data: Sources | str | None) -> Sources:
     """Return sources as they are, and a spec as the sources of these data alone."""
     return data if isinstance(data, Sources) else Sources(data)
+
+
+@contextmanager
+def asking_for_step(sources: Sources) -> Iterator[None]:
+    """Add to a UserError of the block that a step would spare the user's module all trials, if that
+    is so: the user has given `evaluate` already."""
+    try:
+        yield
+    except UserError as error:
+        if sources.has_own_module and sources.step is None and sources.evaluate is not None:
+            remedy = "give your own step as " + flag("train") + ", and panmesh needs no such trial"
+            error.hint = f"{error.hint}; or {remedy}" if error.hint else remedy
+        raise
 
 
 def _import_path(given: Any) -> str | None:

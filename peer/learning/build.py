@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 import numpy as np
 
 from peer.base.logs import warn_once
-from peer.base.sources import Sources
+from peer.base.sources import Sources, asking_for_step
 from peer.data.dataset.card import ModelCard, Preprocessing
 from peer.data.dataset.dataset import Dataset, is_text
 from peer.data.dataset.partition import PeerData, Poison, blank_inputs, deal
@@ -23,6 +23,7 @@ from peer.learning.blend.access import with_verdict
 from peer.learning.blend.finishing import Finishing
 from peer.learning.blend.registry import tell_of_limits
 from peer.learning.learner import FINAL, MAKING, Learner, LocalState
+from peer.learning.measured.training_plan import plan_of_training
 from peer.learning.personal import with_personal
 from peer.learning.task_check import (
     TASK_METRICS,
@@ -113,16 +114,39 @@ def prepare(
     make = partial(
         _learner, card, index, device=device, threads=threads, start=start, step=sources.load_step()
     )
-    learner: Learner = (whole := make(plan, share, budget=budget))
-    if start is None:
-        _check_factory(card, learner)
-    try_learner(learner, plan)
+    if sources.evaluate is not None:
+        _check_no_table(dataset)
+    training = plan if sources.evaluate is None else plan_of_training(plan)
+    with asking_for_step(sources):
+        learner: Learner = (whole := make(training, share, budget=budget))
+        if start is None:
+            _check_factory(card, learner)
+        try_learner(learner, training)
     if verdict and _size(learner) <= _TRAINED_TWICE and plan.adapter is None:
         plan = with_verdict(plan)
+    if sources.evaluate is not None:
+        from peer.learning.measured.build import prepare_measured
+
+        kind = plan.partition.kind
+        is_undivided = kind == "sites" or (own and kind == "none")
+        is_as_given = is_undivided and poison is None and part == 1
+        learner = prepare_measured(
+            plan, index, sources, share, make=make, is_as_given=is_as_given, device=device
+        )
+        return learner, card
     tell_of_limits(plan, dataset, len(share.train_y), card.task)
     if plan.blends or plan.has_verdict:
         learner = Finishing(whole, plan, index, share, task=task_of(card.sources.task), make=make)
     return with_personal(learner, plan), card
+
+
+def _check_no_table(dataset: Dataset) -> None:
+    if dataset.labels or dataset.features is not None:
+        raise UserError(
+            "evaluate: a table's model is a network on encoded columns, or trees, and no module "
+            "that takes your batches",
+            "leave out " + flag("evaluate") + ", or give arrays or loaders",
+        )
 
 
 def tell_of_batch(plan: Plan, dataset: Dataset) -> None:
@@ -245,6 +269,10 @@ def check_measure(plan: Plan, sources: Sources) -> None:
             "evaluate: of a pretrained model, panmesh trains a head or an adapter, which is no "
             "module that takes your batches",
             "make the whole model in a function of your own, and give that as " + flag("model"),
+        )
+    if plan.training.prior and "prior" not in plan.training.tailor:
+        raise UserError(
+            "training.prior: evaluate gets the bare network, which has no prior", "leave it out"
         )
     if plan.privacy.enabled:
         raise UserError(

@@ -14,6 +14,7 @@ from peer.base.user_code import BARE, user_code_errors
 from peer.compute.device import find_device
 from peer.compute.factories import instantiate, load_factory, takes_no_shape
 from peer.data.dataset.card import ModelCard
+from peer.data.dataset.partition import PeerData
 from peer.data.dataset.schema import Schema
 from peer.errors import UserError
 from peer.learning.blend.access import with_verdict
@@ -21,11 +22,16 @@ from peer.learning.learner import Learner, LocalState
 from peer.learning.measured.choosing import Choosing
 from peer.learning.measured.learner import Measured
 from peer.learning.measured.measure import Measure
+from peer.learning.measured.samples import divided, only_training
+from peer.learning.measured.training_plan import plan_of_training
+from peer.learning.modules.handing_back import as_handed_back
+from peer.learning.modules.untouched import copied
 from peer.learning.opaque.learner import OpaqueLearner
 from peer.learning.opaque.loaders import Loaders, site_loaders
 from peer.learning.personal import with_personal
 from peer.learning.task_check import check_measured_plan
 from peer.learning.training.own_step.step import check_plan_for_step
+from peer.learning.training.torch_learner import TorchLearner
 from peer.plan import Plan
 from peer.wording import flag
 
@@ -70,21 +76,51 @@ def prepare_opaque(
     return measured_learner(plan, sources, loaders, make, make_module), card
 
 
+def prepare_measured(
+    plan: Plan,
+    index: int,
+    sources: Sources,
+    data: PeerData,
+    *,
+    make: Callable[[Plan, PeerData], Learner],
+    is_as_given: bool,
+    device: str,
+) -> Learner:
+    """Return a learner that panmesh trains, and in which `sources.evaluate` decides.
+
+    The `data` of peer `index` are `is_as_given` if nothing has divided or changed them. `make`
+    returns an unused `TorchLearner`. Raises UserError.
+    """
+    rows, loaders = divided(plan, index, data, find_device(device), is_as_given=is_as_given)
+    if data.target is not None and not (data.calling and data.calling.inputs):
+        warn_once("this network answers with a standardised label, so evaluate gets that, too")
+    make_unused = partial(make, plan_of_training(plan), only_training(data, rows))
+    unused = make_unused()
+    assert isinstance(unused, TorchLearner)
+    handed_back = partial(as_handed_back, caller=unused.caller, was_double=unused.was_double)
+    make_module = partial(copied, unused.module(unused.initial()))
+    return measured_learner(
+        plan, sources, loaders, make_unused, make_module, handed_back=handed_back
+    )
+
+
 def measured_learner(
     plan: Plan,
     sources: Sources,
     loaders: Loaders,
     make: Callable[[], Learner],
     make_module: Callable[[], nn.Module],
+    *,
+    handed_back: Callable[[nn.Module], nn.Module] = lambda module: module,
 ) -> Learner:
     """Return a learner in which `sources.evaluate` decides. Raises UserError.
 
     `make` returns an unused learner that trains on all of `loaders.train`, and `make_module` its
-    module as the factory makes it.
+    module as the factory makes it. `handed_back` makes of that module what its user would get.
     """
     measure = None
     if sources.texts.evaluate != UNMEASURED and (evaluate := sources.load_evaluate()):
-        measure = Measure(evaluate, plan)
+        measure = Measure(lambda module, loader: evaluate(handed_back(module), loader), plan)
     measured = Measured(make(), make_module, measure, loaders, plan)
     _check_choices(plan, measured)
     finishes = plan.blends or plan.has_verdict

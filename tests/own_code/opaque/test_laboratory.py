@@ -1,13 +1,22 @@
 """The laboratory and the virtual network run the user's step and measure."""
 
+import networkx as nx
 import pytest
 from safetensors.numpy import load_file
+from typer.testing import CliRunner
 
+from panmesh import simulate_topology
 from peer.base.sources import Sources
 from peer.errors import UserError
+from peer.plan import Plan
+from peer.storage.run_directory import read_json
+from peer.storage.runs.rows import read_metrics
+from simulations.cli.main import app
 from simulations.populations.attacks import Threat
 from simulations.running.maker import ComputeOptions, PopulationMaker
 from simulations.running.run import run_population
+from simulations.scenarios.run_scenario import check_virtual, run_scenario
+from simulations.scenarios.spec.scenario import checked
 from tests.own_code.opaque.programs import hits, network, plan_for, site, step
 
 pytestmark = pytest.mark.long
@@ -32,3 +41,101 @@ def test_an_attack_on_samples_is_refused():
     compute = compute_for([site(i) for i in range(5)], threat=Threat("label-flip", 0.2))
     with pytest.raises(UserError, match="label-flip changes samples, which only your code reads"):
         compute.check(plan_for(5))
+
+
+def test_one_sites_loaders_are_not_given_to_all_peers():
+    compute = ComputeOptions.of(Sources(site(0), network, step=step, evaluate=hits))
+    with pytest.raises(UserError, match="one site's loaders"):
+        PopulationMaker(compute).make(plan_for(3))
+
+
+def complete(plan, **tables):
+    return checked({"plan": plan, "topology": {"kind": "complete"}, **tables})
+
+
+@pytest.mark.parametrize(
+    ("method", "train"), [("auto", step), ("fedavg", step), ("panm-loss", None)]
+)
+def test_a_virtual_run_has_the_bits_of_the_reference(tmp_path, method, train):
+    sites = {str(i): site(i, shift=i % 2, validates=train is not None) for i in range(3)}
+    compute = ComputeOptions.of(Sources(sites, network, step=train, evaluate=hits))
+    plan = plan_for(3, method, rounds=3, partition={"kind": "sites", "names": [*sites]})
+    run_scenario(complete(plan), tmp_path / "virtual", compute=compute)
+    with PopulationMaker(compute) as maker:
+        run_population(plan, tmp_path / "reference", maker=maker)
+
+    def outcome(run):
+        rows = {(row.t, row.index): (row.metrics, row.verdict) for row in read_metrics(run)}
+        models = map(load_file, sorted(run.rglob("*.safetensors")))
+        return rows, [{name: own.tobytes() for name, own in model.items()} for model in models]
+
+    rows, models = outcome(tmp_path / "virtual")
+    assert (len(rows), len(models)) == (9, 3)
+    assert (rows, models) == outcome(tmp_path / "reference")
+
+
+def test_a_scenario_that_changes_samples_is_refused():
+    scenario = complete(plan_for(3), peers={"data": 0.5})
+    with pytest.raises(UserError, match="only a part of their data, but only your code reads"):
+        check_virtual(scenario, compute_for([site(i) for i in range(3)]))
+
+
+def test_a_topology_is_judged_by_the_users_metric_and_direction(tmp_path):
+    result = simulate_topology(
+        nx.path_graph(3),
+        {"rounds": 3, "method": "dpsgd"},
+        events=[{"round": 2, "do": "remove-edge", "edge": (0, 1)}],
+        data=site,
+        model=network,
+        train=step,
+        evaluate=misses,
+        metric="misses",
+        direction="min",
+        out=tmp_path,
+    )
+    (line,) = result.summary
+    last = [row["misses"] for row in result.rows if row["round"] == 3]
+    assert (line["metric"], line["worst"], line["common_mean"]) == ("misses", max(last), None)
+    assert 0 < max(last) < 0.3
+    assert "misses" in str(result)
+    assert {row["loss"] for row in result.rows} == {None}
+
+
+def misses(module, batches):
+    return 1 - hits(module, batches)
+
+
+def site_of(index):
+    return site(index)
+
+
+HERE = "tests.own_code.opaque.test_laboratory"
+CODE = [
+    *("--data", f"{HERE}:site_of", "--model", f"{HERE}:network()", "--train", f"{HERE}:step"),
+    *("--evaluate", f"{HERE}:misses", "--metric", "misses", "--direction", "min"),
+]
+PLAN = 'n = 2\nrounds = 2\nmethod = "random"\nmodel = "custom"\n[partition]\nkind = "none"\n'
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        pytest.param("run plan.toml", id="run", marks=pytest.mark.system),
+        pytest.param("run plan.toml --backend processes", id="processes", marks=pytest.mark.slow),
+        pytest.param("compare plan.toml --methods random", id="compare", marks=pytest.mark.slow),
+        pytest.param("run scenario.toml", id="virtual", marks=pytest.mark.slow),
+        pytest.param("run scenario.toml --backend processes", id="real", marks=pytest.mark.slow),
+        pytest.param("sweep scenario.toml --grid plan.seed=1", id="sweep", marks=pytest.mark.slow),
+    ],
+)
+def test_every_command_takes_evaluate(tmp_path, monkeypatch, command):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "plan.toml").write_text(PLAN)
+    (tmp_path / "scenario.toml").write_text(complete(Plan.load(tmp_path / "plan.toml")).to_toml())
+    result = CliRunner().invoke(app, [*command.split(), *CODE, "--out", "out"])
+    assert result.exit_code == 0, (result.output, result.exception)
+    print(result.output)
+    assert "misses" in result.output
+    summaries = [read_json(file) for file in tmp_path.glob("out/**/summary.json")]
+    assert summaries
+    assert all(0 < own["score_mean"] <= own["score_worst"] < 0.5 for own in summaries)
