@@ -262,7 +262,9 @@ def sweep(
     console.print(sweep_table(results))
     if any(app_text.mark(summary.get("by_app")) for _, summary in results):
         print(app_text.OPTIMISTIC)
-    plans = [cell.scenario.plan for cell, _ in results]
+    plans = [
+        cell.scenario.plan for cell, summary in results if summary.get("common_mean") is not None
+    ]
     for text in sorted({common_test(plan) for plan in plans if has_own_tests(plan)}):
         print(f"common: on {text}. The other scores are on each peer's own test set.")
     write_atomically(out / "scenario.toml", scenario.to_toml())

@@ -29,6 +29,7 @@ from simulations.running.ray_shards import sharded_engine
 from simulations.running.run import run_population
 from simulations.running.study import Study, StudySetting, Variant, run_study
 from simulations.scenarios.spec.scenario import Scenario
+from tests.own_code.opaque.programs import plan_for
 from tests.simulations.test_sums import from_sums, last_rows, sites
 
 PLAN = Plan.model_validate(
@@ -103,6 +104,19 @@ def test_a_sweep_of_a_scenario_has_the_rows_of_this_machine(cluster: Any, tmp_pa
     there = run_sweep(scenario, grid, tmp_path / "ray", ray=RayOptions(cluster.address))
     here = run_sweep(scenario, grid, tmp_path / "here")
     assert [rows(cell.folder) for cell, _ in there] == [rows(cell.folder) for cell, _ in here]
+
+
+@pytest.mark.slow
+def test_nodes_make_the_loaders_of_an_own_step_and_measure(cluster: Any, tmp_path: Path) -> None:
+    code = "tests.own_code.opaque.programs"
+    compute = ComputeOptions(
+        data=f"{code}:site", model=f"{code}:network()", step=f"{code}:step", evaluate=f"{code}:hits"
+    )
+    study = Study(plan_for(3, rounds=2), [StudySetting({})], [Variant("auto", "auto")], (0,))
+    (there,) = run_study(study, tmp_path / "ray", compute=compute, ray=RayOptions(cluster.address))
+    (here,) = run_study(study, tmp_path / "here", compute=compute)
+    assert there.score_mean > 0.6
+    assert rows(there.runs[0]) == rows(here.runs[0])
 
 
 def fail(folder: Path, _told: object) -> None:
