@@ -9,210 +9,284 @@ from __future__ import annotations
 import json
 import zlib
 from collections import deque
-from collections.abc import Iterator, MutableMapping
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 import numpy as np
 import torch
+from pydantic import BaseModel
 from safetensors import SafetensorError
 from safetensors.numpy import load, save
-from torch import nn
+from torch import Tensor, nn
 
 from peer.data.dataset.dataset import Array
-from peer.learning.training.own_step.kept_state import kept_by
+from peer.learning.training.own_step.places import HOOKS, Place, Places, has_fields
 from peer.learning.training.own_step.trees import (
+    PLAIN,
     NotStorableError,
+    TreeReader,
     TreeWriter,
     tree_as_array,
-    value_of,
 )
 
 MOST_BYTES: Final = 32 << 20
 """[choice] Of all attributes together. The header of a safetensors file must hold them as text."""
+_BYTES_OF_ENTRY: Final = 128
+"""What a file needs at most to describe an array or a value, beside its name."""
 _TREE: Final = "tree"
-_NOT_ATTRIBUTES: Final = frozenset(
-    {"training", "_parameters", "_buffers", "_modules", "_non_persistent_buffers_set"}
-    | {"_flat_weights", "_flat_weight_refs"}  # an RNN's further names for its parameters
-)
 _DEEPEST: Final = 4
 """[choice] A change is noticed within so many containers or objects."""
+_UNKNOWN: Final = object()
 
 
-class _Place(NamedTuple):
-    """Where a value is kept: `holder` has the attributes or the buffers of an object."""
+class _Changes(BaseModel):
+    """The trees of the `values` by path, and the paths that are `gone`. `buffers` tells of each new
+    buffer whether it is persistent. The parameters `flipped` have another `requires_grad`."""
 
-    holder: MutableMapping[str, Any]
-    key: str
+    values: dict[str, Any] = {}
+    gone: list[str] = []
+    buffers: dict[str, bool] = {}
+    flipped: list[str] = []
 
 
 class _Initial(NamedTuple):
     """A value as the factory has made it, with a copy in case that it is changed in place."""
 
+    place: Place
     value: Any
     signature: Any
-    copy: tuple[Any, dict[str, Array]] | None
+    copy: tuple[Any, TreeWriter] | None
+    is_code: bool
 
 
 class Attributes:
-    """The attributes of a `module` that is as its factory has made it, and of all its parts.
+    """The attributes of a `module` that is as its factory has made it: see `Places`.
 
-    Buffers that its `state_dict` lacks count as attributes, and so does `requires_grad`.
-    Optimisers and schedules do not. After `changes`, `lost` names what cannot be stored.
+    `requires_grad` counts as one, too. After `changes`, `lost` names what cannot be stored.
     """
 
     def __init__(self, module: nn.Module) -> None:
         self._module = module
-        self._parts = dict(module.named_modules())
-        self._stored_tensors = set(module.state_dict(keep_vars=True))
+        self._places = Places(module)
         self._learns = {name: own.requires_grad for name, own in module.named_parameters()}
-        self._objects: dict[str, Any] = {}
-        # An object that the factory has made, such as a config, is there to take its fields back.
-        for path, (holder, key) in [*self._places()]:
-            is_new = all(holder[key] is not other for other in self._objects.values())
-            if _has_fields(holder[key]) and is_new:
-                self._objects[path] = holder[key]
-        self._initial = {path: self._as_it_is(place) for path, place in self._places()}
+        self._objects = {id(own) for own in self._places.objects.values()}
+        self._look_up_names()
+        self._initial = {path: self._as_it_is(place) for path, place in self._places}
+        self._learned: dict[str, list[Tensor]] = {}  # see `TreeWriter`
+        self._held: object = None
         self.lost: list[str] = []
 
     def changes(self) -> Array | None:
         """Return all changes as bytes [m]; None if there are none."""
-        writer = TreeWriter()
-        values = {}
+        self._held = _UNKNOWN
         self.lost = self._other_layers()
-        for path, (holder, key) in self._changed_places():
-            before = set(writer.arrays)
+        found = _Changes()
+        arrays: dict[str, Array] = {}
+        room = MOST_BYTES
+        for number, (path, place) in enumerate(self._changed_places()):
+            writer = TreeWriter(f"{number}.", self._names)
             try:
-                tree = writer.tree(holder[key])
-                if sum(array.nbytes for array in writer.arrays.values()) > MOST_BYTES:
-                    raise NotStorableError
-                values[path] = tree
+                room -= self._note(found, path, place, writer, room)
             except NotStorableError:
-                writer.arrays = {name: writer.arrays[name] for name in before}
                 self.lost.append(path)
+            else:
+                arrays |= writer.arrays
+                self._learned[path] = writer.learned
         parameters = self._module.named_parameters()
-        flipped = [n for n, own in parameters if self._learns.get(n) is (not own.requires_grad)]
-        if not (values or flipped):
+        found.flipped = [
+            name for name, own in parameters if self._learns.get(name) is (not own.requires_grad)
+        ]
+        if found == _Changes():
             return None
-        tree = tree_as_array({"values": values, "flipped": flipped})
-        return np.frombuffer(save(writer.arrays | {_TREE: tree}), np.uint8)
+        return np.frombuffer(save(arrays | {_TREE: tree_as_array(dict(found))}), np.uint8)
+
+    def _note(self, found: _Changes, path: str, place: Place, writer: TreeWriter, room: int) -> int:
+        """Add the change of a place, and return its bytes. Raises NotStorableError."""
+        if not self._may_set(path, place):
+            raise NotStorableError
+        if place.is_empty:
+            found.gone.append(path)
+            return 0
+        tree = writer.tree(value := place.get())
+        size = len(json.dumps([path, tree])) + _BYTES_OF_ENTRY
+        size += sum(array.nbytes + _BYTES_OF_ENTRY for array in writer.arrays.values())
+        if size > room or not place.takes(value):
+            raise NotStorableError
+        found.values[path] = tree
+        if place.is_buffer and path not in self._initial:
+            found.buffers[path] = place.key not in place.owner._non_persistent_buffers_set
+        return size
 
     def load(self, changes: Array | None) -> None:
         """Undo the module's changes, and make those that `changes` has returned. What is `lost`
-        stays as it is. Raises ValueError for the changes of another module."""
-        for path, (holder, key) in self._changed_places():
+        stays as it is.
+
+        The bytes may come from anybody: they hold only data, and can replace no code. Raises
+        ValueError for the changes of another module.
+        """
+        found, arrays = (_Changes(), {}) if changes is None else _read(changes)
+        self._held = _UNKNOWN
+        for path, place in self._changed_places():
             if path not in self.lost:
-                self._undo(path, holder, key)
-        flipped: list[str] = []
-        if changes is not None:
-            try:
-                arrays = load(changes.tobytes())
-                stored = json.loads(arrays[_TREE].tobytes())
-                flipped = stored["flipped"]
-                for path, tree in stored["values"].items():
-                    self._set(path, value_of(tree, arrays, self._device))
-            except (SafetensorError, KeyError, TypeError, AttributeError) as error:
-                raise ValueError(f"the attributes are those of another model: {error}") from None
-        for name, parameter in self._module.named_parameters():
-            if name in self._learns:
-                parameter.requires_grad_(self._learns[name] != (name in flipped))
+                self._undo(path, place)
+        reader = TreeReader(arrays, self._device, self._named)
+        try:
+            for path in found.gone:
+                self._settable(path).clear()
+            for path, tree in found.values.items():
+                value = reader.value(tree, self._learned.get(path, ()))
+                self._set(path, value, found.buffers.get(path))
+            for name, parameter in self._module.named_parameters():
+                if name in self._learns:
+                    parameter.requires_grad_(self._learns[name] != (name in found.flipped))
+        except (KeyError, TypeError, RuntimeError) as error:
+            raise ValueError(f"the attributes are those of another model: {error}") from None
+        self._held = changes
+
+    def hold(self, changes: Array | None) -> None:
+        """Do what `load` does, unless its last call was with this very array. What `forward` has
+        cached since then stays."""
+        if changes is not self._held:
+            self.load(changes)
 
     @property
     def _device(self) -> torch.device:
         return next(self._module.parameters()).device
 
-    def _places(self) -> Iterator[tuple[str, _Place]]:
-        """Yield the place of each attribute by its path, such as `encoder.dropout.p`."""
-        of_step = {name.partition("/")[0] for name in kept_by(self._module)}
-        for prefix, part in self._parts.items():
-            if isinstance(part, torch.jit.ScriptModule):
-                continue
-            dot = f"{prefix}." if prefix else ""
-            for key in vars(part).keys() - _NOT_ATTRIBUTES:
-                # The old weight_norm, spectral_norm and pruning compute a weight in every call.
-                is_derived = f"{key}_orig" in part._parameters or f"{key}_g" in part._parameters
-                if not (is_derived or dot + key in of_step):
-                    yield dot + key, _Place(vars(part), key)
-            for key in part._buffers:
-                if dot + key not in self._stored_tensors:
-                    yield dot + key, _Place(part._buffers, key)
-        for path, owner in self._objects.items():
-            for key in vars(owner):
-                yield f"{path}.{key}", _Place(vars(owner), key)
+    def _look_up_names(self) -> None:
+        """An attribute may list layers or weights, which must stay the module's own. A step may
+        have replaced some tensors since the last time."""
+        self._named = self._places.named()
+        self._names = {id(own): name for name, own in self._named.items()}
 
-    def _changed_places(self) -> list[tuple[str, _Place]]:
-        changed = []
-        for path, place in self._places():
-            initial = self._initial.get(path)
-            if initial is None or initial.signature != self._signature(place.holder[place.key]):
-                changed.append((path, place))
-        return sorted(changed, key=lambda pair: pair[0])
+    def _changed_places(self) -> list[tuple[str, Place]]:
+        self._look_up_names()
+        places = dict(self._places)
+        changed = {
+            path: place
+            for path, place in places.items()
+            if path not in self._initial or self._initial[path].signature != self._state_of(place)
+        }
+        missing = (path for path in self._initial if path not in places)
+        for path in missing:
+            if (place := self._initial[path].place).is_empty:
+                changed[path] = place
+        return [(path, changed[path]) for path in sorted(changed)]
 
     def _other_layers(self) -> list[str]:
         """Return the layers and parameters that the factory has not made."""
         parts = self._module.named_modules()
-        layers = [name for name, part in parts if self._parts.get(name) is not part]
+        layers = [name for name, part in parts if self._places.parts.get(name) is not part]
         names = [*layers, *(n for n, _ in self._module.named_parameters() if n not in self._learns)]
         return [name for name in names if not name.startswith(tuple(f"{n}." for n in layers))]
 
-    def _as_it_is(self, place: _Place) -> _Initial:
-        value = place.holder[place.key]
-        writer = TreeWriter()
-        try:
-            copy = writer.tree(value), writer.arrays
-        except NotStorableError:
-            copy = None
-        return _Initial(value, self._signature(value), copy)
+    def _as_it_is(self, place: Place) -> _Initial:
+        value = place.get()
+        writer = TreeWriter(names=self._names)
+        copy = None
+        if not _is_huge(value):
+            with suppress(NotStorableError):
+                copy = writer.tree(value), writer
+        return _Initial(place, value, self._state_of(place), copy, callable(value))
 
-    def _undo(self, path: str, holder: MutableMapping[str, Any], key: str) -> None:
+    def _undo(self, path: str, place: Place) -> None:
         initial = self._initial.get(path)
         if initial is None:
-            del holder[key]
+            place.clear()
         elif initial.copy is None or self._signature(initial.value) == initial.signature:
-            holder[key] = initial.value
+            place.put(initial.value)
         else:
-            holder[key] = value_of(*initial.copy, self._device)
+            tree, writer = initial.copy
+            reader = TreeReader(writer.arrays, self._device, self._named)
+            place.put(reader.value(tree, writer.learned))
 
-    def _set(self, path: str, value: Any) -> None:
-        prefix, _, key = path.rpartition(".")
-        if key in _NOT_ATTRIBUTES:
+    def _may_set(self, path: str, place: Place) -> bool:
+        """The fields of an object are places of their own, so the object must stay, too."""
+        is_code = path in self._initial and self._initial[path].is_code
+        return place.may_be_set and not is_code and path not in self._places.objects
+
+    def _settable(self, path: str) -> Place:
+        """Raises KeyError."""
+        if not self._may_set(path, place := self._places.at(path)):
             raise KeyError(path)
-        if prefix in self._objects:
-            vars(self._objects[prefix])[key] = value
-        elif key in (part := self._parts[prefix])._buffers:
-            part._buffers[key] = value
+        return place
+
+    def _set(self, path: str, value: Any, is_persistent: bool | None) -> None:
+        place = self._settable(path)
+        if not place.takes(value) or (place.is_buffer and not isinstance(value, Tensor | None)):
+            raise KeyError(path)
+        if is_persistent is None or not isinstance(place.owner, nn.Module):
+            place.put(value)
         else:
-            vars(part)[key] = value
+            place.owner.register_buffer(place.key, value, persistent=is_persistent)
+
+    def _state_of(self, place: Place) -> Any:
+        if place.key not in HOOKS:
+            return self._signature(place.get())
+        # transformers adds its hooks by itself, once a call needs them.
+        origins = ((key, str(getattr(own, "__module__", ""))) for key, own in place.get().items())
+        return [key for key, origin in origins if not origin.startswith("transformers.")]
 
     def _signature(self, value: Any, depth: int = 0) -> Any:
         """Return what differs once a value has changed, also in place."""
-        if isinstance(value, str | int | float | None):
+        if type(value) in PLAIN:
             return type(value), repr(value)  # a NaN does not equal itself
-        if isinstance(value, np.ndarray | np.generic | torch.Tensor):
+        if id(value) in self._names:
+            return self._names[id(value)]
+        if isinstance(value, np.ndarray | np.generic | Tensor):
             return _signature_of_numbers(value)
-        is_opened = depth < _DEEPEST and all(value is not own for own in self._objects.values())
-        if is_opened and isinstance(value, dict):
-            return type(value), [(key, self._signature(value[key], depth + 1)) for key in value]
-        if is_opened and isinstance(value, list | tuple | deque | set):
-            return type(value), [self._signature(member, depth + 1) for member in value]
-        if is_opened and _has_fields(value):
+        is_opened = depth < _DEEPEST and id(value) not in self._objects
+        return self._of_content(value, depth) if is_opened else id(value)
+
+    def _of_content(self, value: Any, depth: int) -> Any:
+        if isinstance(value, dict):
+            return type(value), self._of_members([*value, *value.values()], depth)
+        if isinstance(value, list | tuple | deque | set | frozenset):
+            return type(value), self._of_members([*value], depth)
+        if has_fields(value):
             return id(value), self._signature(vars(value), depth + 1)
         return id(value)
 
+    def _of_members(self, members: list[Any], depth: int) -> list[Any]:
+        if PLAIN.issuperset(map(type, members)):  # a vocabulary is long, and this is fast
+            return members
+        return [self._signature(member, depth + 1) for member in members]
+
+
+def names_in(changes: Array | None) -> list[str]:
+    """Return the paths of the attributes that `Attributes.changes` has. Raises ValueError."""
+    if changes is None:
+        return []
+    found, _ = _read(changes)
+    return [*found.values, *found.gone]
+
+
+def _read(changes: Array) -> tuple[_Changes, dict[str, Array]]:
+    """Raises ValueError."""
+    if changes.nbytes > 2 * MOST_BYTES:  # the names of parameters and buffers come on top
+        raise ValueError("the attributes are too large")
+    try:
+        arrays = load(changes.tobytes())
+        return _Changes.model_validate(json.loads(arrays.pop(_TREE).tobytes())), arrays
+    except (SafetensorError, KeyError, TypeError, RecursionError) as error:
+        raise ValueError(f"the attributes are damaged: {error}") from None
+
+
+def _is_huge(value: Any) -> bool:
+    """Tell whether it is an array that could not be stored, and so is not worth a copy."""
+    if isinstance(value, Tensor):
+        return value.numel() * value.element_size() > MOST_BYTES
+    return isinstance(value, np.ndarray) and value.nbytes > MOST_BYTES
+
 
 def _signature_of_numbers(value: Any) -> Any:
-    if isinstance(value, nn.Parameter):  # the vector has its values
-        return id(value)
+    if _is_huge(value):
+        counts_changes = isinstance(value, Tensor) and not value.is_inference()
+        return id(value), value._version if counts_changes else None
     writer = TreeWriter()
     try:
-        kind, name = writer.tree(value)
+        tree = writer.tree(value)
     except NotStorableError:
         return id(value)
-    array = writer.arrays[name]
-    return kind, array.dtype.str, array.shape, zlib.crc32(array.reshape(-1).view(np.uint8).data)
-
-
-def _has_fields(value: Any) -> bool:
-    """Tell whether it is a plain object, whose state is its attributes."""
-    is_other = isinstance(value, nn.Module | torch.Tensor | dict | list | tuple | set)
-    is_code = isinstance(value, type | type(json)) or hasattr(value, "__code__")
-    return isinstance(getattr(value, "__dict__", None), dict) and not (is_other or is_code)
+    (array,) = writer.arrays.values()
+    return tree, array.dtype.str, array.shape, zlib.crc32(array.reshape(-1).view(np.uint8).data)
