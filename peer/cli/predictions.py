@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 from collections.abc import Iterator, Sequence
 from itertools import groupby
@@ -14,8 +15,10 @@ from peer.base.names import natural, shown
 from peer.data.dataset.dataset import Array
 from peer.data.sources.texts import prompt_inputs
 from peer.errors import UserError
+from peer.export.answers.as_given import outputs_for_file
 from peer.export.inputs.kind import TEXT_SUFFIXES, kind_of
-from peer.export.inputs.table_tools import Given, table_tools
+from peer.export.inputs.table_tools import NOTHING_GIVEN, Given, table_tools
+from peer.export.learned import OpaqueModel
 from peer.export.model import LearnedModel
 
 
@@ -40,6 +43,14 @@ def predictions(
     """Return the predictions as text, and their number. Unless there is a single file, each names
     its file. With `scores`, or `as_csv`, it is CSV. The columns `given.keep` and the `interval`
     go with `scores`. Raises UserError."""
+    if isinstance(model, OpaqueModel):
+        if texts or scores or as_csv or _says_more(given):
+            raise UserError(
+                "only your own code knows the texts, columns and scores of this module",
+                "name files of its inputs, without further flags; each gives a line of JSON",
+            )
+        lines = [f"{json.dumps(outputs_for_file(model, path))}\n" for path in paths]
+        return "".join(lines), len(lines)
     parts = [*_parts(model, paths, given)]
     if texts:
         parts.append(_Part(_text_inputs(model, texts), [""] * len(texts)))
@@ -63,6 +74,10 @@ def predictions(
     if as_csv:
         return csv_text(rows), len(rows)
     return "".join("\\n".join("\t".join(row).splitlines()) + "\n" for row in rows), len(rows)
+
+
+def _says_more(given: Given) -> bool:
+    return bool(given.label or given.omit) or given.dialect != NOTHING_GIVEN.dialect
 
 
 def _parts(model: LearnedModel, paths: Sequence[Path], given: Given) -> Iterator[_Part]:

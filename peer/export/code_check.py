@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 from peer.base.code_probe import CodeProbe
 from peer.base.logs import warn_once
 from peer.data.dataset.card import ModelCard
 from peer.errors import OtherCodeError
-from peer.learning.learner import Learner, Vector, innermost
+from peer.learning.learner import ATTRIBUTES, Learner, Vector, innermost, local_state, restore
 from peer.learning.personal import PartlyPersonal
 from peer.storage.checkpoint import Checkpoint
 from peer.storage.module_files import CodeAtUpgrade
@@ -43,6 +43,29 @@ def probe_of_model(
         model = learner.joined(model)
     prober = prober_of(learner, card)
     return prober.first_probe(model) if like is None else prober.probe(model, like.input)
+
+
+def needed_attributes(learner: Learner, card: ModelCard, model: Vector) -> list[str]:
+    """Return the attributes that a step has set on a user's module with the weights `model` [e].
+
+    There are none if the module's probe is the same without them, as with a mere counter.
+    """
+    whole = cast(Learner, innermost(learner))
+    state = {} if card.factory is None else local_state(whole)
+    if ATTRIBUTES not in state:
+        return []
+    from peer.learning.training.own_step.attributes import names_in
+
+    names = names_in(state[ATTRIBUTES])
+    probe = probe_of_model(learner, card, model) if names else None
+    if probe is None or not any(probe.answers):
+        return names
+    try:
+        restore(whole, {name: own for name, own in state.items() if name != ATTRIBUTES})
+        without = probe_of_model(learner, card, model, probe)
+    finally:
+        restore(whole, state)
+    return [] if without is not None and without.is_like(probe) else names
 
 
 def probe_of_code(unused: Learner, card: ModelCard, like: CodeProbe) -> CodeProbe:

@@ -6,13 +6,14 @@ from dataclasses import replace
 from pathlib import Path
 from typing import NoReturn
 
+from peer.base.names import shown
 from peer.data.dataset.card import card_for_others
 from peer.errors import UserError
 from peer.export.inputs.table_tools import table_tools
 from peer.export.learned import LearnedModel, model_of_tensors
 from peer.learning.blend.blend import shares_of, within
 from peer.learning.build import rebuild
-from peer.learning.learner import MAKING, LocalState, frozen_tensors, local_state
+from peer.learning.learner import ATTRIBUTES, MAKING, LocalState, frozen_tensors, local_state
 from peer.plan import Plan
 from peer.storage.checkpoint import stored_tensors
 from peer.storage.generations import directory_in_use, earlier_models, stored_plan
@@ -65,8 +66,20 @@ def common_model(learned: LearnedModel, state: Path) -> tuple[LearnedModel, str]
     found._has_probe = not plan.hides_scores  # a site's code may hold figures of its data
     if shared.base is not None and shared.base.folder is not None:
         remarks.append(f"it names the folder of its pretrained model, {shared.base.folder}")
+    if names := _attributes_of(learned):
+        remarks.append(f"it lacks {names}, which the step has set here and which stays here")
     what = f"it is the common model, {source}, without this site's own parts"
     return found, "; ".join([what, said, *remarks])
+
+
+def _attributes_of(learned: LearnedModel) -> str:
+    """Name what a step has set on the model's module, which can hold anything of the site."""
+    if (attributes := learned.checkpoint.local.get(ATTRIBUTES)) is None:
+        return ""
+    from peer.learning.training.own_step.attributes import names_in
+
+    names = names_in(attributes)
+    return shown(names) if names else ""
 
 
 def stored_fit(learned: LearnedModel, state: Path) -> LocalState:
@@ -134,6 +147,8 @@ def risk_of(learned: LearnedModel, state: Path, *, only_network: bool = False) -
         "leaves that were fitted to a few of its rows" * ("personal-trees" in shares),
         "this site's own categories and scales" * (learned.card.own is not None),
     ]
+    if names := _attributes_of(learned):
+        parts.append(f"what the training step has set on the module ({names})")
     if any(parts) and not only_network:
         held = "; ".join(filter(None, parts))
         return f"warning: this file can reveal training rows. It holds {held}.\nhint: {_COMMON}"

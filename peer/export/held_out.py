@@ -72,6 +72,7 @@ def held_out(
     folder = directory_in_use(user_path(state))
     model = load_model(folder, device=device)
     card = model.card
+    _check_not_opaque(model)
     if data is None and Remembered.of(folder).data is None and stored_sides(folder) is not None:
         raise UserError(f"{folder} does not remember its data", 'name them with data="FILE"')
     found = find_held_out(folder, model, None if data is None else str(data))
@@ -93,6 +94,7 @@ def find_held_out(folder: Path, model: LearnedModel, data: str | None) -> HeldOu
 
     Raises UserError when they are not known, cannot be read, or have no held-out sample.
     """
+    _check_not_opaque(model)
     card, sides = model.card, stored_sides(folder)
     if sides is None:
         raise UserError(
@@ -132,6 +134,14 @@ def find_held_out(folder: Path, model: LearnedModel, data: str | None) -> HeldOu
     new = int((~_among(keys, np.concatenate(sides))).sum())
     raw = kind_of(card).raw_rows(local, Places(train, test, len(keys)))
     return HeldOut(dataset, len(sides.test) - len(test), new, raw)
+
+
+def _check_not_opaque(model: LearnedModel) -> None:
+    if model.card.is_opaque:
+        raise UserError(
+            "panmesh holds out nothing of your own loaders, and looks into none of their batches",
+            "give network() and your test loader to your evaluate",
+        )
 
 
 def _among(keys: Array, stored: Array) -> Array:

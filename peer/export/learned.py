@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, NoReturn, cast
 
 import numpy as np
 import numpy.typing as npt
@@ -16,7 +16,8 @@ from safetensors.numpy import load, save
 
 from peer.base.files.atomic import OWNER_ONLY
 from peer.base.files.user_files import user_path, write_output
-from peer.base.logs import collected_warnings
+from peer.base.logs import collected_warnings, warn_once
+from peer.base.names import shown
 from peer.base.progress import counted
 from peer.base.user_code import user_code_errors
 from peer.compute.surroundings import plain_torch
@@ -33,7 +34,13 @@ from peer.export.answers.printing import (
     prediction_records,
 )
 from peer.export.answers.threshold import checked_threshold
-from peer.export.code_check import check_model, marks_of, probe_in, probe_of_model
+from peer.export.code_check import (
+    check_model,
+    marks_of,
+    needed_attributes,
+    probe_in,
+    probe_of_model,
+)
 from peer.export.formats import programs
 from peer.export.formats.endings import format_of
 from peer.export.formats.torch_forms import TorchForms
@@ -65,6 +72,11 @@ if TYPE_CHECKING:
 SINGLE_MARK = "network"
 """An export has the record of the single network in its metadata, since `load_state_dict` would
 refuse a further tensor."""
+_UNKNOWN = "only your own code knows what this module takes and gives"
+_HOW_TO_CALL = (
+    "forward gets exactly what you give: a tensor or an array, a tuple of arguments, or a dict of "
+    "them by name"
+)
 _BASES = threading.RLock()
 """The lock of all models with a pretrained base, since they share its tokeniser and weights."""
 
@@ -144,7 +156,9 @@ class LearnedModel:
     @property
     def arrays(self) -> LocalState:
         """The model's tensors by name: its weights, and integers if it has any. A PanmeshWarning
-        gives the scale of a regression's label, if `network()` has that and these lack it."""
+        gives the scale of a regression's label, if `network()` has that and these lack it.
+        A note names the attributes that a training step has set, which these lack, too."""
+        self._note_attributes("the arrays are")
         _warn(former_meanings.of_arrays(self.card))
         return self._arrays()
 
@@ -152,6 +166,21 @@ class LearnedModel:
         with self._lock:
             named = model_tensors(self._learner, self.checkpoint.exported, self.checkpoint.local)
         return {name: own for name, own in named.items() if name not in (SINGLE, ATTRIBUTES)}
+
+    def _note_attributes(self, subject: str) -> None:
+        if lack := self._lack_of_weights():
+            warn_once(f"{subject} only the weights, {lack}")
+
+    def _lack_of_weights(self) -> str:
+        """Say what a module lacks if it gets only this model's weights; "" if nothing."""
+        with self._lock, plain_torch():
+            names = needed_attributes(self._learner, self.card, self.checkpoint.exported)
+        if not names:
+            return ""
+        return (
+            f"without {shown(names)}, which the training step has set on the module; the network() "
+            "of load_model has all of it"
+        )
 
     def predict(self, inputs: Any) -> npt.NDArray[Any]:
         """Return the class number [m] of each input, or its value in the label's unit.
@@ -164,6 +193,9 @@ class LearnedModel:
 
         A table's model takes an array as its `cells`, and gives a UserWarning that names the order
         of the columns. With a threshold, class 1 is the answer from that probability on.
+
+        A module that was trained with `train` and `evaluate` is called with exactly the inputs: a
+        tensor or an array, a tuple of arguments, or a dict of them. It answers as it does itself.
 
         Raises UserError when the inputs have another shape or scale, or are not finite numbers.
         """
@@ -375,6 +407,7 @@ class LearnedModel:
         names = self._forms.tied_names()
         tied = {name: arrays[first] for name, first in names.items() if first in arrays}
         write_output(out, save(_in_c_order(arrays | tied), metadata=metadata), mode=OWNER_ONLY)
+        self._note_attributes("load_state_dict takes from an export")
 
     @property
     def has_adapter(self) -> bool:
@@ -384,6 +417,73 @@ class LearnedModel:
     @property
     def _forms(self) -> TorchForms:
         return TorchForms(self._learner, self.card, self.checkpoint.exported)
+
+
+class OpaqueModel(LearnedModel):
+    """The model of a module that the user's step has trained and the user's `evaluate` has scored.
+
+    Making it raises ValueError for the attributes of another module.
+    """
+
+    def __init__(
+        self, learner: Learner, card: ModelCard, checkpoint: Checkpoint, device: str = "cpu"
+    ) -> None:
+        from peer.export.formats.opaque_forms import OpaqueForms  # it imports torch
+
+        super().__init__(learner, card, checkpoint, device)
+        self._opaque = OpaqueForms(learner, card, checkpoint.exported)
+
+    def __repr__(self) -> str:
+        return f"<LearnedModel: your own {self._opaque.class_name}; network() returns it>"
+
+    def network(self) -> nn.Module:
+        """Return a new module of the factory with the trained weights and attributes, in its own
+        types, on the CPU and in evaluation mode. Raises UserError when the factory fails."""
+        with self._lock, plain_torch(), in_python_terms():
+            return self._opaque.network()
+
+    def module(self) -> nn.Module:
+        """Return the `network`, which is the whole model."""
+        return self.network()
+
+    def predict(self, inputs: Any) -> Any:
+        """Return what the module returns for exactly these inputs, without gradients.
+
+        A tuple has the arguments of `forward` in order, and a dict has them by name. Anything else
+        is the only argument. Arrays become tensors of the same type. Raises UserError when
+        `forward` fails.
+        """
+        with in_python_terms():
+            return self.call(inputs, _HOW_TO_CALL)
+
+    def call(self, inputs: Any, hint: str) -> Any:
+        """Do what `predict` does, with this `hint` for an error."""
+        with self._lock, plain_torch():
+            return self._opaque.outputs(inputs, hint)
+
+    def with_threshold(self, threshold: float | None) -> LearnedModel:
+        """Return this model if there is no threshold. Raises UserError for any."""
+        if threshold is not None:
+            raise UserError(f"a threshold needs two classes, and {_UNKNOWN}", "leave it out")
+        return self
+
+    def _write_program(self, *_: Any, **__: Any) -> NoReturn:
+        raise UserError(
+            f"a program is traced with example inputs, and {_UNKNOWN}",
+            "export it as safetensors, or give panmesh.load_model(STATE).network() and a batch of "
+            "yours to torch.export.export or torch.onnx.export",
+        )
+
+    def _refuse(self, *_: Any, **__: Any) -> NoReturn:
+        with in_python_terms():
+            raise UserError(
+                f"this needs a known kind of data and task, and {_UNKNOWN}",
+                "call network(), or predict for the outputs of its forward",
+            )
+
+    # Each of these reads inputs or outputs by the card's schema, which is empty.
+    _read = classes_of = outputs_of = labels = around = cells = _refuse
+    estimator = coefficients = inputs_text = _refuse
 
 
 def _warn(notes: Sequence[str]) -> None:
@@ -407,11 +507,7 @@ def learned_model(
 ) -> LearnedModel:
     """Return the model of a learner that has a checkpoint's local state. Raises ValueError if that
     has the attributes of another module."""
-    if not card.is_opaque:
-        return LearnedModel(learner, card, checkpoint, device)
-    from peer.export.opaque_model import OpaqueModel  # it imports torch
-
-    return OpaqueModel(learner, card, checkpoint, device)
+    return (OpaqueModel if card.is_opaque else LearnedModel)(learner, card, checkpoint, device)
 
 
 @plain_torch()

@@ -43,7 +43,7 @@ def final_module(
     exported, prior = Network(model, state), state.get(PRIOR)
 
     def network(own: Any, part: Network | None) -> nn.Module:
-        own.restore(own.local_state() | (part or exported).local)
+        own.restore((part or exported).within(own.local_state()))
         is_plain = own.is_called_plainly()
         module: nn.Module = own.module((part or exported).vector)
         if on_cpu and not next(module.parameters()).is_cpu:

@@ -4,16 +4,21 @@ from __future__ import annotations
 
 import warnings
 from pathlib import Path
+from typing import Any
 
 import torch
+from safetensors import SafetensorError
 from safetensors.torch import save
 
 from peer.base.files.atomic import OWNER_ONLY
 from peer.base.files.user_files import write_output
+from peer.base.user_code import first_line
 from peer.errors import PanmeshWarning, UserError
 from peer.export.answers.printing import beside_network
 from peer.export.model import LearnedModel
 from peer.export.modules import scale_of_hook
+from peer.learning.learner import ATTRIBUTES
+from peer.learning.training.own_step.attributes import names_in
 
 
 def write_network(learned: LearnedModel, out: Path) -> list[str]:
@@ -24,15 +29,12 @@ def write_network(learned: LearnedModel, out: Path) -> list[str]:
         raise UserError("this model has no network of your own", "leave out --network")
     with warnings.catch_warnings(action="ignore", category=PanmeshWarning):
         state = learned.network().state_dict()
-    if not all(isinstance(value, torch.Tensor) for value in state.values()):
-        raise UserError(
-            "the network's state_dict has more than tensors, which safetensors cannot hold",
-            "give panmesh.load_model(STATE).network().state_dict() to torch.save",
-        )
-    # Copies, because safetensors refuses tensors that share their memory.
-    tensors = {name: tensor.contiguous().clone() for name, tensor in state.items()}
-    write_output(out, save(tensors), mode=OWNER_ONLY)
+    for name in names_in(learned.checkpoint.local.get(ATTRIBUTES)):
+        state.pop(name, None)  # a buffer that the step has added, which a new module would refuse
+    write_output(out, _content(state), mode=OWNER_ONLY)
     lines = ["it is one network: give safetensors.torch.load_file(FILE) to its load_state_dict"]
+    if lack := learned._lack_of_weights():
+        lines.append(f"it has only the weights, {lack}")
     if others := beside_network(card, learned.checkpoint.local):
         lines.append(f"it answers otherwise than peer predict, which also uses {others}")
     if card.calling is not None and (scale := scale_of_hook(card.calling, card.label_scale)):
@@ -42,3 +44,18 @@ def write_network(learned: LearnedModel, out: Path) -> list[str]:
     if learned.network_cost is not None:
         lines.append(str(learned.network_cost))
     return lines
+
+
+def _content(state: dict[str, Any]) -> bytes:
+    """Return the file of a `state_dict`. Raises UserError."""
+    hint = "give panmesh.load_model(STATE).network().state_dict() to torch.save"
+    if not all(isinstance(value, torch.Tensor) for value in state.values()):
+        raise UserError(
+            "the network's state_dict has more than tensors, which safetensors cannot hold", hint
+        )
+    try:
+        # Copies, because safetensors refuses tensors that share their memory.
+        return bytes(save({name: tensor.contiguous().clone() for name, tensor in state.items()}))
+    except (SafetensorError, KeyError, ValueError, RuntimeError) as error:
+        cause = first_line(error)
+        raise UserError(f"safetensors cannot hold a tensor of the network: {cause}", hint) from None

@@ -2,7 +2,7 @@
 
 The card fixes the encoding, so that inputs mean to the new federation what they meant to the
 model. The export's prior and the other parts of its blend are left out: they belong to one site,
-and its trees may hold that site's rows.
+and its trees may hold that site's rows. So may the attributes that a step has set on the module.
 """
 
 from __future__ import annotations
@@ -15,11 +15,13 @@ from typing import Final, NamedTuple
 from safetensors import SafetensorError, safe_open
 
 from peer.base.files.tensor_file import tensor_file
+from peer.base.logs import warn_once
 from peer.data.dataset.card import ModelCard, card_for_others, card_text, read_card
 from peer.errors import UserError
-from peer.learning.learner import FINAL, LocalState
+from peer.learning.learner import FINAL, STEP, LocalState, in_real_numbers
 from peer.learning.task_check import task_kind
 from peer.plan import Plan
+from peer.storage.model_files import ATTRIBUTES_MARK
 from peer.storage.run_directory import MAX_START, START
 
 _HINT: Final = "peer export --out model.safetensors writes one"
@@ -40,13 +42,20 @@ class Start(NamedTuple):
             raise UserError(f"{export} has over {MAX_START >> 30} GiB: too large to start from")
         try:
             with safe_open(export, framework="numpy") as file:
-                card = card_for_others(read_card((file.metadata() or {})["card"], export))
+                metadata = file.metadata() or {}
+                card = card_for_others(read_card(metadata["card"], export))
                 if card.data_version == 3:  # only that site's state keeps its earlier split
                     card = replace(card, data_version=None)
-                names = [name for name in file.keys() if not name.startswith(FINAL)]  # noqa: SIM118
-                return cls({name: file.get_tensor(name) for name in names}, card)
+                names = [n for n in file.keys() if not n.startswith((FINAL, STEP))]  # noqa: SIM118
+                tensors = in_real_numbers({name: file.get_tensor(name) for name in names})
         except (OSError, SafetensorError, KeyError, TypeError, ValueError):
             raise UserError(f"{export} is not a safetensors file of peer export", _HINT) from None
+        if ATTRIBUTES_MARK in metadata:
+            warn_once(
+                f"the federation starts from the weights of {export} alone: what a training step "
+                "has set on the module belongs to one site, and each site's step sets it anew"
+            )
+        return cls(tensors, card)
 
     def check(self, plan: Plan) -> None:
         """Raise UserError when a plan asks for another task, model or classes than the start's."""

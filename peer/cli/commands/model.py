@@ -146,7 +146,8 @@ def predict(
 ) -> None:
     """Apply the model of a state directory to the samples in FILE: a prediction a line.
 
-    With several files, or a folder, each line begins with its file.
+    With several files, or a folder, each line begins with its file. A module that was trained with
+    --train and --evaluate takes .npy, .npz or .json files, and gives a line of JSON for each.
     """
     from peer.cli.predictions import predictions
     from peer.data.dataset.dialect import Dialect
@@ -231,7 +232,8 @@ def serve(
                 "warning: whoever reaches this address can use the model, and nothing is encrypted",
                 file=sys.stderr,
             )
-        print(f"serving {path}: POST rows as JSON to {server.url}/predict", flush=True)
+        asked = "the inputs of forward" if server.model.card.is_opaque else "rows"
+        print(f"serving {path}: POST {asked} as JSON to {server.url}/predict", flush=True)
         if server.model.card.threshold is not None:
             print(threshold_text(server.model.card), flush=True)
         server.serve_forever()

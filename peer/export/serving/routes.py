@@ -13,8 +13,10 @@ import numpy as np
 
 from peer.base.logs import collected_warnings, warn_once
 from peer.errors import UserError
+from peer.export.answers.as_given import HOW_TO_SEND, outputs_for_json
 from peer.export.answers.printing import class_labels
 from peer.export.inputs.kind import HOW_TO_ASK, kind_of
+from peer.export.learned import OpaqueModel
 from peer.export.model import LearnedModel
 from peer.export.serving.json_server import MOST_BYTES, TOO_LARGE, JsonServer, Reply, refusal
 from peer.network.wire.address import is_loopback, parse_address
@@ -43,6 +45,8 @@ def answers(model: LearnedModel, asked: Any) -> list[dict[str, Any]]:
 def description(model: LearnedModel) -> dict[str, Any]:
     """Return what a caller must know of a model."""
     card = model.card
+    if card.is_opaque:
+        return {"task": "custom", "round": model.checkpoint.t, "inputs": HOW_TO_SEND}
     of_inputs = kind_of(card).description()
     found = {
         "task": card.task,
@@ -120,9 +124,13 @@ def _predictions(model: LearnedModel, body: bytes) -> dict[str, Any]:
     try:
         asked = json.loads(body)
     except (ValueError, RecursionError) as error:
-        raise UserError(f"the request is no JSON: {error}", HOW_TO_ASK) from None
+        hint = HOW_TO_SEND if model.card.is_opaque else HOW_TO_ASK
+        raise UserError(f"the request is no JSON: {error}", hint) from None
     with collected_warnings() as notes:
-        found = {"predictions": answers(model, asked)}
+        if isinstance(model, OpaqueModel):
+            found = {"outputs": outputs_for_json(model, asked)}
+        else:
+            found = {"predictions": answers(model, asked)}
     standing = kind_of(model.card).standing_notes()
     warnings = [note for note in notes if note not in standing]
     if model.is_made_alone:

@@ -8,7 +8,15 @@ from typing import TYPE_CHECKING, NamedTuple, Self
 
 from peer.base.norms import model_norm
 from peer.data.dataset.dataset import Array
-from peer.learning.learner import STEP, LocalState, Manifest, Vector, local_state, restore
+from peer.learning.learner import (
+    ATTRIBUTES,
+    STEP,
+    LocalState,
+    Manifest,
+    Vector,
+    local_state,
+    restore,
+)
 from peer.plan import Plan
 
 if TYPE_CHECKING:
@@ -17,7 +25,8 @@ if TYPE_CHECKING:
 
 
 class Network(NamedTuple):
-    """A network's vector [e], and by name its integer tensors and the state of its optimiser."""
+    """A network's vector [e], and by name its integer tensors, its attributes and the state of its
+    optimiser."""
 
     vector: Vector
     local: LocalState
@@ -30,7 +39,12 @@ class Network(NamedTuple):
 
     def finished(self) -> Network:
         """Return it without the state of its optimiser."""
-        return Network(self.vector, _without_step(self.local))
+        return Network(self.vector, _without_step(self.local) | attributes_in(self.local))
+
+    def within(self, state: LocalState) -> LocalState:
+        """Return a learner's `state` with this network in place of its own. The state of the
+        learner's optimiser stays."""
+        return _without_attributes(state) | self.finished().local
 
     def tensors(self, manifest: Manifest) -> LocalState:
         """Return its tensors by name."""
@@ -42,18 +56,24 @@ class Networks:
 
     def __init__(self, learner: TorchLearner | EstimatorLearner) -> None:
         self.learner = learner
-        self._initial_integers = self._integers()
+        self._initial_integers = _without_attributes(self._of_model())
 
     def initial(self) -> Network:
         """Return the network w_0."""
         return Network(self.learner.initial(), self._initial_integers)
 
     def current(self, model: Vector) -> Network:
-        """Return the network of `model` [e] and of the integer tensors that the learner has now."""
-        return Network(model, self._integers())
+        """Return the network of `model` [e] with the integer tensors and the attributes that the
+        learner has now."""
+        return Network(model, self._of_model())
 
     def trained(self, network: Network, plan: Plan, rounds: range) -> Network:
-        """Return a network after the local training of `rounds`, without those that diverge."""
+        """Return a network after the local training of `rounds`, without those that diverge.
+
+        A user's step takes round 1 for the beginning, so it then finds the factory's attributes.
+        """
+        if rounds and rounds[0] == 1 and network.local.keys() == network.finished().local.keys():
+            network = Network(network.vector, _without_attributes(network.local))
         learner, model = self.learner.following(plan), network.vector
         with self._as(network):
             for t in rounds:
@@ -62,7 +82,7 @@ class Networks:
                 model = fitted if norm <= plan.network.norm_limit else model
             state = local_state(self.learner)
             of_step = {name: own for name, own in state.items() if name.startswith(STEP)}
-            return Network(model, self._integers() | of_step)
+            return Network(model, self._of_model() | of_step)
 
     def plan_in_use(self, plan: Plan) -> Plan:
         """Return a plan as the learner trains by it; only torch's tailors one."""
@@ -80,10 +100,9 @@ class Networks:
         with self._as(network):
             return self.learner.outputs(network.vector, x)
 
-    def _integers(self) -> LocalState:
-        names = self.learner.manifest.local
-        state = local_state(self.learner) if names else {}
-        return {name: state[name] for name in names}
+    def _of_model(self) -> LocalState:
+        state = local_state(self.learner)
+        return {name: state[name] for name in self.learner.manifest.local} | attributes_in(state)
 
     @contextmanager
     def _as(self, network: Network) -> Iterator[None]:
@@ -93,6 +112,15 @@ class Networks:
             yield
         finally:
             restore(self.learner, before)
+
+
+def attributes_in(state: LocalState) -> LocalState:
+    """Return the part of a state that has the attributes; it is empty without any."""
+    return {ATTRIBUTES: state[ATTRIBUTES]} if ATTRIBUTES in state else {}
+
+
+def _without_attributes(state: LocalState) -> LocalState:
+    return {name: own for name, own in state.items() if name != ATTRIBUTES}
 
 
 def _without_step(state: LocalState) -> LocalState:

@@ -132,11 +132,6 @@ class OpaqueLearner:
         attributes.load(self._state.get(ATTRIBUTES))
         return module.eval()
 
-    @property
-    def class_name(self) -> str:
-        """That of the module."""
-        return type(self._module).__name__
-
     def for_state_dict(self, tensors: LocalState) -> LocalState:
         """Return a model's tensors as the module's `load_state_dict` takes them."""
         return self._weights.for_state_dict(tensors)

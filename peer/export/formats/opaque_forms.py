@@ -1,0 +1,59 @@
+"""A learned model whose module only the user's code knows how to call.
+
+Nothing here makes up an input or reads a meaning into an output.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+import numpy as np
+import torch
+from torch import nn
+
+from peer.base.user_code import user_code_errors
+from peer.data.dataset.card import ModelCard
+from peer.learning.learner import Learner, Vector, innermost
+from peer.learning.measured.build import module_on
+from peer.learning.opaque.learner import OpaqueLearner
+from peer.learning.personal import PartlyPersonal
+
+
+class OpaqueForms:
+    """The forms of the `model` [e] of a learner and its opaque card. The caller must hold the
+    learner's lock. Making it raises ValueError for the attributes of another module."""
+
+    def __init__(self, learner: Learner, card: ModelCard, model: Vector) -> None:
+        whole = innermost(learner)
+        assert isinstance(whole, OpaqueLearner)
+        self._learner = whole
+        self._card = card
+        self._model = learner.joined(model) if isinstance(learner, PartlyPersonal) else model
+        self.class_name = type(whole.module(self._model)).__name__
+
+    def network(self) -> nn.Module:
+        """Return a new module on the CPU. Raises UserError when the factory fails."""
+        return self._learner.put_on(module_on("cpu", self._card), self._model)
+
+    def outputs(self, inputs: Any, hint: str) -> Any:
+        """Return what `OpaqueModel.predict` does. Raises UserError with the `hint`."""
+        module = self._learner.module(self._model)
+        with torch.no_grad(), user_code_errors("the module does not take these inputs", hint):
+            given = _as_tensors(inputs, next(module.parameters()).device)
+            if isinstance(given, Mapping):
+                return module(**given)
+            return module(*given) if type(given) is tuple else module(given)
+
+
+def _as_tensors(given: Any, device: torch.device) -> Any:
+    """Return inputs with tensors on a device in place of arrays, also within plain containers."""
+    if isinstance(given, np.ndarray) and given.dtype.kind in "biufc":
+        return torch.from_numpy(given.copy()).to(device)
+    if isinstance(given, torch.Tensor):
+        return given.to(device)
+    if type(given) is dict:
+        return {name: _as_tensors(member, device) for name, member in given.items()}
+    if type(given) in (list, tuple):
+        return type(given)(_as_tensors(member, device) for member in given)
+    return given
