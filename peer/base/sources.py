@@ -30,6 +30,10 @@ class Texts(NamedTuple):
 
 UNMEASURED = "peer.base.sources:unmeasured"
 """The `evaluate` of a step that has none, and whose measure panmesh cannot guess."""
+BY_MODULE = "peer.compute.module_step:module_step"
+"""The step of a module that has a `training_step`."""
+LOGGED = "peer.compute.lightning.evaluation:logged"
+"""The `evaluate` of a LightningModule: what its `validation_step` logs."""
 
 
 def unmeasured(_module: Any, _loader: Any) -> dict[str, float]:
@@ -48,7 +52,7 @@ class Sources:
         model: an import path, a pretrained model, or a callable that returns a module. A module
             itself stands for its copies.
         task: a built-in name, an import path, a `Task`, or a class or function that makes one.
-        step: an import path, or the function step(module, batches, t).
+        step: an import path, the function step(module, batches, t), or a Trainer of Lightning.
         options: those of data that are an object, as they follow the # of a spec.
         scans: what readers have found in the data, so that a call reads them once. A pickle leaves
             it out, so its keys may hold the ids of objects.
@@ -151,12 +155,15 @@ class Sources:
         return copy.copy(code) if code.has_objects else None
 
     def load_step(self) -> Callable[..., Any] | None:
-        """Return the training step, if there is one. Raises UserError."""
+        """Return the training step, or the Trainer in its place, if there is one. Raises
+        UserError."""
         if self.step is None:
             return None
-        step = import_callable(self.step, "train") if isinstance(self.step, str) else self.step
+        step = self.step
+        if isinstance(step, str):
+            step = import_callable(step, "train", is_allowed=is_trainer)
         _check_step(step)
-        return step
+        return step  # type: ignore[no-any-return]
 
     def load_evaluate(self) -> Callable[..., Any] | None:
         """Return the function that measures a module, if there is one. Raises UserError."""
@@ -171,6 +178,13 @@ class Sources:
 def is_object(given: Any) -> bool:
     """Tell whether a part of `Sources` is given, and is no text."""
     return not isinstance(given, str | None)
+
+
+def is_trainer(given: Any) -> bool:
+    """Tell whether it is a Trainer of Lightning, without importing that."""
+    packages = ("lightning.pytorch.", "pytorch_lightning.")
+    kinds = type(given).__mro__
+    return any(own.__name__ == "Trainer" and own.__module__.startswith(packages) for own in kinds)
 
 
 def as_sources(data: Sources | str | None) -> Sources:
@@ -222,6 +236,8 @@ def _checked_factory(model: Any) -> Any:
 
 def _check_step(step: Any) -> None:
     hint = "give a function step(module, batches, t) that trains for one round"
+    if is_trainer(step):
+        return
     if not callable(step):
         raise UserError(f"train cannot be of type {type(step).__name__}", hint)
     if not takes(step, 3):

@@ -75,11 +75,13 @@ def first_line(error: BaseException) -> str:
     return f"{type(error).__name__}: {text}" if text else type(error).__name__
 
 
-def import_callable(path: str, what: str) -> Callable[..., Any]:
+def import_callable(
+    path: str, what: str, is_allowed: Callable[[Any], bool] = callable
+) -> Callable[..., Any]:
     """Return the callable that `module:function` names; `what` says what it is for, in messages.
 
     Raises UserError when the text is not of that form, the module cannot be imported, or it has no
-    such callable.
+    such callable. `is_allowed` may admit other objects, too.
     """
     check_importable(path, what)
     module_name, _, name = path.partition(":")
@@ -87,7 +89,7 @@ def import_callable(path: str, what: str) -> Callable[..., Any]:
         raise UserError(f"{what}: {path!r} is not an import path", "write it as module:function")
     module = import_module(module_name, what)
     function = getattr(module, name, None)
-    if not callable(function):
+    if not (callable(function) or is_allowed(function)):
         state = "has no" if function is None else "has something that cannot be called as"
         raise UserError(f"{what}: module {module_name!r} {state} {name!r}")
     return function  # type: ignore[no-any-return]

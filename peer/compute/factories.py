@@ -9,6 +9,7 @@ from torch import nn
 from peer.base.rng import Purpose, integer_seed
 from peer.base.user_code import BARE, import_callable, takes, user_code_errors
 from peer.compute.architectures import Factory, Shape
+from peer.compute.lightning.trainers import make_layers
 from peer.compute.seeding import seeded
 from peer.compute.surroundings import plain_torch
 from peer.errors import UserError
@@ -23,6 +24,7 @@ def instantiate(factory: Factory, shape: Shape, classes: int, seed: int) -> nn.M
     hint = f"if it takes arguments, it gets the shape {shape} and {classes} outputs"
     with plain_torch(), seeded(number), user_code_errors("the model factory failed", hint):
         module = factory(shape, classes)
+        make_layers(module)
     if not isinstance(module, nn.Module):
         raise UserError(f"the model factory returned {type(module).__name__}, not an nn.Module")
     return module

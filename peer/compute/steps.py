@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from contextvars import ContextVar
 from types import SimpleNamespace
 from typing import Any
 
@@ -13,6 +14,8 @@ from peer.base.user_code import takes
 
 Step = Callable[[nn.Module, Any, int], Any]
 """Trains a module on the batches of round t (from 1): step(module, batches, t)."""
+ONLY_MAKES = ContextVar("only_makes", default=False)
+"""Whether a step is called only so that it makes its optimisers, and may return after that."""
 
 
 class StepStopped(BaseException):
@@ -51,6 +54,16 @@ def is_users(method: object) -> bool:
     """Tell whether a method exists, and is not one that a module has inherited from Lightning."""
     origin = str(getattr(method, "__module__", ""))
     return callable(method) and not origin.startswith(("lightning.", "pytorch_lightning."))
+
+
+@contextmanager
+def only_making() -> Iterator[None]:
+    """Set `ONLY_MAKES` for a block."""
+    token = ONLY_MAKES.set(True)
+    try:
+        yield
+    finally:
+        ONLY_MAKES.reset(token)
 
 
 @contextmanager

@@ -13,6 +13,8 @@ from peer.base.sources import UNMEASURED, Sources
 from peer.base.user_code import BARE, user_code_errors
 from peer.compute.device import find_device
 from peer.compute.factories import instantiate, load_factory, takes_no_shape
+from peer.compute.lightning.evaluation import logged
+from peer.compute.module_step import setting_for, step_of
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.partition import PeerData
 from peer.data.dataset.schema import Schema
@@ -27,7 +29,7 @@ from peer.learning.measured.training_plan import plan_of_training
 from peer.learning.modules.handing_back import as_handed_back
 from peer.learning.modules.untouched import copied
 from peer.learning.opaque.learner import OpaqueLearner
-from peer.learning.opaque.loaders import Loaders, site_loaders
+from peer.learning.opaque.loaders import Loaders, datamodule_of, site_loaders
 from peer.learning.personal import with_personal
 from peer.learning.task_check import check_measured_plan
 from peer.learning.training.own_step.step import check_plan_for_step
@@ -57,8 +59,9 @@ def prepare_opaque(
     loaders = site_loaders(sources, plan, index)
     card = opaque_card(plan, sources)
     make_module = partial(module_on, device, card)
-    step = sources.load_step()
-    assert step is not None
+    train = sources.load_step()
+    setting = setting_for(plan, train, loaders.validation, datamodule_of(loaders))
+    step = step_of(train, setting)
 
     def make() -> Learner:
         learner = OpaqueLearner(make_module, step, loaders.train, plan, index)
@@ -120,6 +123,9 @@ def measured_learner(
     """
     measure = None
     if sources.texts.evaluate != UNMEASURED and (evaluate := sources.load_evaluate()):
+        if evaluate is logged:
+            setting = setting_for(plan, sources.load_step(), datamodule=datamodule_of(loaders))
+            evaluate = partial(logged, setting=setting)
         measure = Measure(lambda module, loader: evaluate(handed_back(module), loader), plan)
     measured = Measured(make(), make_module, measure, loaders, plan)
     _check_choices(plan, measured)

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 from peer.base.names import printable, shown
 from peer.base.sources import Sources, is_object
 from peer.base.user_code import import_data_function, takes, user_code_errors
+from peer.compute.lightning.datamodules import is_datamodule, loaders_in
 from peer.errors import UserError
 from peer.plan import Plan
 from peer.wording import flag
@@ -24,8 +25,23 @@ class Loaders(NamedTuple):
     test: Any = None
 
 
+class _OfDataModule(Loaders):
+    """The loaders of a LightningDataModule, whose hooks a Trainer needs as well."""
+
+    datamodule: Any = None
+
+
+def datamodule_of(loaders: Loaders) -> Any:
+    """Return the LightningDataModule that has made some loaders; None if none has."""
+    return getattr(loaders, "datamodule", None)
+
+
 def loaders_of(site: Any, name: str = "data") -> Loaders:
     """Return the loaders in what a user has given for a site. Raises UserError."""
+    if is_datamodule(site):
+        found = _OfDataModule(*loaders_in(site, name))
+        found.datamodule = site
+        return found
     if not isinstance(site, tuple | list) or len(site) not in (2, 3):
         raise UserError(f"{name}: panmesh cannot divide a {type(site).__name__} here", _FORMS)
     if hasattr(site[0], "__array__") and hasattr(site[1], "__array__"):
@@ -56,9 +72,9 @@ def site_loaders(sources: Sources, plan: Plan, index: int) -> Loaders:
     """
     data = _given(sources, index)
     if _lists_sites(data, plan):
-        return loaders_of(data[index], f"data[{index}]")
+        return loaders_once(sources, data[index], f"data[{index}]")
     if not isinstance(data, Mapping):
-        return loaders_of(data)
+        return loaders_once(sources, data, "data")
     sites = {str(name).strip(): site for name, site in data.items()}
     names = plan.partition.names or [*sites]
     if len(sites) != plan.n or set(names) != sites.keys():
@@ -66,7 +82,17 @@ def site_loaders(sources: Sources, plan: Plan, index: int) -> Loaders:
             f"data has the sites {shown([*sites])}, and the plan has others",
             "a device needs its own site's data, and a simulation those of all n peers",
         )
-    return loaders_of(sites[names[index]], f"data[{printable(names[index])!r}]")
+    return loaders_once(sources, sites[names[index]], f"data[{printable(names[index])!r}]")
+
+
+def loaders_once(sources: Sources, site: Any, name: str) -> Loaders:
+    """Return `loaders_of` a site of the sources. A DataModule is set up only once."""
+    if not is_datamodule(site):
+        return loaders_of(site, name)
+    key = ("loaders of", id(site))
+    if key not in sources.scans:
+        sources.scans[key] = loaders_of(site, name)
+    return sources.scans[key]  # type: ignore[no-any-return]
 
 
 def check_all_sites(sources: Sources, plan: Plan) -> None:
@@ -87,7 +113,8 @@ def _given(sources: Sources, index: int) -> Any:
 
 
 def _lists_sites(data: Any, plan: Plan) -> bool:
-    return isinstance(data, list) and len(data) == plan.n and isinstance(data[0], tuple)
+    has_all = isinstance(data, list) and len(data) == plan.n
+    return has_all and (isinstance(data[0], tuple) or is_datamodule(data[0]))
 
 
 def _called(sources: Sources, index: int) -> Any:

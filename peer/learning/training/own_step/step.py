@@ -21,8 +21,9 @@ from torch.optim.optimizer import Optimizer, register_optimizer_step_pre_hook
 from peer.base.logs import warn_once
 from peer.base.names import shown
 from peer.base.user_code import first_line, user_code_errors
+from peer.compute.lightning.fit import Fit, with_fit_of_0_6
 from peer.compute.seeding import seeded
-from peer.compute.steps import Step, StepStopped
+from peer.compute.steps import Step, StepStopped, only_making
 from peer.errors import UserError
 from peer.learning.learner import ATTRIBUTES, LocalState
 from peer.learning.training.own_step.attributes import Attributes
@@ -180,7 +181,7 @@ class OwnStep:
                 delattr(module, name)
                 if name in self._of_factory:
                     setattr(module, name, self._of_factory[name])
-        stored = state_dicts(self.state or self._initial)
+        stored = with_fit_of_0_6(module, state_dicts(self.state or self._initial))
         wanted = stored.keys() - {_GENERATORS, _SETTINGS_OF_0_6}
         has_joined_late = t > 1 and not self.state and self._keeps_state
         if has_joined_late or not wanted <= self._kept().keys():
@@ -207,6 +208,7 @@ class OwnStep:
 
         with (
             suppress(StepStopped),
+            only_making(),
             seeded(0),
             generators_left(batches),
             register_optimizer_step_pre_hook(stop),
@@ -244,12 +246,21 @@ class OwnStep:
             )
         if is_unchanged and not stepped:
             warn_once("the training step has changed no weight of the module that it was given")
-        if (stepped & set(self._stepped)) - set(kept_by(self._module).values()):
+        if (stepped & set(self._stepped)) - _kept_optimisers(self._module):
             warn_once(
                 "the training step keeps its optimiser outside the module, where a restart loses "
                 "it and the network alone shares it; keep it as module.optimiser"
             )
         self._stepped.update(stepped)
+
+
+def _kept_optimisers(module: nn.Module) -> set[Any]:
+    """Return all that a module keeps, and the optimisers within: a Trainer's, and those that
+    accelerate has wrapped."""
+    kept = [*kept_by(module).values()]
+    of_trainers = [own for fit in kept if isinstance(fit, Fit) for own in fit.optimisers]
+    wrapped = [vars(own).get("optimizer") for own in kept if isinstance(own, Optimizer)]
+    return {*kept, *of_trainers, *wrapped}
 
 
 def _set_as_in_0_6(module: nn.Module, settings: dict[str, Any]) -> None:
