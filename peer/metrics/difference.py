@@ -208,7 +208,7 @@ def _weighted(sites: Sequence[Errors], weights: Sequence[float]) -> Difference:
     parts = [(weight * site.standard_error, site.freedom) for weight, site in pairs]
     sampling = added([deviation for deviation, _ in parts])
     inverse = sum((part / sampling) ** 4 / freedom for part, freedom in parts) if sampling else 0
-    margin = _student(min(inverse, 1 / 3)) * math.hypot(sampling, surprise)
+    margin = student(min(inverse, 1 / 3)) * math.hypot(sampling, surprise)
     # Where labels are chance, each of these is about standard normal.
     skills = [w * s.correlation * math.sqrt(s.units - 1) for w, s in pairs if s.correlation]
     is_measured = any(site.correlation is not None for site in sites)
@@ -218,11 +218,11 @@ def _weighted(sites: Sequence[Errors], weights: Sequence[float]) -> Difference:
         federated=sum(weight * site.federated for weight, site in pairs),
         alone=sum(weight * site.alone for weight, site in pairs),
         margin=margin if (max(units) if shared else sum(units)) >= LEAST_UNITS else None,
-        has_skill=not is_measured or sum(skills) > _student(0) * added(weights),
+        has_skill=not is_measured or sum(skills) > student(0) * added(weights),
     )
 
 
-def _student(inverse: float) -> float:
+def student(inverse: float) -> float:
     """Return the 97.5 % quantile of Student's t with 1 / `inverse` degrees of freedom, by its
     Cornish-Fisher series. From three degrees on it is within 1 %."""
     return 1.96 + 2.372 * inverse + 2.823 * inverse**2 + 2.556 * inverse**3

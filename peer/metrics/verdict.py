@@ -86,6 +86,16 @@ class Verdict(BaseModel):
         return None if self.federated is None or self.alone is None else self.federated - self.alone
 
     @property
+    def deciding_error(self) -> Errors | None:
+        """The `error`, unless it is of a measure that was guessed, and so decides nothing."""
+        return None if self.measured_by == "nothing" else self.error
+
+    @property
+    def is_like_a_constant(self) -> bool:
+        """Whether it has a warning about the model's answers, and not only about its training."""
+        return bool(self.warnings.keys() - {KEPT_MODEL, STEP_FAILS})
+
+    @property
     def is_own_only(self) -> bool:
         """Whether the exported model is a blend of models that were all trained alone."""
         used = {name for name, weight in self.parts.items() if weight > 0}
@@ -107,6 +117,11 @@ class Verdict(BaseModel):
         return self.is_own_only or self.isolated
 
     @property
+    def has_no_gain(self) -> bool:
+        """Whether it reads "no gain": the site is apart, and its model is not shown to be worse."""
+        return self.is_apart and self.outcome != "loss" and self.measured_by != "nothing"
+
+    @property
     def outcome(self) -> Outcome:
         """What the test rows allow to say of the federation."""
         if self.measured_by == "nothing":
@@ -126,7 +141,7 @@ class Verdict(BaseModel):
     def rows_needed(self) -> int | None:
         """About how many test rows would tell a difference of the measured size, four times in
         five. None if the verdict tells already, or if the difference is near 0."""
-        error = self.error
+        error = self.deciding_error
         if error is None or self.is_apart or self.outcome in ("gain", "loss"):
             return None
         # [choice] The estimate divides by the difference's square. Within one standard error of

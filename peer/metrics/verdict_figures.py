@@ -6,14 +6,15 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from statistics import fmean
 from typing import Any, get_args
 
 from peer.metrics.difference import Errors, of_federation, of_site
+from peer.metrics.measured_verdicts import measured_federation, measured_figures
 from peer.metrics.rows import MetricRow, TopologyRow
-from peer.metrics.verdict import Outcome, Verdict
+from peer.metrics.verdict import KEPT_MODEL, STEP_FAILS, Outcome, Verdict
 from peer.plan import Plan
 
 
@@ -52,8 +53,26 @@ class PeerVerdict:
 
 
 def error_figures(verdict: Verdict) -> dict[str, Any]:
-    """Return `Difference.to_json`; nothing for the verdict of an early release, which has none."""
-    return {} if verdict.error is None else of_site(verdict.error).to_json()
+    """Return `Difference.to_json`; nothing for a verdict that no errors decide."""
+    return {} if verdict.deciding_error is None else of_site(verdict.deciding_error).to_json()
+
+
+def deciding_figures(verdict: Verdict) -> dict[str, Any]:
+    """Return the figures of the errors or of the `evaluate` that decide a verdict, if any do."""
+    is_measured = verdict.measured_by == "evaluate"
+    return measured_figures(verdict) if is_measured else error_figures(verdict)
+
+
+def setbacks(figures: Mapping[str, Any]) -> list[float]:
+    """Return how much worse than alone the federation is, and then the ends of that interval, as
+    far as these exist. They are shares of an error, or in the unit of a user's `evaluate`."""
+    if figures.get("measured_by") != "evaluate":
+        change = figures.get("change")
+        return [] if change is None else [change, *(figures["change_interval"] or ())]
+    if figures["difference"] is None:
+        return []
+    sign = -1 if figures["maximise"] else 1
+    return [sign * figures["difference"], *sorted(sign * end for end in figures["interval"] or ())]
 
 
 def with_partners(verdict: Verdict, partners: tuple[int, ...] | None) -> Verdict:
@@ -85,19 +104,25 @@ def verdict_in(plan: Plan, row: MetricRow, choice: TopologyRow | None) -> PeerVe
 def counted_errors(verdict: Verdict) -> Errors | None:
     """Return a site's errors as they enter the verdict over all sites. A site that the federation
     had no part in can count against it, but not for it."""
-    if (error := verdict.error) is None or not verdict.is_apart:
+    if (error := verdict.deciding_error) is None or not verdict.is_apart:
         return error
     return error.model_copy(update={"federated": max(error.federated, error.alone)})
 
 
 def federation_verdict(verdicts: Sequence[Verdict]) -> dict[str, Any] | None:
-    """Return the verdict over all sites, of those whose verdicts have errors; None of fewer than
-    two."""
+    """Return the verdict over all sites, of those whose verdicts have errors, or else by
+    `measured_federation`; None of fewer than two."""
     sites = [errors for errors in map(counted_errors, verdicts) if errors is not None]
     if len(sites) < 2:
-        return None
+        return measured_federation(verdicts)
     found = of_federation(sites)
     return {"outcome": found.outcome, "sites": len(sites), **found.to_json()}
+
+
+def lacks_interval(verdict: Verdict) -> bool:
+    """Tell whether `evaluate` decides a verdict, and cannot tell for lack of an interval."""
+    is_open = verdict.outcome == "too few rows" and not verdict.has_no_gain
+    return verdict.measured_by == "evaluate" and is_open
 
 
 def count_verdicts(verdicts: Iterable[Verdict | None]) -> dict[str, Any]:
@@ -116,12 +141,20 @@ def count_verdicts(verdicts: Iterable[Verdict | None]) -> dict[str, Any]:
         "federation": federation_verdict(found),
         "peers": len(found),
         **{name.replace(" ", "_"): outcomes[name] for name in get_args(Outcome)},
-        "no_gain": sum(own.is_apart and own.outcome != "loss" for own in found),
+        "no_gain": sum(own.has_no_gain for own in found),
         "own_only": sum(verdict.is_own_only for verdict in found),
-        "warned": sum(bool(verdict.warnings) for verdict in found),
+        "warned": sum(verdict.is_like_a_constant for verdict in found),
         "federated_mean": fmean(pair[0] for pair in pairs) if pairs else None,
         "alone_mean": fmean(pair[1] for pair in pairs) if pairs else None,
     }
+    rare = {
+        "unmeasured": sum(own.measured_by == "nothing" for own in found),
+        "by_evaluate": sum(own.measured_by == "evaluate" for own in found),
+        "without_interval": sum(map(lacks_interval, found)),
+        "kept_model": sum(KEPT_MODEL in own.warnings for own in found),
+        "step_fails": sum(STEP_FAILS in own.warnings for own in found),
+    }
+    counts |= {name: count for name, count in rare.items() if count}
     if from_sums := fmean(verdict.from_sums for verdict in found):
         counts["from_sums"] = from_sums
     return {"verdicts": counts}

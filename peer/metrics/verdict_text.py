@@ -13,10 +13,17 @@ from peer.base.names import printable
 from peer.metrics import difference_text
 from peer.metrics.difference import Overall
 from peer.metrics.formatting import peer_names, peer_title, site_name
-from peer.metrics.headline import Headline, headline_named, headline_of
+from peer.metrics.headline import MIXED, Headline, headline_named, headline_of
+from peer.metrics.measured_verdicts import LEAST_SITES, measured_figures
 from peer.metrics.remedy import remedy_lines
-from peer.metrics.verdict import MOST_NEEDED, Outcome, Verdict
-from peer.metrics.verdict_figures import PeerVerdict, count_verdicts, error_figures
+from peer.metrics.verdict import KEPT_MODEL, MOST_NEEDED, STEP_FAILS, Outcome, Verdict
+from peer.metrics.verdict_figures import (
+    PeerVerdict,
+    count_verdicts,
+    error_figures,
+    lacks_interval,
+    setbacks,
+)
 from peer.plan import Plan
 
 NAMED = 4
@@ -31,7 +38,19 @@ OWN_ONLY = "the exported model uses nothing of the federation"
 ONE_CLASS_MARK = "all test rows are of one class"
 _ISOLATED = "it learned with nobody"
 _UNSKILLED = "cannot tell (a constant answer may do as well)"
+NO_MEASURE = "panmesh is not sure what to measure; give evaluate= or --evaluate"
+_NO_SCORE = "there is no test loader, or evaluate gives no finite score on it"
+_NO_INTERVAL = (
+    "evaluate gives no values of single samples, and the test loader has too few batches that it "
+    "can do without"
+)
+_NO_JOINT_INTERVAL = (
+    f"some sites have no interval, and then it takes {LEAST_SITES} sites with test rows of their "
+    "own and unequal differences"
+)
 _PARTS = {
+    "stopped-early": "federated as it was in its best round",
+    "tuned-mean": "mean of the weights before and after local training",
     "tuned-lightly": "federated with a little local training",
     "tuned-heavily": "federated with much local training",
     "common-linear": "linear model of all sites",
@@ -43,6 +62,11 @@ _PARTS = {
     "personal-group-trees": "trees of its group adapted here",
 }
 """Words for those models of a blend whose names do not explain themselves."""
+_OF_TRAINING = {
+    KEPT_MODEL: "an earlier model stays in use, since a renewal was clearly worse",
+    STEP_FAILS: "the training step fails, and trains no more",
+}
+"""Words for the warnings that say nothing against a model's answers."""
 HEADINGS = {
     "peer": "peer",
     "outcome": "verdict",
@@ -59,9 +83,26 @@ HEADINGS = {
 
 def outcome_text(verdict: Verdict) -> str:
     """Return a site's outcome, and in brackets why it is no gain."""
-    if verdict.is_apart and verdict.outcome != "loss":
+    if verdict.has_no_gain:
         return f"no gain ({OWN_ONLY if verdict.is_own_only else _ISOLATED})"
+    if reason := why_untold(verdict):
+        return f"cannot tell ({reason})"
     return _outcome(verdict.outcome, error_figures(verdict))
+
+
+def why_untold(verdict: Verdict) -> str:
+    """Return why a verdict cannot tell, if that is for lack of a measure or of what it gives."""
+    if verdict.measured_by == "nothing":
+        return NO_MEASURE
+    if not lacks_interval(verdict):
+        return ""
+    return _NO_SCORE if verdict.difference is None else _NO_INTERVAL
+
+
+def reason_lines(verdicts: Sequence[PeerVerdict]) -> list[str]:
+    """Return each `why_untold` once, for a table that has no room for them."""
+    reasons = dict.fromkeys(why_untold(told.verdict) for told in verdicts)
+    return [f"cannot tell: {reason}" for reason in reasons if reason]
 
 
 def cells(plan: Plan, told: PeerVerdict) -> dict[str, str]:
@@ -71,6 +112,7 @@ def cells(plan: Plan, told: PeerVerdict) -> dict[str, str]:
     is_single = verdict.alone is not None and verdict.alone_model != "blend"
     kind = f" ({verdict.alone_model})" * is_single
     needed, figures = verdict.rows_needed, error_figures(verdict)
+    scores = {} if verdict.measured_by == "nothing" else measured_figures(verdict)
     about = "over" if needed == MOST_NEEDED else "about"
     return {
         "peer": site_name(plan, told.index),
@@ -79,9 +121,11 @@ def cells(plan: Plan, told: PeerVerdict) -> dict[str, str]:
         "alone": headline.format(verdict.alone) + kind,
         "difference": difference_text.change(figures)
         if figures
-        else _difference(headline, verdict),
-        "interval": difference_text.interval(figures) if figures else _interval(headline, verdict),
-        "rows": f"{verdict.rows:,}",
+        else score_change(headline, scores),
+        "interval": difference_text.interval(figures)
+        if figures
+        else score_interval(headline, scores),
+        "rows": f"{verdict.rows:,}" if verdict.rows or not verdict.measured_by else "-",
         "needed": "-" if needed is None else f"{about} {needed:,}",
         "partners": _partners(plan, told),
     }
@@ -89,8 +133,8 @@ def cells(plan: Plan, told: PeerVerdict) -> dict[str, str]:
 
 def deciding_values(plan: Plan, verdict: Verdict) -> dict[str, str]:
     """Return the two numbers that decide a verdict, under "alone" and "federated"."""
-    write = difference_text.error_text if verdict.error else headline_of(plan).format
-    pair = verdict.error or verdict
+    write = difference_text.error_text if verdict.deciding_error else headline_of(plan).format
+    pair = verdict.deciding_error or verdict
     federated = "not used" if verdict.is_own_only else write(pair.federated)
     return {"alone": write(pair.alone), "federated": federated}
 
@@ -106,9 +150,11 @@ def table_headings(plan: Plan, verdicts: Sequence[PeerVerdict]) -> dict[str, str
 
 
 def table_cells(plan: Plan, told: PeerVerdict) -> dict[str, str]:
-    """Return a peer's line of a wide table, where the interval explains an unclear outcome."""
+    """Return a peer's line of a wide table, where the interval or the `reason_lines` explain an
+    unclear outcome."""
     said = class_scores(told.verdict) | cells(plan, told)
-    return said | {"outcome": said["outcome"].removesuffix(" (the interval includes 0)")}
+    reason = why_untold(told.verdict) or "the interval includes 0"
+    return said | {"outcome": said["outcome"].removesuffix(f" ({reason})")}
 
 
 def class_scores(verdict: Verdict) -> dict[str, str]:
@@ -126,7 +172,9 @@ def details(plan: Plan, told: PeerVerdict) -> list[tuple[str, str]]:
         "alone": f"{headline.title} {said['alone']}",
     }
     undeciding = "-"
-    if (error := verdict.error) is not None:
+    if verdict.measured_by and verdict.federated is None and verdict.alone is None:
+        scores = dict.fromkeys(scores, "-")
+    if (error := verdict.deciding_error) is not None:
         undeciding = f"{headline.format(verdict.federated)} against {said['alone']} alone"
         scores["federated"] = f"{error.measure} {difference_text.error_text(error.federated)}"
         scores["alone"] = f"{error.measure} {difference_text.error_text(error.alone)}"
@@ -174,7 +222,7 @@ def gain_line(plan: Plan, told: PeerVerdict) -> str:
         parts.append(scores)
     elif figures := error_figures(verdict):
         parts += [difference_text.against(figures["measure"], figures) + interval, both]
-    else:
+    elif not verdict.measured_by or verdict.federated is not None:
         parts.append(both + f": {said['difference']}" * (said["difference"] != "-") + interval)
     if verdict.rows_needed is not None:
         parts.append(f"{said['needed']} test rows would tell")
@@ -187,20 +235,25 @@ def warning_lines(plan: Plan, verdicts: Sequence[PeerVerdict]) -> list[str]:
     """Return the warnings of the first `NAMED` peers that have some, and name the others."""
     warned = [told for told in verdicts if told.verdict.warnings]
     found = [f"{peer_title(plan, own.index)}: {_warning(own.verdict)}" for own in warned[:NAMED]]
-    if others := [told.index for told in warned[NAMED:]]:
-        found.append(f"{peer_names(plan, others)}: a constant answer does as well there, too")
+    others = warned[NAMED:]
+    if constant := [told.index for told in others if told.verdict.is_like_a_constant]:
+        too = ", too" * any(told.verdict.is_like_a_constant for told in warned[:NAMED])
+        found.append(f"{peer_names(plan, constant)}: a constant answer does as well there{too}")
+    for kind, text in _OF_TRAINING.items():
+        if indices := [told.index for told in others if kind in told.verdict.warnings]:
+            found.append(f"{peer_names(plan, indices)}: {text}")
     return [f"Warning for {text}" for text in found]
 
 
-def overall_lines(verdicts: Sequence[PeerVerdict]) -> list[str]:
+def overall_lines(verdicts: Sequence[PeerVerdict], headline: Headline = MIXED) -> list[str]:
     """Return the lines above a table of at least one verdict: the federation's, if there is one,
-    and the counts."""
-    return _overall(count_verdicts(told.verdict for told in verdicts)["verdicts"])
+    and the counts. The `headline` names the number of a user's `evaluate`."""
+    return _overall(headline, count_verdicts(told.verdict for told in verdicts)["verdicts"])
 
 
 def summary_lines(headline: Headline, counts: Mapping[str, Any]) -> list[str]:
     """Return the `overall_lines` of a summary's `verdicts`, with what a table would add to them."""
-    *federation, text = _overall(counts)
+    *federation, text = _overall(headline, counts)
     if counts["federated_mean"] is not None:
         text += f". The mean {headline.title} is {headline.format(counts['federated_mean'])}"
         if counts["own_only"] < counts["peers"]:
@@ -209,13 +262,19 @@ def summary_lines(headline: Headline, counts: Mapping[str, Any]) -> list[str]:
         text += f". At {_peers(counts['own_only'])}, {OWN_ONLY}"
     if counts.get("warned"):
         text += f". At {_peers(counts['warned'])}, one constant answer does as well as the model"
+    for kind, warning in _OF_TRAINING.items():
+        if count := counts.get(kind.replace("-", "_")):
+            text += f". At {_peers(count)}, {warning}"
     return [*federation, text]
 
 
-def _overall(counts: Mapping[str, Any]) -> list[str]:
+def _overall(headline: Headline, counts: Mapping[str, Any]) -> list[str]:
     if (figures := counts.get("federation")) is None:
         return [f"Verdict: {_counted(counts)}"]
-    text = _federation(figures)
+    if figures.get("measured_by") == "nothing":
+        return [f"Verdict of the federation: cannot tell ({NO_MEASURE})"]
+    is_measured = figures.get("measured_by") == "evaluate"
+    text = _measured_federation(headline, figures) if is_measured else _federation(figures)
     if counts["own_only"] == counts["peers"]:
         text = "no gain (no exported model uses anything of the federation)"
     elif figures["sites"] < counts["peers"]:
@@ -237,14 +296,31 @@ def _federation(figures: Mapping[str, Any]) -> str:
     return text
 
 
+def _measured_federation(headline: Headline, figures: Mapping[str, Any]) -> str:
+    outcome = OUTCOMES[figures["outcome"]]
+    if figures["interval"] is None:
+        outcome = f"cannot tell ({_NO_JOINT_INTERVAL})"
+    scores = f"{headline.text(figures['federated'])} against {headline.format(figures['alone'])}"
+    text = f"{outcome}; mean {scores} alone: {score_change(headline, figures)}"
+    if (interval := score_interval(headline, figures)) != "-":
+        text += f" (95 % interval: {interval})"
+    return text
+
+
 def _counted(counts: Mapping[str, Any]) -> str:
     """Return the counts in the `verdicts` of a summary on one line."""
     total, apart = counts["peers"], counts.get("no_gain", 0)
     untold = counts["unclear"] + counts["too_few_rows"] - apart
     text = f"gain at {counts['gain']} of {_peers(total)}, loss at {counts['loss']}"
     text += f", no gain at {apart}" * bool(apart) + f", cannot tell at {untold}"
-    if few := min(counts["too_few_rows"], untold):
-        text += f" ({few} with too few test rows)"
+    few = 0 if counts.get("by_evaluate") else min(counts["too_few_rows"], untold)
+    causes = {
+        "with too few test rows": few,
+        "without an interval": counts.get("without_interval", 0),
+        "without a measure": counts.get("unmeasured", 0),
+    }
+    if named := [f"{count} {cause}" for cause, count in causes.items() if count]:
+        text += f" ({', '.join(named)})"
     if share := counts.get("from_sums"):
         text += f". Models from sums have {difference_text.points(share)} % of the weight"
         text += " in the models in use"
@@ -265,10 +341,6 @@ def _warning(verdict: Verdict) -> str:
     return f"the model {', and '.join(told)}" if told else ""
 
 
-def _gain(verdict: Verdict, difference: float) -> float:
-    return difference if verdict.maximise else -difference
-
-
 def _size(headline: Headline, gain: float, unit: str = "") -> str:
     """Return "4.2 points better", "1,200 worse" or "0"."""
     if gain == 0:
@@ -276,17 +348,18 @@ def _size(headline: Headline, gain: float, unit: str = "") -> str:
     return f"{headline.number(abs(gain))}{unit} {'better' if gain > 0 else 'worse'}"
 
 
-def _difference(headline: Headline, verdict: Verdict) -> str:
-    if verdict.difference is None:
+def score_change(headline: Headline, figures: Mapping[str, Any]) -> str:
+    """Return the difference in `measured_figures` as "4.2 points better"; a dash without one."""
+    if not (found := setbacks(figures)):
         return "-"
-    gain = _gain(verdict, verdict.difference)
-    return _size(headline, gain, " points" * headline.share) if gain else "no difference"
+    return _size(headline, -found[0], " points" * headline.share) if found[0] else "no difference"
 
 
-def _interval(headline: Headline, verdict: Verdict) -> str:
-    if verdict.interval is None or verdict.difference is None:
+def score_interval(headline: Headline, figures: Mapping[str, Any]) -> str:
+    """Return its interval as "1.0 to 7.4 better" or "2.0 worse to 4.0 better", or a dash."""
+    if not (ends := setbacks(figures)[1:]):
         return "-"
-    low, high = sorted(_gain(verdict, end) for end in verdict.interval)
+    low, high = sorted(-end for end in ends)
     if low > 0 or high < 0:
         near, far = sorted((low, high), key=abs)
         return f"{headline.number(abs(near))} to {_size(headline, far)}"

@@ -12,6 +12,7 @@ from peer.metrics import app_text
 from peer.metrics.bag_groups import LastBag, groups_of_bags
 from peer.metrics.found_groups import has_planted_groups
 from peer.metrics.headline import Headline
+from peer.metrics.verdict_text import NO_MEASURE
 from peer.observing.federation_log import FederationLog
 from peer.plan.catalog import FLOWER
 
@@ -21,7 +22,8 @@ _COUNTS = {2: "two", 3: "three", 4: "four", 5: "five", 6: "six"}
 @dataclass(frozen=True)
 class RunResult:
     """What a run has come to. `score` and `alone` are means of the `headline` metric, None where
-    they are not known. `who` is like "the peers", and a `setting` like "with cfl"."""
+    they are not known. `who` is like "the peers", and a `setting` like "with cfl". If it
+    `lacks_measure`, any scores are by a guess that decides nothing."""
 
     headline: Headline
     score: float | None
@@ -31,6 +33,7 @@ class RunResult:
     setting: str = ""
     is_finished: bool = True
     is_optimistic: bool = False
+    lacks_measure: bool = False
 
     @property
     def sentence(self) -> str:
@@ -40,7 +43,9 @@ class RunResult:
         is_one = self.who.startswith(("this ", "1 of "))
         who = self.who if self.is_finished else f"{self.who} {'has' if is_one else 'have'}"
         parts = ["" if self.is_finished else "so far", self.setting]
-        if score is None:
+        if self.lacks_measure:
+            parts.append(f"{who} trained, but it is not known how well: {NO_MEASURE}")
+        elif score is None:
             parts.append(f"{who} reported no result")
         else:
             metric = f"{'test' if is_one else 'mean'} {headline.title}"
@@ -50,7 +55,7 @@ class RunResult:
                 parts.append("which is optimistic")
             elif alone is not None:
                 parts.append(_against(headline, score, alone))
-        if self.groups > 1:
+        if self.groups > 1 and not self.lacks_measure:
             parts.append(f"and found {_COUNTS.get(self.groups, self.groups)} groups")
         text = ", ".join(filter(None, parts)).replace(" %", "\N{NO-BREAK SPACE}%")
         return f"{text[0].upper()}{text[1:]}."
@@ -77,6 +82,7 @@ def result_of(log: FederationLog) -> RunResult:
         who = f"{len(scores)} of {len(honest)} peers"
     # Without rows, the node tells a score but not its mark.
     is_unmarked = not rows and log.plan.model == FLOWER and log.plan.judges_by_loss
+    measures = {told.verdict.measured_by for told in log.verdicts()}
     return RunResult(
         log.headline,
         log.headline.mean(scores),
@@ -86,6 +92,7 @@ def result_of(log: FederationLog) -> RunResult:
         setting="training alone" if log.plan.traits.is_alone else "",
         is_finished=log.is_over,
         is_optimistic=is_unmarked or any(app_text.mark(row.by_app) for row in rows),
+        lacks_measure=measures == {"nothing"},
     )
 
 

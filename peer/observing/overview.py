@@ -169,7 +169,7 @@ def gain_lines(log: FederationLog) -> list[str]:
     """Return the federation's verdict and the counts of the peers', or when the first are due."""
     plan, summed = log.plan, [verdict_text.summed_line(log.overall)] if log.overall else []
     if verdicts := log.verdicts():
-        return summed or verdict_text.overall_lines(verdicts)
+        return summed or verdict_text.overall_lines(verdicts, log.headline)
     if of_app := app_text.row_lines(map(log.last, log.members)):
         return of_app
     if not plan.has_verdict:

@@ -135,7 +135,8 @@ def verdict_parts(
     `pooled` has the pooled model's scores, in a simulation."""
     if not verdicts:
         return []
-    measure = next((told.verdict.error.measure for told in verdicts if told.verdict.error), None)
+    errors = (told.verdict.deciding_error for told in verdicts)
+    measure = next((error.measure for error in errors if error), None)
     headings = {"outcome": "verdict", "needed": "test rows\nneeded"}
     headings["alone"] = f"{measure or titles['score']} alone".replace(" ", "\n")
     rows = []
@@ -156,6 +157,7 @@ def verdict_parts(
     if measure:
         parts += [Text(), *_scores(plan, verdicts, titles, pooled or {})]
     parts += [Text(f"{name}: {MEANINGS[name]}", "dim") for name in [*MEANINGS][: 2 + bool(pooled)]]
+    parts += [Text(line, "dim") for line in verdict_text.reason_lines(verdicts)]
     if any(told.verdict.rows_needed for told in verdicts):
         parts.append(Text("test rows needed: about so many would tell such a difference", "dim"))
     if any(ONE_CLASS in told.verdict.warnings for told in verdicts):

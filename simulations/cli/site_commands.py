@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import re
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -16,6 +17,8 @@ from peer.plan.catalog import CUSTOM
 from peer.text.terminal import print
 from simulations.cli.options import (
     ComputeDevice,
+    Direction,
+    EvaluateSpec,
     Modules,
     OnDevice,
     Overrides,
@@ -30,6 +33,7 @@ from simulations.experiments.sites import DEFAULT_METHODS
 
 if TYPE_CHECKING:
     from simulations.experiments.sites.experiment import Experiment
+    from simulations.experiments.sites.measured.experiment import MeasuredExperiment
     from simulations.experiments.sites.workers import Workers
 
 _METHODS = ",".join(DEFAULT_METHODS)
@@ -40,7 +44,8 @@ def sites(
     files: Annotated[
         list[Path],
         typer.Argument(
-            help="Tables, or folders of images; each is a site, unless --site is given."
+            help="Tables, or folders of images; each is a site, unless --site is given. Or "
+            "MODULE:FUNCTION, which returns the loaders of all sites."
         ),
     ],
     *,
@@ -57,6 +62,7 @@ def sites(
         ),
     ] = None,
     train: StepSpec = None,
+    evaluate: EvaluateSpec = None,
     size: Annotated[
         str | None, typer.Option(help="Pixels that images are brought to: N or WIDTHxHEIGHT.")
     ] = None,
@@ -68,8 +74,12 @@ def sites(
     positive: table.Positive = None,
     metric: Annotated[
         str | None,
-        typer.Option(help="Main metric: accuracy, balanced_accuracy, auc, f1, rmse, mae or r2."),
+        typer.Option(
+            help="Main metric: accuracy, balanced_accuracy, auc, f1, rmse, mae, r2, or a number of "
+            "--evaluate."
+        ),
     ] = None,
+    direction: Direction = None,
     split: table.SplitFlags,
     methods: Annotated[
         str, typer.Option(help="Methods, separated by commas; the written plan has the first.")
@@ -114,30 +124,35 @@ def sites(
         roles = table.roles_of(
             label, task, group=site, positive=positive, text=text, **columns, **split
         )
-        spec = table.table_spec(files, Dialect(**dialect), roles)
-        if label is None:
-            spec = _images_spec(files, model)
+        data: Any = table.table_spec(files, Dialect(**dialect), roles)
+        if _names_function(files):
+            data = _sites_of_function(str(files[0]), label)
+        elif label is None:
+            data = _images_spec(files, model)
         elif size or colour:
             raise UserError("--size and --colour are for folders of images", "leave them out")
-        sources = sources_of(
-            spec, {"size": size, "colour": colour}, model=model, task=task, step=train
-        )
+        options = {"size": size, "colour": colour}
+        sources = sources_of(data, options, model=model, task=task, step=train, evaluate=evaluate)
         with on_ctrl_c(lambda: planning.kept_in(out)), table.in_terms_of_flags() as notes:
+            from peer.learning.measured.deciding import with_measure
             from simulations.experiments.sites.experiment import Experiment
+            from simulations.experiments.sites.measured.experiment import MeasuredExperiment
 
-            experiment = Experiment(
+            sources = with_measure(sources, metric=changes["task.metric"], device=device.resolved)
+            kind = Experiment if sources.evaluate is None else MeasuredExperiment
+            experiment = kind(
                 sources,
                 roles,
                 methods=None if methods == _METHODS else names,
                 seeds=numbers,
-                changes=changes,
+                changes=planning.measure_changes(sources, direction, changes),
                 device=device.resolved,
             )
             _run_and_print(experiment, out, workers, notes)
 
 
 def _run_and_print(
-    experiment: Experiment, out: Path, workers: Workers, notes: Sequence[str]
+    experiment: Experiment | MeasuredExperiment, out: Path, workers: Workers, notes: Sequence[str]
 ) -> None:
     from simulations.experiments.sites.experiment import Audience, run_summaries, written_line
     from simulations.experiments.sites.terminal import print_findings
@@ -155,10 +170,31 @@ def _run_and_print(
         audience = Audience(
             notes, progress=count_steps, introduce=lambda lines: console.out(*lines, sep="\n")
         )
-        findings = experiment.run(out, lambda _trial: workers, audience)
+        findings = experiment.run(out, lambda _work: workers, audience)
     print_findings(findings, notes, console)
     print(f"\n{written_line(out)}")
     tell_divergence(run_summaries(out))
+
+
+def _names_function(files: list[Path]) -> bool:
+    """Tell whether the only argument is an import path, and no file."""
+    is_import_path = len(files) == 1 and re.fullmatch(r"[\w.]+:\w+", str(files[0]))
+    return bool(is_import_path) and not user_path(files[0]).exists()
+
+
+def _sites_of_function(path: str, label: str | None) -> Mapping[str, Any]:
+    """Return the data of each site by name, as a user's function gives them. Raises UserError."""
+    from peer.base.user_code import import_callable
+    from peer.runtime.python.objects import by_site
+
+    if label is not None:
+        raise UserError(f"the data of {path} bring their labels", "leave out --label")
+    sites = by_site(import_callable(path, "data"))
+    if not isinstance(sites, Mapping):
+        raise UserError(
+            f"{path} returns the data of one site only", "return a dict with the data of each site"
+        )
+    return sites
 
 
 def _images_spec(files: list[Path], model: str | None) -> str:

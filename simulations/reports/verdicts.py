@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from peer.metrics import group_text, verdict_text
 from peer.metrics.found_groups import partners_may_be_chance
+from peer.metrics.headline import headline_of
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.metrics.verdict_figures import PeerVerdict, verdict_in
 from peer.plan import Plan
@@ -64,7 +65,7 @@ def verdict_table(
         caption += [group_text.MAY_BE_CHANCE] if partners_may_be_chance(plan) else []
     return VerdictTable(
         verdicts,
-        verdict_text.overall_lines(verdicts),
+        verdict_text.overall_lines(verdicts, headline_of(plan)),
         verdict_text.warning_lines(named, verdicts),
         intervals.STYLE + intervals.comparison(named, verdicts, pooled=pooled),
         Sheet(" ".join(caption), columns, [], [None] * len(listed)),

@@ -15,7 +15,13 @@ from peer.metrics.difference_text import error_text, overall_measure
 from peer.metrics.formatting import site_name
 from peer.metrics.headline import Headline, headline_of
 from peer.metrics.verdict import ONE_CLASS, Verdict
-from peer.metrics.verdict_figures import PeerVerdict, count_verdicts, counted_errors, error_figures
+from peer.metrics.verdict_figures import (
+    PeerVerdict,
+    count_verdicts,
+    counted_errors,
+    deciding_figures,
+    setbacks,
+)
 from peer.plan import Plan
 from peer.text.markup import escape
 
@@ -91,15 +97,17 @@ def comparison(
     whole = overall.to_json() if overall else counts["federation"]
     headline = headline_of(plan).for_class(verdicts[0].verdict.positive if verdicts else None)
     shown = listed(plan, verdicts)
+    if whole and whole.get("measured_by") == "nothing":
+        whole = None
     figures = [
-        found for found in (whole, *(error_figures(told.verdict) for told in shown)) if found
+        found for found in (whole, *(deciding_figures(told.verdict) for told in shown)) if found
     ]
-    ends = [abs(share) for found in figures for share in _shares(found)]
-    reach = next((end for end in (0.05, 0.1, 0.25, 0.5) if max(ends, default=0) <= end), 1.0)
+    is_measured = bool(figures) and figures[0].get("measured_by") == "evaluate"
+    reach, reach_text = _reach(figures, headline if is_measured else None)
     scores = {name: headline.format(counts.get(f"{name}_mean")) for name in ("alone", "federated")}
     if pooled:
         scores["pooled"] = headline.format(headline.mean(pooled.scores.values()))
-    if figures:
+    if figures and not is_measured:
         measure = figures[0]["measure"]
         deciding = {name: error_text(figures[0][name]) for name in ("alone", "federated")}
         if pooled:
@@ -112,11 +120,16 @@ def comparison(
         deciding = scores
         top = f"Mean {escape(measure)} on the test rows. "
         top += f"{'Higher' if headline.maximise else 'Lower'} is better.{_tiles(scores, pooled)}"
+    reasons = "".join(
+        f"<p>The verdict {escape(line)}.</p>" for line in verdict_text.reason_lines(shown)
+    )
+    if counts.get("unmeasured", 0) == len(verdicts) > 0:
+        return f'<div class="paid">{reasons}</div>' if len(verdicts) == 1 else ""
     lines = [_site_line(plan, told, reach, pooled, link) for told in shown]
     if whole:
         is_unused = bool(verdicts) and counts["own_only"] == counts["peers"]
-        lines.insert(0, _whole_line(whole, deciding, reach, is_unused=is_unused))
-    ticks = (f"← {100 * reach:.0f} % better", "same", f"{100 * reach:.0f} % worse →")
+        lines.insert(0, _whole_line(whole, headline, deciding, reach, is_unused=is_unused))
+    ticks = (f"← {reach_text} better", "same", f"{reach_text} worse →")
     axis = "".join(f"<small>{tick}</small>" for tick in ticks)
     head = "".join(f'<th scope="col">{name}</th>' for name in ("site", *deciding))
     return (
@@ -124,13 +137,13 @@ def comparison(
         f'<table style="--scores: {len(deciding)}"><thead><tr>{head}<th scope="col" class="wide">'
         f'{escape(measure)}, federated against alone<div class="axis">{axis}</div></th>'
         f'<th scope="col" class="wide">verdict</th></tr></thead><tbody>{"".join(lines)}</tbody>'
-        f"</table><small>{escape(_caption(figures, len(verdicts)))}</small></div>"
+        f"</table><small>{escape(_caption(figures, len(verdicts)))}</small>{reasons}</div>"
     )
 
 
 def headline_scores(plan: Plan, verdicts: Sequence[PeerVerdict]) -> str:
     """Return a folded table of the headline metric by site; nothing if the drawing has that."""
-    if not any(told.verdict.error for told in verdicts):
+    if not any(told.verdict.deciding_error for told in verdicts):
         return ""
     headline = headline_of(plan).for_class(verdicts[0].verdict.positive)
     head = "".join(f'<th scope="col">{name}</th>' for name in ("site", "alone", "federated"))
@@ -161,15 +174,19 @@ def listed(plan: Plan, verdicts: Sequence[PeerVerdict]) -> Sequence[PeerVerdict]
     return [ranked[k * (len(ranked) - 1) // (most - 1)] for k in range(most)]
 
 
-def _shares(figures: Mapping[str, Any]) -> list[float]:
-    """Return the change of the error, and then the ends of its interval, as far as they exist."""
-    change = figures.get("change")
-    return [] if change is None else [change, *(figures["change_interval"] or ())]
+def _reach(figures: Sequence[Mapping[str, Any]], headline: Headline | None) -> tuple[float, str]:
+    """Return the end of the axis, and its label. That is a share of the error, unless the figures
+    are those of a user's `evaluate` and its `headline`."""
+    most = max((abs(end) for found in figures for end in setbacks(found)), default=0)
+    if headline is not None:
+        return most or 1.0, headline.number(most or 1.0) + " points" * headline.share
+    reach = next((end for end in (0.05, 0.1, 0.25, 0.5) if most <= end), 1.0)
+    return reach, f"{100 * reach:.0f} %"
 
 
 def _bar(figures: Mapping[str, Any], reach: float) -> str:
-    """Return a dot and its interval, on an axis of shares from -`reach` to `reach`."""
-    shares = _shares(figures)
+    """Return a dot and its interval, on an axis of `setbacks` from -`reach` to `reach`."""
+    shares = setbacks(figures)
     x = [f"{50 + 50 * max(-1, min(share / reach, 1)):.1f}%" for share in shares]
     marks = '<line x1="50%" x2="50%" y1="-25%" y2="125%" stroke="#888"/>'
     if len(x) == 3:
@@ -192,11 +209,20 @@ def _pooled_error(verdicts: Sequence[PeerVerdict], pooled: PooledModel) -> float
 
 
 def _whole_line(
-    whole: Mapping[str, Any], errors: Mapping[str, str], reach: float, *, is_unused: bool
+    whole: Mapping[str, Any],
+    headline: Headline,
+    errors: Mapping[str, str],
+    reach: float,
+    *,
+    is_unused: bool,
 ) -> str:
     word = "no gain" if is_unused else verdict_text.OUTCOMES[whole["outcome"]].partition(" (")[0]
     name = "all sites" + "<small>relative</small>" * (whole["measure"] == "squared error")
-    change = _change(difference_text.change(whole), difference_text.interval(whole))
+    if whole.get("measured_by") == "evaluate":
+        difference = verdict_text.score_change(headline, whole)
+        change = _change(difference, verdict_text.score_interval(headline, whole))
+    else:
+        change = _change(difference_text.change(whole), difference_text.interval(whole))
     cells = [name, *errors.values()]
     return _line(f"all {whole['outcome']}", cells, _bar(whole, reach), f"<b>{word}</b>{change}")
 
@@ -208,7 +234,8 @@ def _site_line(
     headline = headline_of(plan)
     said = {key: escape(text) for key, text in verdict_text.table_cells(plan, told).items()}
     name = f'<a href="{escape(link)}{told.index}">{said["peer"]}</a>' if link else said["peer"]
-    name += f"<small>{said['rows']} test row{'s' * (verdict.rows != 1)}</small>"
+    if said["rows"] != "-":
+        name += f"<small>{said['rows']} test row{'s' * (verdict.rows != 1)}</small>"
     values = verdict_text.deciding_values(plan, verdict)
     scores = {
         "alone": verdict.alone,
@@ -218,14 +245,14 @@ def _site_line(
         values["pooled"] = error_text(pooled.errors.get(told.index))
         scores["pooled"] = pooled.scores.get(told.index)
     # The root of the deciding error cannot contradict it, and has the label's unit.
-    if verdict.error and headline.name == "rmse":
+    if verdict.deciding_error and headline.name == "rmse":
         for model, score in scores.items():
             values[model] += f"<small>{headline.text(score)}</small>" * (score is not None)
     words = f"<b>{said['outcome']}</b>"
     words += f"; {said['needed']} test rows would tell" * (said["needed"] != "-")
     words += _change(said["difference"], said["interval"]) + _mark(verdict)
     return _line(
-        verdict.outcome, [name, *values.values()], _bar(error_figures(verdict), reach), words
+        verdict.outcome, [name, *values.values()], _bar(deciding_figures(verdict), reach), words
     )
 
 
@@ -270,11 +297,14 @@ def _other_scores(headline: Headline, scores: Mapping[str, str], sites: int) -> 
 
 def _caption(figures: Sequence[Mapping[str, Any]], sites: int) -> str:
     """Explain what is drawn of these `figures`, and nothing else."""
-    measure = figures[0]["measure"] if figures else None
-    bars = [found["change_interval"] for found in figures if found["change_interval"]]
+    measure = figures[0].get("measure") if figures else None
+    if figures and figures[0].get("measured_by") == "evaluate":
+        measure = "scores of evaluate"
+    bars = [ends for found in figures if (ends := setbacks(found)[1:])]
     text = ""
     if measure:
-        text += f"The numbers are the {measure}, and a dot shows how the federation changes it."
+        text += f"The numbers are the {measure}, and a dot shows how the federation changes "
+        text += "them." if measure == "scores of evaluate" else "it."
     if bars:
         text += " A line is the 95 % interval."
     if any(low <= 0 <= high for low, high in bars):

@@ -8,10 +8,10 @@ from functools import cached_property
 from typing import Any
 
 from peer.learning.blend.blend import single_in
-from peer.metrics import difference_text
+from peer.metrics import difference_text, verdict_text
 from peer.metrics.bag_groups import shows_bag_groups
 from peer.metrics.remedy import remedy_lines
-from peer.metrics.verdict_figures import count_verdicts
+from peer.metrics.verdict_figures import count_verdicts, setbacks
 from peer.plan.methods import ALONE, AUTO
 from peer.wording import either, flag
 from simulations.experiments.sites.alike import groups_sentence
@@ -51,6 +51,12 @@ class Findings:
         self._is_open = self.groups is None and self.bag_groups is None
         self._by_networks = results.groups_by_networks() if self._is_open else None
 
+    @property
+    def lacks_measure(self) -> bool:
+        """Whether there are verdicts, and none has a measure to go by."""
+        counts = [own["verdicts"] for own in self.figures.values()]
+        return bool(counts) and all(own.get("unmeasured") == own["peers"] for own in counts)
+
     @cached_property
     def opening(self) -> str:
         """The sentence about the first method and seed."""
@@ -64,6 +70,7 @@ class Findings:
             alone=None if method == ALONE else results.first_mean(rival),
             who="the sites",
             setting=f"with {method}{seed}",
+            lacks_measure=not results.has_scores or self.lacks_measure,
         ).sentence
 
     @property
@@ -127,7 +134,7 @@ class Findings:
         return lines
 
     def _recommendation(self) -> list[str]:
-        if not self.tables:
+        if not self.tables or self.lacks_measure:
             return []
         best = self.best
         if best is None:
@@ -136,8 +143,13 @@ class Findings:
                 untried = ""
             return ["No method has shown a gain over the sites alone." + untried]
         figures = self.figures[best]["verdicts"]["federation"]
-        measure = difference_text.overall_measure(figures["measure"])
-        why = f"its {measure} is {difference_text.change(figures)} than alone"
+        if figures.get("measured_by") == "evaluate":
+            measure = f"mean {self.results.headline.title}"
+            change = verdict_text.score_change(self.results.headline, figures)
+        else:
+            measure = difference_text.overall_measure(figures["measure"])
+            change = difference_text.change(figures)
+        why = f"its {measure} is {change} than alone"
         if len(self.tables) > 1:
             why += ", and no other method " + (
                 "is clearly better" if best == AUTO else "that suits most sites gains more"
@@ -162,12 +174,11 @@ def recommended(counts: Mapping[str, Mapping[str, Any]]) -> str | None:
     it has won, another method must gain more than the best end of its interval.
     """
     won = {
-        method: own["federation"]["change"]
+        method: setbacks(own["federation"])
         for method, own in counts.items()
         if own["federation"]
         and own["federation"]["outcome"] == "gain"
         and 2 * own["loss"] < own["peers"]
     }
-    if AUTO in won and (interval := counts[AUTO]["federation"]["change_interval"]):
-        won[AUTO] = interval[0]
-    return min(won, key=won.__getitem__, default=None)
+    ranks = {name: min(found) if name == AUTO else found[0] for name, found in won.items()}
+    return min(ranks, key=ranks.__getitem__, default=None)

@@ -8,7 +8,7 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from peer.metrics import group_text
+from peer.metrics import group_text, verdict_text
 from peer.views.status_text import verdict_parts
 from simulations.experiments.sites.findings import Findings
 from simulations.experiments.sites.page import doubts
@@ -60,12 +60,16 @@ def _print_verdicts(findings: Findings, console: Console, *, is_brief: bool) -> 
     table = findings.tables[plan.method]
     title = f"{plan.method} against each site alone, seed {plan.seed}"
     console.out(*([] if is_brief else ["", title]), *table.overall, sep="\n")
-    if plan.n <= _PRINTED_SITES and not is_brief:
+    if plan.n <= _PRINTED_SITES and results.has_scores and not is_brief:
         titles = {"peer": "site", "score": results.headline.title}
         name = results.first.pooled
         pooled = dict(enumerate(results.scores(name))) if name else None
         console.print("", *verdict_parts(plan, table.verdicts, titles, {}, pooled), sep="\n")
-    elif table.warnings:
+        return
+    if not findings.lacks_measure:
+        for line in verdict_text.reason_lines(table.verdicts):
+            console.out(f"The verdict of a site {line}.")
+    if table.warnings:
         console.out(*table.warnings, sep="\n")
 
 

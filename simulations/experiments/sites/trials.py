@@ -7,11 +7,10 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from pathlib import Path
 
-from safetensors.numpy import load_file
-
 from peer.data.dataset.dataset import Array
 from peer.export.model import LearnedModel
 from peer.plan import Plan
+from peer.storage.model_files import read_model_file
 from peer.storage.run_directory import MODELS
 from simulations.running.maker import ComputeOptions
 from simulations.running.study import CELLS
@@ -42,7 +41,7 @@ class BaseTrial(ABC):
 
     def tensors(self, method: str, index: int) -> dict[str, Array]:
         """Return the final model of a site by the names of its tensors, once the method has run."""
-        return load_file(self.folder(method) / MODELS / f"peer-{index:03}.safetensors")
+        return read_model_file(self.folder(method) / MODELS / f"peer-{index:03}.safetensors")[0]
 
     def export(self, method: str, index: int, model: LearnedModel) -> None:
         """Write a site's model under the site's name."""

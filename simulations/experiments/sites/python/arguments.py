@@ -55,6 +55,13 @@ class Arguments(BaseModel):
     @classmethod
     def checked(cls, **given: Any) -> Self:
         """Return the arguments in their plain forms. Raises UserError."""
+        if callable(given["metric"]):
+            raise UserError(
+                "it is a name, and no function",
+                "give a function of your own as evaluate=, which is called as "
+                "evaluate(module, loader)",
+                option="metric",
+            )
         # The forms of the command work, too.
         if isinstance(given["methods"], str):
             given["methods"] = given["methods"].replace(",", " ").split()
