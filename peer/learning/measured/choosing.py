@@ -30,7 +30,7 @@ from peer.learning.learner import (
 from peer.learning.measured.alone import Alone, BestRound, trained_alone
 from peer.learning.measured.in_use import InUse
 from peer.learning.measured.learner import Measured
-from peer.learning.opaque.loaders import length_of, samples_in
+from peer.learning.opaque.loaders import samples_in
 from peer.learning.opaque.weights import THAWED, model_part
 from peer.metrics.difference import MAX_SCORE
 from peer.metrics.headline import headline_of
@@ -167,7 +167,7 @@ class Choosing(Wrapper):
                 difference = headline.sign * lead.size
                 interval = difference - lead.spread.margin, difference + lead.spread.margin
         return Verdict(
-            rows=samples_in(loader) or length_of(loader) or 0,
+            rows=samples_in(loader) or 0,
             federated=ours,
             alone=theirs,
             alone_model=NETWORK,

@@ -11,7 +11,7 @@ from peer.base.logs import warn_once
 from peer.base.names import shown
 from peer.base.sources import UNMEASURED, Sources
 from peer.errors import UserError
-from peer.learning.opaque.loaders import Loaders, site_loaders
+from peer.learning.opaque.loaders import site_loaders
 from peer.plan import MatchingPlan, Plan
 from peer.plan.catalog import CUSTOM, OWN
 from peer.plan.methods import traits_of
@@ -52,15 +52,10 @@ class MeasuredExperiment:
         self._sources = sources
         self._changes = changes = {"seed": self.seeds[0], **changes}
         wanted = methods or default_methods(changes)
-        self._task = ""
         if sources.is_opaque:
-            self._plan = _opaque_plan(sources, wanted, changes)
+            self._plan, self._task = _opaque_plan(sources, wanted, changes), ""
         else:
-            without_sums = {"final.sums": False, **changes}
-            self._plan, self._task, _ = plan_sites(
-                sources, roles, sources.texts.task, wanted, without_sums, device=device
-            )
-        self._loaders = [site_loaders(sources, self._plan, i) for i in range(self._plan.n)]
+            self._plan, self._task = _plan_of_samples(sources, roles, wanted, changes, device)
         self.methods = with_local_last(methods or self._possible(wanted))
         self._compute = ComputeOptions.of(sources, reference=True, device=device)
 
@@ -68,13 +63,20 @@ class MeasuredExperiment:
         """Return the default methods without those that would have nothing to choose by."""
         needy = [method for method in methods if traits_of(method).chooses_by_loss]
         if self._sources.texts.evaluate != UNMEASURED:
-            if not (needy and any(map(_has_only_tests, self._loaders))):
+            if not (needy and self._trains_on_tests()):
                 return methods
             warn_once(
                 f"{shown(needy)} is left out, since a site trains on its test loader, and no "
                 "choice may see that; give (train, validation, test)"
             )
         return [method for method in methods if method not in needy]
+
+    def _trains_on_tests(self) -> bool:
+        """Tell whether a site has given no other loader than the one that tests."""
+        if not self._sources.is_opaque:
+            return False
+        sites = (site_loaders(self._sources, self._plan, index) for index in range(self._plan.n))
+        return any(site.validation is None and site.train is site.test for site in sites)
 
     def run(
         self, out: Path, workers_for: Callable[[float], Workers], audience: Audience
@@ -97,12 +99,12 @@ class MeasuredExperiment:
         for method in self.methods:  # what cannot run must not cost an earlier experiment
             self._compute.check(first.plan_of(method))
             first.prepare(first.plan_of(method), 0)
-        results = MeasuredResults(first, self.methods, self._loaders)
+        results = MeasuredResults(first)
         begin(first, first.plan, {}, "MODULE:FUNCTION", has_base=False)
         audience.introduce(results.introduction)
         for place, seed in enumerate(self.seeds):
             trial = self._trial(seed, out) if place else first
-            run_measured(trial, self.methods, workers, partial(show, place))
+            run_measured(trial, workers, partial(show, place))
             results.add(trial)
             write_scores(results)
             if trial is first and audience.keeps_files:
@@ -111,7 +113,7 @@ class MeasuredExperiment:
 
     def _trial(self, seed: int, out: Path) -> MeasuredTrial:
         plan = changed(self._plan, {"seed": seed})
-        trial = MeasuredTrial(plan, self._compute, out, self._changes)
+        trial = MeasuredTrial(plan, self._compute, out, self.methods, self._changes)
         if not self._sources.is_opaque:
             sites = read_sites(self._sources, plan, self._task, self._compute.device)
             trial.dataset = sites.dataset()
@@ -123,8 +125,19 @@ class MeasuredExperiment:
                 trial.export(method, index, model)
 
 
-def _has_only_tests(site: Loaders) -> bool:
-    return site.validation is None and site.train is site.test
+def _plan_of_samples(
+    sources: Sources,
+    roles: TablePlan,
+    methods: Sequence[str],
+    changes: Mapping[str, Any],
+    device: str,
+) -> tuple[Plan, str]:
+    """Return the plan and the task where panmesh reads the samples, and its own step trains."""
+    keys = {"final.sums": False, **changes}
+    plan, task, _ = plan_sites(sources, roles, sources.texts.task, methods, keys, device=device)
+    # The metric that suits the labels must not become the name of the user's number.
+    named = plan.task.model_copy(update={"metric": changes.get("task.metric")})
+    return plan.model_copy(update={"task": named}), task
 
 
 def _opaque_plan(sources: Sources, methods: Sequence[str], changes: Mapping[str, Any]) -> Plan:

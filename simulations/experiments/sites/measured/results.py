@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
-from peer.learning.opaque.loaders import Loaders, samples_in
+from peer.learning.opaque.loaders import samples_in
 from peer.learning.training.tasks import Metrics
 from peer.metrics.rows import MetricRow
 from peer.plan.methods import ALONE, AUTO
@@ -27,20 +25,20 @@ _WITHOUT_MEASURE = {AUTO: "averages the networks of all sites, since nothing mea
 
 
 class MeasuredResults(Results):
-    """The `Results` of sites with these `loaders`."""
+    """The `Results` of `MeasuredTrial`s."""
 
     first: MeasuredTrial
     why_no_groups = "Nobody has looked for groups: none of these methods does."
 
-    def __init__(
-        self, first: MeasuredTrial, methods: Sequence[str], loaders: Sequence[Loaders]
-    ) -> None:
+    def __init__(self, first: MeasuredTrial) -> None:
+        loaders = [*map(first.loaders, range(first.plan.n))]
         trained = [samples_in(site.train) for site in loaders]
-        super().__init__(first, methods, [trained, [samples_in(site.test) for site in loaders]])
+        tested = [samples_in(site.test) for site in loaders]
+        super().__init__(first, first.methods, [trained, tested])
         self.has_scores = first.has_measure
         self._validating = sum(site.validation is not None for site in loaders)
-        tested = {id(getattr(site.test, "dataset", site.test)) for site in loaders}
-        self._shares_test = len(tested) == 1
+        tests = [getattr(site.test, "dataset", site.test) for site in loaders]
+        self._shares_test = all(test is tests[0] for test in tests)
 
     def add(self, trial: MeasuredTrial) -> None:
         """Take in a finished trial."""

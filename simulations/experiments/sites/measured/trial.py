@@ -20,6 +20,7 @@ from peer.learning.blend.progress import plan_alone
 from peer.learning.build import prepare
 from peer.learning.learner import Learner, columns_of
 from peer.learning.measured.choosing import Choosing
+from peer.learning.opaque.loaders import Loaders, site_loaders
 from peer.learning.opaque.weights import model_part
 from peer.metrics.rows import MetricRow
 from peer.plan import Plan
@@ -45,12 +46,14 @@ class Baseline(NamedTuple):
 
 @dataclass
 class MeasuredTrial(BaseTrial):
-    """One seed. `changes` are the user's dotted keys of the plan. There is a `dataset` only where
-    panmesh's own step trains. `run_measured` adds each site's `baselines`, if any are needed."""
+    """One seed of some `methods`. `changes` are the user's dotted keys of the plan. There is a
+    `dataset` only where panmesh's own step trains. `run_measured` adds each site's `baselines`,
+    if any are needed."""
 
     plan: Plan
     compute: ComputeOptions
     out: Path
+    methods: Sequence[str]
     changes: Mapping[str, Any]
     dataset: Dataset | None = None
     baselines: list[Baseline] = field(default_factory=list)
@@ -78,6 +81,19 @@ class MeasuredTrial(BaseTrial):
             plan, index, dealt=True, dataset=self.dataset, sources=sources, device=device
         )
 
+    def choosing(self, index: int) -> Choosing:
+        """Return an unused learner of a site, whose model alone serves all methods. It is that of
+        a method with a blend, which may hold out samples that no candidate has trained on."""
+        plans = [*map(self.plan_of, self.methods)]
+        plan = next((own for own in plans if own.blends), plans[0])
+        return _choosing_in(self.prepare(changed(plan, {"final.verdict": True}), index)[0])
+
+    def loaders(self, index: int) -> Loaders:
+        """Return the loaders of a site that `evaluate` gets."""
+        if self.dataset is None:
+            return site_loaders(self.compute.sources, self.plan, index)
+        return self.choosing(index).whole.loaders
+
     def models(self, method: str) -> Iterator[LearnedModel]:
         """See `BaseTrial`."""
         plan = self.plan_of(method)
@@ -91,7 +107,6 @@ class MeasuredTrial(BaseTrial):
 
 def run_measured(
     trial: MeasuredTrial,
-    methods: Sequence[str],
     workers_for: Callable[[float], Workers],
     done: Callable[[float, int], None],
 ) -> None:
@@ -100,7 +115,7 @@ def run_measured(
     `workers_for` chooses the workers by the seconds that the jobs after `local` would take on one
     core. `done` is told how many runs are finished, and how many there are.
     """
-    others = [method for method in methods if method != ALONE]
+    others = [method for method in trial.methods if method != ALONE]
     needs_baselines = bool(others) and trial.has_measure
     runs = 1 + needs_baselines + len(others)
     finished = 0.0
@@ -156,9 +171,9 @@ def _run_method(trial: MeasuredTrial, method: str, progress: Progress | None) ->
 
 
 def _baseline(trial: MeasuredTrial, index: int) -> Baseline:
-    """Return the model alone that a device of the plan's method would compare with."""
-    plan = trial.plan_of(trial.plan.method)
-    choosing = _choosing_in(trial.prepare(plan, index)[0])
+    """Return the model alone that a device would compare with."""
+    plan = trial.plan
+    choosing = trial.choosing(index)
     measured = choosing.whole
     is_plain_loop = trial.dataset is None and not (measured.validates or plan.training.personal)
     if is_plain_loop:  # nothing stops it early, so `local` has trained it already
