@@ -6,18 +6,14 @@ Exported programs and pickled modules name these classes, so this file stays whe
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import partial
 from typing import Any, cast
 
 import numpy as np
 import torch
 from torch import Tensor, nn
 
-from peer.data.dataset.calling import Calling
 from peer.data.encoding.layout import Layout
 from peer.data.encoding.own import OwnEncoding
-from peer.data.sources.own_module.batches import logits_of, mapped
-from peer.data.sources.own_module.label_unit import scale_of, take_in_scale
 from peer.export.inputs.table_tools import table_tools
 from peer.learning.blend.blend import LEAST_PROBABLE, Blend, encoding_of
 from peer.learning.blend.estimator import Estimator, with_arrays
@@ -26,6 +22,7 @@ from peer.learning.blend.networks import Network
 from peer.learning.blend.weighing.single import with_prior
 from peer.learning.learner import Vector, local_state, restore
 from peer.learning.modules.calling import Logits
+from peer.learning.modules.handing_back import as_handed_back, in_unit
 from peer.learning.modules.untouched import copied
 from peer.learning.training.prior import PRIOR
 from peer.learning.training.torch_learner import TorchLearner
@@ -74,30 +71,11 @@ def bare_network(
     if prior_bias is not None:
         model = with_prior(model, whole.manifest, prior_bias, local_state(whole)[PRIOR])
     network = copied(whole.module(model)).cpu()
-    calling = whole.caller.calling
-    if whole.was_double and "float32" in calling.conversions:
-        network.double()
-    if (target := whole.caller.target) is None or not calling.inputs or calling.unit == "label":
-        return network
-    if (scale := scale_of_hook(calling, target)) is None:
-        take_in_scale(network, calling.last_layers, target)
-    else:
-        network.register_forward_hook(partial(_in_unit, scale, calling.output))
-    return network
+    return as_handed_back(network, whole.caller, was_double=whole.was_double)
 
 
-def scale_of_hook(calling: Calling, target: Scale | None) -> Scale | None:
-    """Return the scale that a `bare_network` has in a hook, since no weights can take it in."""
-    if target is None or not calling.inputs or calling.unit == "label" or calling.last_layers:
-        return None
-    return scale_of(calling.unit, target)
-
-
-def _in_unit(
-    scale: Scale, name: str | None, _module: nn.Module, _inputs: object, output: Any
-) -> Any:
-    answer = logits_of(output, name)
-    return mapped(lambda own: own * scale.scale + scale.centre if own is answer else own, output)
+_in_unit = in_unit
+"""Networks that release 0.6.0 has pickled name their hook so."""
 
 
 class _Shifted(nn.Module):

@@ -16,8 +16,8 @@ from peer.base.user_code import first_line
 from peer.errors import PanmeshWarning, UserError
 from peer.export.answers.printing import beside_network
 from peer.export.model import LearnedModel
-from peer.export.modules import scale_of_hook
 from peer.learning.learner import ATTRIBUTES
+from peer.learning.modules.handing_back import scale_of_hook
 from peer.learning.training.own_step.attributes import names_in
 
 
