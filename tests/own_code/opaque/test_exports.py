@@ -3,6 +3,8 @@
 import json
 import pickle
 import threading
+from dataclasses import replace
+from pathlib import Path
 from urllib.error import HTTPError
 from urllib.request import urlopen
 
@@ -15,6 +17,7 @@ from torch import nn
 from peer.base.logs import collected_warnings
 from peer.base.sources import Sources
 from peer.cli.predictions import predictions
+from peer.data.dataset.card import card_fields, card_text, read_card
 from peer.errors import UserError
 from peer.export.answers.as_given import outputs_for_json
 from peer.export.inputs.table_tools import Given
@@ -198,6 +201,14 @@ def test_json_keeps_its_kinds_of_numbers_and_its_structure():
     for asked, message in (([2**70], "fits neither"), ([1e99], "fits neither"), (0, "a Echo")):
         with pytest.raises(UserError, match=message):
             outputs_for_json(model, asked)
+
+
+def test_only_an_opaque_card_has_the_version_that_earlier_releases_refuse(trained):
+    card = trained[3][0].card
+    assert card_fields(card)["format"] == 9
+    assert read_card(card_text(card), Path()).is_opaque
+    other = card_fields(replace(card, is_opaque=False))
+    assert other["format"] == 7 and "is_opaque" not in other
 
 
 def test_predict_calls_forward_with_what_is_given(trained):

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 from torch import Tensor, nn
+from torch.optim.optimizer import Optimizer
 
 from peer.base.logs import warn_once
 from peer.base.names import shown
@@ -122,6 +123,36 @@ def saved(states: Mapping[str, Any]) -> LocalState:
             "restart; numbers, texts, arrays, tensors, and lists and dicts of these can"
         )
     return writer.arrays | {_TREE: tree_as_array(["dict", pairs])} if pairs else {}
+
+
+def give_back(kept: Any, state: Any) -> None:
+    """Call an object's `load_state_dict`. That of an optimiser would garble an array, a text, a
+    deque or a tensor of whole numbers in the state of a parameter, so these pass it by."""
+    if not isinstance(kept, Optimizer) or state.keys() != {"state", "param_groups"}:
+        kept.load_state_dict(state)
+        return
+    of_torch = {
+        number: {key: value for key, value in own.items() if _survives(value)}
+        for number, own in state["state"].items()
+        if isinstance(own, dict)
+    }
+    kept.load_state_dict(state | {"state": state["state"] | of_torch})
+    numbers = [number for group in state["param_groups"] for number in group["params"]]
+    parameters = [parameter for group in kept.param_groups for parameter in group["params"]]
+    for number, parameter in zip(numbers, parameters, strict=True):
+        for key, value in state["state"].get(number, {}).items():
+            if key not in of_torch[number]:
+                is_movable = isinstance(value, Tensor) and key != "step"
+                kept.state[parameter][key] = value.to(parameter.device) if is_movable else value
+
+
+def _survives(value: Any) -> bool:
+    """Tell whether torch takes a value over into an optimiser's state as it is."""
+    if type(value) in (dict, list, tuple):
+        return all(map(_survives, _members(value).values()))
+    if isinstance(value, Tensor):
+        return value.is_floating_point() or value.is_complex()
+    return not isinstance(value, Iterable)
 
 
 def state_dicts(state: LocalState, only: str | None = None) -> dict[str, Any]:

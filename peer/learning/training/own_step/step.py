@@ -28,7 +28,7 @@ from peer.errors import UserError
 from peer.learning.learner import ATTRIBUTES, LocalState
 from peer.learning.training.own_step.attributes import Attributes
 from peer.learning.training.own_step.generators import generators_left
-from peer.learning.training.own_step.kept_state import kept_by, saved, state_dicts
+from peer.learning.training.own_step.kept_state import give_back, kept_by, saved, state_dicts
 from peer.plan import Plan
 
 _WATCHED_CALLS = 2
@@ -70,7 +70,7 @@ class OwnStep:
         self._module = module
         self._step = step
         self._rounds = rounds
-        self._of_factory = dict(vars(module))
+        self._of_factory = {name: _shallow(own) for name, own in vars(module).items()}
         self._children = set(dict(module.named_children()))
         self.attributes = Attributes(module)
         self._initial = saved(self._state_dicts())
@@ -180,7 +180,7 @@ class OwnStep:
             for name in {name.partition("/")[0] for name in self._kept()}:
                 delattr(module, name)
                 if name in self._of_factory:
-                    setattr(module, name, self._of_factory[name])
+                    setattr(module, name, _shallow(self._of_factory[name]))
         stored = with_fit_of_0_6(module, state_dicts(self.state or self._initial))
         wanted = stored.keys() - {_GENERATORS, _SETTINGS_OF_0_6}
         has_joined_late = t > 1 and not self.state and self._keeps_state
@@ -193,7 +193,7 @@ class OwnStep:
             _set_as_in_0_6(module, stored.get(_SETTINGS_OF_0_6, {}))
         for name, kept in self._kept().items():
             if name in stored:
-                kept.load_state_dict(stored[name])
+                give_back(kept, stored[name])
         module.zero_grad(set_to_none=True)
         return stored
 
@@ -231,13 +231,13 @@ class OwnStep:
                 stepped.add(optimiser)
 
         parameters = [own for own in self._module.parameters() if own.requires_grad]
-        sums = [float(own.detach().double().sum()) for own in parameters]
+        sums = _sums(parameters)
         with register_optimizer_step_pre_hook(note):
             yield
         optimised = {
             id(p) for own in stepped for group in own.param_groups for p in group["params"]
         }
-        is_unchanged = sums == [float(own.detach().double().sum()) for own in parameters]
+        is_unchanged = sums == _sums(parameters)
         if is_unchanged and stepped and optimised.isdisjoint(map(id, parameters)):
             raise UserError(
                 "the training step's optimiser has the parameters of another module",
@@ -261,6 +261,18 @@ def _kept_optimisers(module: nn.Module) -> set[Any]:
     of_trainers = [own for fit in kept if isinstance(fit, Fit) for own in fit.optimisers]
     wrapped = [vars(own).get("optimizer") for own in kept if isinstance(own, Optimizer)]
     return {*kept, *of_trainers, *wrapped}
+
+
+def _shallow(value: Any) -> Any:
+    """Return a copy of a list or a dict, into which a step may put its optimiser."""
+    return value.copy() if type(value) in (list, dict) else value
+
+
+def _sums(parameters: list[nn.Parameter]) -> list[complex]:
+    wide = (
+        own.detach().cdouble() if own.is_complex() else own.detach().double() for own in parameters
+    )
+    return [own.sum().item() for own in wide]
 
 
 def _set_as_in_0_6(module: nn.Module, settings: dict[str, Any]) -> None:
