@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Final, Literal
 
 from peer.data.dataset.fields import Field
-from peer.wording import option
+from peer.wording import flag, option
 
 FORMER_RULES: Final = option("version", 4)
 """The option of the data that gives a module the rules of release 0.5.0."""
@@ -49,6 +49,8 @@ class Calling:
         returns_loss: whether `forward` takes the label, and returns the loss to train by.
         unit: see `Unit`.
         last_layers: the layers whose weights can take in the scale of a regression's label.
+        doubt: why the user's step may be about something else than what panmesh would score. Such
+            a guess decides nothing. It is empty if the guess is certain, and is then not stored.
     """
 
     inputs: tuple[Field, ...] = ()
@@ -68,6 +70,7 @@ class Calling:
     returns_loss: bool = False
     unit: Unit = "standardised"
     last_layers: tuple[str, ...] = ()
+    doubt: str = ""
 
     @property
     def has_torch_eps(self) -> bool:
@@ -84,3 +87,18 @@ class Calling:
     def is_tallied(self) -> bool:
         """Whether labels stay in their batches; see `peer.learning.training.tallied_tasks`."""
         return self.label_kind not in ("single", "custom")
+
+
+def is_uncertain(calling: Calling | None) -> bool:
+    """Tell whether a user's step trains a module of which panmesh is not sure what to measure."""
+    return calling is not None and bool(calling.doubt)
+
+
+def asking_for_evaluate(doubt: str) -> str:
+    """Return the one line by which the user hears that no measure decides, and why."""
+    return (
+        f"panmesh cannot tell how good this model is: {doubt}; so no network is compared with "
+        "another, and the federated one is the final model; give "
+        + flag("evaluate")
+        + " to let your own measure decide"
+    )

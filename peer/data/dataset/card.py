@@ -188,6 +188,8 @@ class ModelCard(Preprocessing):
         for key in ("lacking", "site", "threshold", "calling", "is_opaque"):
             if not getattr(self, key):
                 stored.pop(key, None)
+        if self.calling is not None and not self.calling.doubt:
+            stored.get("calling", {}).pop("doubt", None)
         return stored
 
 

@@ -13,12 +13,13 @@ from pydantic import ValidationError
 from peer.base.names import printable
 from peer.base.rng import Purpose, generator
 from peer.base.user_code import user_code_errors
+from peer.data.dataset.calling import is_uncertain
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.partition import PeerData
 from peer.data.encoding.moments import moments_of
 from peer.errors import UserError
 from peer.learning.blend.blend import LEAST_PROBABLE
-from peer.learning.blend.candidates import CANDIDATES
+from peer.learning.blend.candidates import CANDIDATES, NETWORK
 from peer.learning.learner import UNTESTED, Scores, columns_of
 from peer.learning.training.scoring import Scorer, class_weights
 from peer.learning.training.tasks import (
@@ -78,6 +79,8 @@ def compare(
 ) -> Verdict:
     """Return the verdict of peer `index` by two models' outputs [m, k] on the test rows of its
     `data`. `kind` is that of the model alone."""
+    if is_uncertain(data.calling):
+        return unmeasured(scorer.plan, data)
     plan, labels = scorer.plan, data.test_y
     score = partial(_score, scorer, labels)
 
@@ -101,6 +104,18 @@ def compare(
         positive=positive,
         metrics=metrics,
         warnings=_warnings(scorer, data, federated),
+    )
+
+
+def unmeasured(plan: Plan, data: PeerData) -> Verdict:
+    """Return the verdict of a site at which no measure is known to mean a better model."""
+    return Verdict(
+        rows=len(data.test_y),
+        federated=None,
+        alone=None,
+        alone_model=NETWORK,
+        maximise=headline_of(plan).maximise,
+        measured_by="nothing",
     )
 
 

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from peer.base.rng import Purpose, generator
+from peer.data.dataset.calling import is_uncertain
 from peer.data.dataset.dataset import Array, is_text
 from peer.data.dataset.partition import PeerData
 from peer.data.encoding.own import WIDEST
@@ -25,7 +26,7 @@ from peer.errors import UserError
 from peer.learning.blend import comparison
 from peer.learning.blend.alone.own_models import MakeLearner
 from peer.learning.blend.blend import LEAST_PROBABLE, PREFIX, Blend, Inputs, Part, encoding_of
-from peer.learning.blend.candidates import NETWORK
+from peer.learning.blend.candidates import FEDERATED, NETWORK
 from peer.learning.blend.in_use import FinalModel, ModelInUse
 from peer.learning.blend.networks import Network, Networks
 from peer.learning.blend.progress import OWN, TRIAL, Progress, plan_alone
@@ -97,6 +98,7 @@ class Finishing(Wrapper):
         self.progress = progress or Progress()
         self._plan = plan
         self._index = index
+        self._is_uncertain = is_uncertain(data.calling)
         self._data = data
         self._scorer = Scorer(plan, task, data.classes, data.target, is_text(data.train_x))
         self._classifies = task is CLASSIFICATION
@@ -134,10 +136,11 @@ class Finishing(Wrapper):
 
     def fit(self, model: Vector, t: int) -> Vector:
         """Return `model` [e] after the training of round t, and keep up what goes beside it."""
-        if self.progress.must_weigh(self._plan, t):
+        if self.progress.must_weigh(self._plan, t) and not self._is_uncertain:
+            self.candidates.next_round = t
             self.weigh(model)
         self._is_rolling = self._plan.rolls and t > self._plan.rounds
-        if not self._is_rolling:
+        if not (self._is_rolling or self._is_uncertain):
             self.alone.keep_up(t, *self._tracks)
         trained = self.whole.fit(model, t)
         if t <= self._plan.last:  # later rounds only tune
@@ -189,7 +192,11 @@ class Finishing(Wrapper):
         shares = dict[str, float]()
         parts: Mapping[str, float] = {}
         progress.blend = progress.verdict = None
+        if self._is_uncertain:
+            progress.verdict = self._unmeasured() if plan.has_verdict else None
+            return model
         t = t or plan.rounds
+        self.candidates.next_round = t + 1
         if plan.blends and progress.summary is None:
             self.weigh(model)
         self.alone.train(t + plan.founding.training.fine_tune, *self._tracks)
@@ -230,6 +237,12 @@ class Finishing(Wrapper):
             self.alone.forget()
         return model
 
+    def _unmeasured(self) -> Verdict:
+        """Return the verdict where nothing can choose, so that the federated network is final."""
+        parts = {FEDERATED: 1.0} if self._plan.blends else {}
+        update = {"parts": parts, "warnings": renewal_warnings(None, self.step_failure)}
+        return comparison.unmeasured(self._plan, self._data).model_copy(update=update)
+
     def _renewed(
         self, model: Vector, parts: Mapping[str, float], shares: Mapping[str, float], t: int
     ) -> tuple[Vector, Mapping[str, float]]:
@@ -254,7 +267,7 @@ class Finishing(Wrapper):
     @property
     def validates(self) -> bool:
         """Whether it holds out the validation samples that the plan asks for."""
-        return True
+        return not self._is_uncertain
 
     @property
     def verdict(self) -> Verdict | None:

@@ -10,6 +10,7 @@ from collections.abc import Callable
 
 from peer.base.logs import warn_once
 from peer.base.parts import part
+from peer.data.dataset.calling import is_uncertain
 from peer.data.dataset.dataset import Dataset, is_text
 from peer.data.dataset.lazy_rows import unread
 from peer.data.dataset.partition import PeerData
@@ -26,7 +27,7 @@ WarnOfLimits = Callable[[Plan, int, int, int, bool], None]
 def candidates_of(plan: Plan, data: PeerData, task: Task) -> type[SiteCandidates]:
     """Return the class of the candidates of a site with these data."""
     # A model that is only applied fits nothing, and estimators need all rows at once.
-    if data.is_blank or unread(data.train_x):
+    if data.is_blank or unread(data.train_x) or is_uncertain(data.calling):
         return SiteCandidates
     return candidates_for(plan, data.shape, task, coded=data.coded or is_text(data.train_x))
 

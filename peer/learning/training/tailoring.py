@@ -82,3 +82,10 @@ def needs_prior(plan: Plan, labels: Array, classes: int) -> bool:
 
     counts = np.bincount(labels, minlength=classes)
     return bool(chdtrc(classes - 1, classes * counts.var() / counts.mean()) < _CHANCE)
+
+
+def without_choices(plan: Plan) -> Plan:
+    """Return a plan that holds out no samples, for a site that could judge nothing on them."""
+    final = plan.final.model_copy(update={"blend": False})
+    defence = plan.defence.model_copy(update={"gate": False})
+    return plan.model_copy(update={"final": final, "defence": defence})

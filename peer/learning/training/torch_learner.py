@@ -24,7 +24,7 @@ from peer.base.user_code import user_code_errors
 from peer.compute.device import find_device
 from peer.compute.seeding import seed_torch, seeded, torch_generators_kept
 from peer.compute.steps import has_training_step
-from peer.data.dataset.calling import Calling
+from peer.data.dataset.calling import Calling, is_uncertain
 from peer.data.dataset.dataset import is_text
 from peer.data.dataset.lazy_rows import unread
 from peer.data.dataset.partition import PeerData
@@ -34,6 +34,7 @@ from peer.learning.modules.calling import Given, InParts, first_tensor
 from peer.learning.modules.flat import FlatModule, to_device
 from peer.learning.modules.frozen import FrozenTensors
 from peer.learning.modules.layer_groups import layer_groups
+from peer.learning.modules.modes import in_training, resting_parts
 from peer.learning.modules.statistics import learning_norms, measuring
 from peer.learning.modules.untouched import traceless, untouched
 from peer.learning.task_check import check_metric
@@ -68,6 +69,7 @@ from peer.learning.training.tailoring import (
     tailored,
     warn_of_idle_adjustments,
     with_loaders_batch,
+    without_choices,
 )
 from peer.learning.training.tallied_tasks import task_of_labels
 from peer.learning.training.tasks import Task, loss_units, output_count, task_for
@@ -109,6 +111,7 @@ class TorchLearner:
         self.was_double = any(own.dtype == torch.float64 for own in module.parameters())
         self._module = to_device(module, self._device)
         self._calling = data.calling
+        self._resting = [] if data.calling is None else resting_parts(module)
         self._index = index
         self._ties = data.ties
         self._damping = damping_of(plan, data)
@@ -133,10 +136,7 @@ class TorchLearner:
             shift = log_prior(data.train_y, data.classes, weights)
             self._prior = torch.from_numpy(shift).to(self._device)
         self._train = self._tensors(data.train_x, data.train_y)
-        x = self._train[0]
-        self._blank: Given = torch.zeros(2, *data.shape, dtype=x.dtype, device=self._device)
-        if calling.inputs:
-            self._blank = x[torch.tensor([0, len(x) - 1], device=self._device)]
+        self._blank = self._two_inputs(data.shape)
         self._alters_inputs = self._alters_state = True
         # A user's module gets made-up inputs only where its lazy layers need some.
         if not (data.is_blank and calling.inputs) or any(map(is_lazy, module.parameters())):
@@ -153,7 +153,7 @@ class TorchLearner:
         self._plan = self.plan_in_use(plan)
         warn_of_idle_adjustments(plan, self._sizes)
         self._feed = Feed(self._train, data, index, fewest=self._fewest, at_once=self._at_once)
-        self._step = own_step_for(plan, self._module, step, calling) if has_step else None
+        self._step = own_step_for(plan, self._module, step, self._resting) if has_step else None
         # The round of the last `fit`, and the local state that it began with.
         self._began: tuple[int, LocalState] | None = None
         self._private: PrivateSgd | None = None
@@ -163,6 +163,13 @@ class TorchLearner:
             self._private = PrivateSgd(
                 self._module, plan, index, self.samples, self._loss, caller=self.caller
             )
+
+    def _two_inputs(self, shape: tuple[int, ...]) -> Given:
+        """Return inputs to try the module on: real ones for a user's module, and else zeros."""
+        x = self._train[0]
+        if self.caller.calling.inputs:
+            return x[torch.tensor([0, len(x) - 1], device=self._device)]
+        return torch.zeros(2, *shape, dtype=x.dtype, device=self._device)
 
     def _bind(self, frozen: FrozenTensors | None) -> None:
         self._frozen = frozen
@@ -249,7 +256,8 @@ class TorchLearner:
 
     def plan_in_use(self, plan: Plan) -> Plan:
         """Return a plan with the training that it means for this module and these data."""
-        return tailored(with_eps(plan, self._calling), self._sizes)
+        plan = tailored(with_eps(plan, self._calling), self._sizes)
+        return without_choices(plan) if is_uncertain(self._calling) else plan
 
     def following(self, plan: Plan) -> Self:
         """Return a learner of the same module and data that trains by another plan's schedule.
@@ -287,7 +295,7 @@ class TorchLearner:
             small = SmallMlp(self._module, model, self._plan, self._loss, self._prior)
             return small.trained(x.numpy(), y.numpy(), self._batches(t), lr)
         self._flat.load(model)
-        self._module.train()
+        in_training(self._module, self._resting)
         optimiser = OPTIMISERS[self._plan.training.optimiser](self._flat, self._plan, lr)
         with self._seeded(t), self._flat.momentum():
             written_out = self._written_out and MlpGradient(self._module, self._loss, self._prior)
@@ -365,12 +373,16 @@ class TorchLearner:
 
     def held_losses(self, models: list[Vector]) -> list[float]:
         """Return each model's mean loss on the samples held out; infinity as above."""
+        if is_uncertain(self._calling):
+            return self.train_losses(models, 1)
         held = judging(self._plan, self._index, self.samples, self._ties)
         if not len(held):
             raise ValueError("no samples are held out")
         return self._losses(models, held)
 
     def _losses(self, models: list[Vector], samples: npt.NDArray[np.int64]) -> list[float]:
+        if is_uncertain(self._calling):
+            return [1.0] * len(models)
         x, y = self._samples(samples)
         losses = []
         for model in models:
@@ -390,7 +402,8 @@ class TorchLearner:
         return own if self._mean_loss(own, x, y) < self._mean_loss(model, x, y) else model
 
     def _norms(self, model: Vector) -> list[Any]:
-        return learning_norms(self._module, self.manifest, self._initial, model)
+        norms = learning_norms(self._module, self.manifest, self._initial, model)
+        return [norm for norm in norms if norm not in self._resting]
 
     def _samples(self, samples: npt.NDArray[np.int64]) -> tuple[Inputs, torch.Tensor]:
         chosen = torch.from_numpy(samples).to(self._device)
@@ -406,7 +419,9 @@ class TorchLearner:
         return self._scores(model, *self._tensors(x, y))
 
     def _scores(self, model: Vector, x: Inputs, y: torch.Tensor) -> Scores:
-        if not len(y):
+        # The step's own loss is a fact, whether or not a lower one means a better model.
+        is_unknown = is_uncertain(self._calling) and self.caller.calling.label_kind != "loss"
+        if is_unknown or not len(y):
             return UNTESTED
         self._flat.load(model)
         unweighted, total, parts = Loss(self._loss.task), 0.0, []

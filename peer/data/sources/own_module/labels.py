@@ -5,14 +5,17 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 from functools import cached_property
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import numpy as np
+import torch
+from torch import Tensor
 
 from peer.base.names import shown
 from peer.data.dataset.calling import LabelKind
 from peer.data.dataset.classes import MAX_CLASSES, REGRESSION, are_too_many
 from peer.data.dataset.lazy_rows import Array
+from peer.data.sources.own_module.batches import as_tensor
 from peer.data.sources.own_module.scan import Scan
 from peer.data.sources.spec import Request
 from peer.errors import UserError
@@ -124,9 +127,15 @@ class LabelPart:
         largest = self._distinct[self._distinct != _NO_PIXEL].max()
         return self._classes.count or min(int(largest) + 1, MAX_CLASSES)
 
-    def has_idle_outputs(self, reading: Reading) -> bool:
-        """Tell whether a module has logits for more classes than the labels show."""
-        return self.is_single and (reading.classes or 0) > max(2, self._class_count())
+    def as_scored(self, label: Any, reading: Reading) -> Tensor:
+        """Return this part of a batch as numbers. A single class gets that of its output."""
+        tensor = as_tensor(label)
+        is_numbered = not self._has_names and (self.is_positive or -1 in reading.ignored)
+        if tensor is not None and (is_numbered or reading.is_quantity or not self.is_single):
+            return tensor
+        names = [*(self._classes.names or map(str, self._distinct.tolist()))]
+        given = map(str, label if tensor is None else tensor.flatten().tolist())
+        return torch.tensor([names.index(own) if own in names else NO_LABEL for own in given])
 
     def _may_leave_out(self, outputs: int) -> bool:
         """Tell whether the classes beyond a module's outputs are new ones, and no mistake.

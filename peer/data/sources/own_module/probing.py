@@ -11,6 +11,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import cache, partial
 from typing import Any, Final, NamedTuple
+from weakref import WeakKeyDictionary
 
 import torch
 from torch import Tensor, nn
@@ -23,13 +24,10 @@ from peer.compute.steps import has_training_step
 from peer.data.dataset.calling import Calling, Conversion, Passing
 from peer.data.dataset.fields import Field
 from peer.data.sources.own_module import batches
+from peer.data.sources.own_module.certainty import PLACEHOLDERS, Certainty, has_placeholders
 from peer.data.sources.own_module.labels import LabelPart, Reading
 from peer.data.sources.own_module.scan import Column, Scan
-from peer.data.sources.own_module.step_checks import (
-    as_the_step_has_it,
-    check_distance,
-    has_idle_layers,
-)
+from peer.data.sources.own_module.step_checks import as_the_step_has_it
 from peer.data.sources.own_module.trial_runs import Found, TrialRuns, last_operation
 from peer.data.sources.spec import Request, flag, split_list
 from peer.data.sources.torch_data.loaders import LABELS
@@ -113,7 +111,10 @@ class _CannotTakeError(UserError):
 
 
 class Probe:
-    """Tries the request's module on the first of the `scans`, which all have the same parts."""
+    """Tries the request's module on the first of the `scans`, which all have the same parts.
+
+    After `run`, `call_failure` says why the module has never given outputs; it is empty if it has.
+    """
 
     def __init__(self, scans: Sequence[Scan], runs: TrialRuns, request: Request) -> None:
         self._runs = runs
@@ -122,10 +123,20 @@ class Probe:
         self._module: nn.Module | None = None
         self._made_for: object = None
         self._has_quantity = False
+        self._has_outputs = False
+        self.call_failure = ""
         self._label = cache(lambda name: LabelPart(scans, name, request))
 
     def run(self) -> Found:
         """Return the first way that works. Raises UserError, with the most telling failure."""
+        found = self._first_way()
+        calling = found.calling
+        is_guessed = calling.has_step and not (calling.doubt or self._request.has_own_task)
+        if is_guessed and has_placeholders(self._scans, found):
+            return found._replace(calling=replace(calling, doubt=PLACEHOLDERS))
+        return found
+
+    def _first_way(self) -> Found:
         options = self._request.options
         columns = self._scans[0].columns
         failures: list[UserError] = []
@@ -140,24 +151,56 @@ class Probe:
                     break
                 for calling in self._callings(layout):
                     try:
-                        tried = self._unless_it_takes_labels(self._tried(calling))
+                        tried = self._checked(self._unless_it_takes_labels(self._tried(calling)))
                     except UserError as failure:
                         failures.append(failure)
                         if self._blames_module(failure, calling):
                             of_module.append(failure)
                         continue
-                    if not tried.reading.is_doubtful:
+                    is_sure = not tried.calling.doubt or self._is_stored(tried.calling)
+                    if is_sure and not tried.reading.is_doubtful:
                         return tried
                     doubtful.append(tried)
             if doubtful:
-                return doubtful[0]
+                return min(doubtful, key=lambda own: bool(own.calling.doubt))
             telling = min(failures, key=lambda failure: isinstance(failure, _CannotTakeError))
+            self.call_failure = "" if self._has_outputs else telling.message
             if found := self._by_own_loss(telling):
-                return found
+                return self._checked(found)
         if of_module and isinstance(telling, _CannotTakeError):
             telling = of_module[0]
             raise ModuleFailsError(telling.message, telling.hint) from telling.__cause__
         raise UserError(telling.message, telling.hint) from telling.__cause__
+
+    def _is_stored(self, calling: Calling) -> bool:
+        stored = self._request.calling
+        if stored is None:
+            return False
+        return (stored.label, stored.label_kind) == (calling.label, calling.label_kind)
+
+    def _checked(self, found: Found) -> Found:
+        """Note whether a step bears a guess out. Raises UserError if it gives the outputs another
+        meaning, so that not even predictions may read them as the label."""
+        calling = found.calling
+        if not calling.has_step:
+            return found
+        stored = self._request.calling
+        if stored and stored.has_step and stored.label is None and calling.label and stored.inputs:
+            raise UserError("the stored model is scored by its own loss")
+        # A call reads its data several times, and a step may take long to begin.
+        by_scan = self._request.sources.scans.setdefault("doubts", WeakKeyDictionary())
+        doubts = by_scan.setdefault(self._scans[0], {})
+        texts = self._request.sources.texts
+        has_own_task = self._request.has_own_task
+        key = (texts.model, texts.step, calling, found.reading.is_quantity, has_own_task)
+        label = None if calling.label_kind == "loss" else self._label(str(calling.label))
+        if key not in doubts:
+            certainty = Certainty(self._runs, self._scans[0], found, label)
+            doubts[key] = certainty.doubt(has_own_task=has_own_task), certainty.means_other_outputs
+        doubt, means_other_outputs = doubts[key]
+        if doubt and means_other_outputs and not (has_own_task or self._is_stored(calling)):
+            raise UserError(doubt)
+        return found._replace(calling=replace(calling, doubt=doubt))
 
     def _blames_module(self, failure: UserError, calling: Calling) -> bool:
         """Tell whether the module has raised an error on inputs like any stored model's."""
@@ -274,6 +317,7 @@ class Probe:
         """Return all that is known, if the module takes these inputs. Raises UserError."""
         module = self._module_for(calling)
         calling, logits = self._logits(module, calling)
+        self._has_outputs = True
         self._check_channels(module, calling)
         name = str(calling.label)
         label = batches.as_tensor(batches.parts_of(self._runs.examples[0])[name])
@@ -304,29 +348,9 @@ class Probe:
             has_step=self._has_step(),
         )
         if calling.has_step:
-            may_be_features = (
-                reading.classes is not None
-                and not is_binary
-                and (
-                    reading.has_soft_labels
-                    or reading.is_doubtful
-                    or self._label(name).has_idle_outputs(reading)
-                    or has_idle_layers(module, logits)
-                )
-            )
-            calling = as_the_step_has_it(
-                calling,
-                batches.parts_of(self._runs.examples[0]),
-                logits,
-                partial(self._runs.watched, calling),
-                may_be_features=may_be_features,
-            )
-            if (
-                reading.is_quantity
-                and not self._request.has_own_task
-                and self._label(name).is_positive
-            ):
-                check_distance(self._runs.watched(calling), label)
+            parts = batches.parts_of(self._runs.examples[0])
+            watch = partial(self._runs.watched, calling)
+            calling = as_the_step_has_it(calling, parts, logits, watch)
         self._runs.check_other_loaders(Found(calling, reading, module))
         return self._with_own_loss(Found(calling, reading, module), logits, label)
 

@@ -86,6 +86,7 @@ class Scan:
     def __init__(self, loader: UserLoader, most_values: int, *, is_test: bool) -> None:
         """Parts of up to `most_values` in all are held. Raises UserError."""
         self.loader = loader
+        self.is_test = is_test
         self.numbers = loader.numbers
         self.columns: dict[str, Column] = {}
         self.batch_numbers: dict[int, int] = {}

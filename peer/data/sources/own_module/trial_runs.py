@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from contextlib import suppress
+import copy
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import replace
+from itertools import repeat
 from typing import Any, Final, NamedTuple
 
 import numpy as np
@@ -14,7 +16,7 @@ from torch import Tensor, nn
 from peer.base.logs import warn_once
 from peer.base.user_code import user_code_errors
 from peer.compute.device import find_device
-from peer.compute.dry_step import Seen, dry_step
+from peer.compute.dry_step import Seen, begin_step, dry_step, left_as_it_is
 from peer.compute.factories import instantiate, load_factory, takes_no_shape
 from peer.compute.seeding import seeded
 from peer.data.dataset.calling import Calling
@@ -27,6 +29,8 @@ from peer.errors import UserError
 _SIZES: Final = (3, 2)
 """Batches of two sizes tell the axis of the samples from one that happens to be as long."""
 _RESHAPING: Final = ("View", "Squeeze", "Unsqueeze", "Reshape", "Select", "Slice", "Permute")
+_MOST_REPEATS: Final = 16
+"""[choice] How often a tried step gets its batch. It may make a whole pass before it trains."""
 
 
 class Found(NamedTuple):
@@ -35,6 +39,33 @@ class Found(NamedTuple):
     calling: Calling
     reading: Reading
     module: nn.Module
+
+
+class _Repeating:
+    """Gives one batch again and again, and has the length and the attributes of a `scan`'s loader.
+
+    A step may change its Dataset, so it gets a shallow copy.
+    """
+
+    def __init__(self, batch: Any, scan: Scan) -> None:
+        self._batch = batch
+        self._loader = scan.loader._loader
+        self._count = -(-len(scan.numbers) // (scan.loader.batch_size or _SIZES[0]))
+        self.batch_size = scan.loader.batch_size or _SIZES[0]
+        self.dataset = scan.loader.dataset
+        with suppress(Exception):
+            self.dataset = copy.copy(self.dataset)
+
+    def __iter__(self) -> Iterator[Any]:
+        return repeat(self._batch, min(self._count, _MOST_REPEATS))
+
+    def __len__(self) -> int:
+        return self._count
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("_"):
+            raise AttributeError(name)
+        return getattr(self._loader, name)
 
 
 class TrialRuns:
@@ -94,8 +125,8 @@ class TrialRuns:
 
     def _copied(self, batch: Any) -> Any:
         """The module may change its inputs in place."""
-        copy = batches.mapped(lambda own: own.clone() if isinstance(own, Tensor) else own, batch)
-        return batches.moved(copy, self._device)
+        other = batches.mapped(lambda own: own.clone() if isinstance(own, Tensor) else own, batch)
+        return batches.moved(other, self._device)
 
     def watched(self, calling: Calling) -> Seen:
         """Return what the step does with the first batch, as far as it gets."""
@@ -105,6 +136,28 @@ class TrialRuns:
             with suppress(Exception):
                 dry_step(module, self.step, self._copied(self.examples[0]), self._seen)
         return self._seen
+
+    @contextmanager
+    def begun(
+        self,
+        found: Found,
+        batch: Any,
+        *,
+        trains: bool,
+        on_use: Callable[[Tensor], None] | None = None,
+    ) -> Iterator[Seen]:
+        """Yield what the step does with a batch, as far as it gets; see `begin_step`. During the
+        block, the module has what the step has set on it."""
+        calling = found.calling
+        batch = self._copied(batch)
+        if calling.conversions and calling.converts_for_step:
+            batch = batches.with_parts(batch, batches.inputs_of(batches.parts_of(batch), calling))
+        loader = _Repeating(batch, self._scans[0])
+        seen = Seen()
+        with left_as_it_is(found.module):
+            with suppress(Exception):
+                begin_step(found.module, self.step, loader, seen, trains=trains, on_use=on_use)
+            yield seen
 
     def check_finite(self, found: Found, scan: Scan) -> None:
         """Raise UserError for a NaN or an infinity in the inputs, unless the module removes it."""

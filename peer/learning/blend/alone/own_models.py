@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import numpy as np
 
+from peer.data.dataset.calling import is_uncertain
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.partition import PeerData, blank_inputs
 from peer.data.encoding.own import OwnEncoding
@@ -197,6 +198,8 @@ class OwnModels:
     def _try_out(self, t: int) -> None:
         """Bring the trial network up to round t. If it overfits, it is trained again up to its
         best round, and the own network begins anew with a shorter schedule."""
+        if is_uncertain(self._data.calling):  # nothing could tell that it overfits
+            return
         progress = self._progress
         rounds = range(progress.rounds.get(TRIAL, 0) + 1, min(t, self.tracks[TRIAL].until) + 1)
         if rounds and self.stopped_at is None:

@@ -28,6 +28,7 @@ from peer.learning.blend.networks import Network, Networks
 from peer.learning.blend.progress import Progress, plan_of_track
 from peer.learning.blend.summary import LEAST_SHARED, UNNAMED, ErrorSummary
 from peer.learning.blend.weighing import weights
+from peer.learning.learner import STEP, has_own_step, local_state
 from peer.learning.training.schedule import Indices, samples_per_round
 from peer.learning.training.scoring import Scorer
 from peer.learning.training.tasks import REGRESSION
@@ -58,6 +59,9 @@ class SiteCandidates:
         networks: applies and trains the networks of the federation's inputs.
         make: makes the learner of a network with other inputs.
         skips_blend: whether a single network gets all the weight.
+
+    Attributes:
+        next_round: the round that the federated network would be trained in next.
     """
 
     own_models: type[OwnModels] = OwnModels
@@ -85,6 +89,7 @@ class SiteCandidates:
         self._data = data
         self._networks = networks
         self._skips_blend = skips_blend
+        self.next_round = self._plan.validated_until + 1
 
     @property
     def gives_rows(self) -> bool:
@@ -117,6 +122,8 @@ class SiteCandidates:
         plan = plan_of_track(self._plan, track)
         if self._plan.tailors_blend and name == TUNED_HEAVILY:
             federated = tuned_heavily(self._networks, federated, plan)
+        elif entry.tuning == 1 and has_own_step(self._networks.learner):
+            federated = tuned_by_step(self._networks, federated, plan, self.next_round)
         elif entry.tuning:
             federated = tuned(self._networks, federated, plan, entry.tuning)
         return Blend({name: 1.0}, {name: federated})
@@ -222,6 +229,16 @@ def tuned(networks: Networks, network: Network, plan: Plan, times: int) -> Netwo
     steps = plan.training.steps
     longer = {"epochs": times * plan.training.epochs, "steps": steps and times * steps}
     return networks.trained(network, _at_rate(plan, TUNING_RATE, **longer), range(1, 2))
+
+
+def tuned_by_step(networks: Networks, network: Network, plan: Plan, t: int) -> Network:
+    """Return the federated network after round t of a user's step, whose optimiser and schedule go
+    on as they are. Only the step can lower its rate, and a new optimiser would undo that."""
+    state = local_state(networks.learner)
+    of_step = {name: own for name, own in state.items() if name.startswith(STEP)}
+    if 0 < plan.validated_until < t:  # this round must leave the validation samples out, too
+        plan = plan.model_copy(update={"rounds": 2 * t})
+    return networks.trained(Network(network.vector, of_step | network.local), plan, range(t, t + 1))
 
 
 def tuned_heavily(networks: Networks, network: Network, plan: Plan) -> Network:
