@@ -4,6 +4,7 @@ import numpy as np
 import pytest
 
 from peer.learning.training import torch_learner
+from peer.metrics.verdict import KEPT_MODEL
 from peer.storage.runs.rows import read_metrics
 from tests.stories.test_adjustments import edit, learn_by
 from tests.stories.test_backups import QUICK
@@ -32,7 +33,8 @@ async def test_a_ruinous_rate_leaves_the_model_alone_as_it_was(tmp_path, method)
         if method == "auto":
             assert after.federated >= before.alone - 0.02
         else:
-            assert after.outcome == "loss"
+            assert after.error == before.error
+            assert KEPT_MODEL in after.warnings
 
 
 @simulated

@@ -11,7 +11,7 @@ import math
 import zlib
 from collections.abc import Mapping
 from dataclasses import replace
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Final, NamedTuple
 
 import numpy as np
@@ -133,7 +133,8 @@ class ModelInUse:
         unit = max(float(theirs.std()), learned / _UNITS_OF_LEARNING)
         unit *= _ON_TRAINED_ROWS if fair is None else 1.0
         setbacks = errors - theirs
-        return before.followed_by(new, float(setbacks.mean()), unit, lambda: _chance(setbacks))
+        chance = partial(_chance, setbacks, unit)
+        return before.followed_by(new, float(setbacks.mean()), unit, chance)
 
     @cached_property
     def _rows(self) -> Indices:
@@ -190,11 +191,14 @@ def _as_if_unseen(now: Array, then: Array, fair_then: Array) -> Array:
     return np.asarray(now + (fair_then.mean() - then.mean()))
 
 
-def _chance(setbacks: Array) -> float:
-    """Return half the width of Student's 95 % interval of the mean of `setbacks` [m]."""
+def _chance(setbacks: Array, unit: float) -> float:
+    """Return half the width of Student's 95 % interval of the mean of `setbacks` [m].
+
+    [choice] A few rows may all agree by chance, so one further row counts as two `unit`s off.
+    """
     from scipy.special import stdtrit
 
     if len(setbacks) < 2:
         return math.inf
-    error = float(setbacks.std(ddof=1)) / math.sqrt(len(setbacks))
+    error = math.sqrt(setbacks.var(ddof=1) / len(setbacks) + (2 * unit / len(setbacks)) ** 2)
     return float(stdtrit(len(setbacks) - 1, 0.975)) * error

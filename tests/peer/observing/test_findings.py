@@ -36,6 +36,8 @@ HARMLESS = {
     Cause.CLASSES_LEFT_OUT,
     Cause.COLUMNS_LEFT_OUT,
     Cause.COLUMNS_LACKING,
+    Cause.KEPT_MODEL,
+    Cause.STEP_FAILS,
 }
 
 
