@@ -33,6 +33,7 @@ from peer.learning.blend.progress import OWN, TRIAL, Progress, plan_alone
 from peer.learning.blend.registry import candidates_of
 from peer.learning.blend.renewals import renewal_warnings, standing_in
 from peer.learning.blend.summary import LEAST_SHARED, ErrorSummary, summarise
+from peer.learning.blend.taking_turns import TakingTurns
 from peer.learning.blend.weighing import weights
 from peer.learning.blend.weighing.single import NetworkChoice, for_others
 from peer.learning.blend.weighing.site_candidates import Made
@@ -122,6 +123,7 @@ class Finishing(Wrapper):
         if chooses_network:
             self._choice = NetworkChoice(self._scorer, data, self.alone, self.progress)
         self._in_use = ModelInUse(self._scorer, data, self.alone, self.progress)
+        self._turns = TakingTurns(whole)
         self.step_failure = ""
         self._is_rolling = False
         # In such a blend the own network is seldom used, so it waits until that is known.
@@ -136,6 +138,7 @@ class Finishing(Wrapper):
 
     def fit(self, model: Vector, t: int) -> Vector:
         """Return `model` [e] after the training of round t, and keep up what goes beside it."""
+        self._turns.give_back()
         if self.progress.must_weigh(self._plan, t) and not self._is_uncertain:
             self.candidates.next_round = t
             self.weigh(model)
@@ -195,6 +198,7 @@ class Finishing(Wrapper):
         if self._is_uncertain:
             progress.verdict = self._unmeasured() if plan.has_verdict else None
             return model
+        self._turns.give_back()
         t = t or plan.rounds
         self.candidates.next_round = t + 1
         if plan.blends and progress.summary is None:
@@ -255,7 +259,7 @@ class Finishing(Wrapper):
         if old is None:
             return model, parts
         progress.blend = old.blend
-        restore(self.whole, local_state(self.whole) | old.network.local)
+        self._turns.lend_to(old.network)
         return old.network.vector, old.parts
 
     @property
@@ -277,6 +281,7 @@ class Finishing(Wrapper):
     def reopen(self) -> None:
         """Evaluate the federated model again."""
         self.progress.blend = self.progress.verdict = None
+        self._turns.give_back()
 
     def _network(self, name: str, made: Made, t: int) -> Network:
         """Return the network of a candidate of round t, without the site's other own models."""
@@ -295,7 +300,7 @@ class Finishing(Wrapper):
             for name, part in blend.parts.items()
         }
         if exported is not None:
-            restore(self.whole, local_state(self.whole) | network.finished().local)
+            self._turns.lend_to(network)
             if exported in parts:
                 parts[exported] = None
         blend = replace(blend, parts=parts)
@@ -378,11 +383,12 @@ class Finishing(Wrapper):
         own = encoding_of(NETWORK, self.alone.encoding)
         kept = not self._is_rolling
         progress = self.progress.tensors(self.alone.networks, own, with_networks=kept)
-        return local_state(self.whole) | progress
+        return local_state(self.whole) | self._turns.tensors() | progress
 
     def restore(self, state: LocalState) -> None:
         """Take over a `local_state`. Raises ValueError for that of another model."""
         restore(self.whole, {n: v for n, v in state.items() if not n.startswith((MAKING, PREFIX))})
+        self._turns.restore(state)
         k = output_count(self._scorer.task, self._data.classes)
         own = encoding_of(NETWORK, self.alone.encoding)
         self.progress.restore(state, self.alone.networks, own, self._data.shape, k)

@@ -287,6 +287,14 @@ def _sorted_places(
     return trained, kept, local
 
 
+def tied_names(module: nn.Module) -> dict[str, str]:
+    """Return the further names that `state_dict` has for some tensors, with their first."""
+    first: dict[int, str] = {}
+    tensors = module.state_dict(keep_vars=True)
+    found = {name: first.setdefault(id(tensor), name) for name, tensor in tensors.items()}
+    return {name: own for name, own in found.items() if name != own}
+
+
 def to_device(module: nn.Module, device: torch.device) -> nn.Module:
     """Return the module on `device`, its floating-point tensors in float32.
 

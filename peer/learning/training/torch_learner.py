@@ -29,9 +29,9 @@ from peer.data.dataset.dataset import is_text
 from peer.data.dataset.lazy_rows import unread
 from peer.data.dataset.partition import PeerData
 from peer.data.sources.own_module.batches import has_forward
-from peer.learning.learner import STEP, UNTESTED, LocalState, Manifest, Scores, Vector
+from peer.learning.learner import UNTESTED, LocalState, Manifest, Scores, Vector
 from peer.learning.modules.calling import Given, InParts, first_tensor
-from peer.learning.modules.flat import FlatModule, to_device
+from peer.learning.modules.flat import FlatModule, tied_names, to_device
 from peer.learning.modules.frozen import FrozenTensors
 from peer.learning.modules.layer_groups import layer_groups
 from peer.learning.modules.modes import in_training, resting_parts
@@ -49,6 +49,7 @@ from peer.learning.training.model_checks import (
 )
 from peer.learning.training.optimisation import OPTIMISERS, Loss, MlpGradient
 from peer.learning.training.own_module import caller_for, own_step_for, warn_of_privacy
+from peer.learning.training.own_step.beside_vector import BesideVector
 from peer.learning.training.own_step.step import OwnStep
 from peer.learning.training.prior import PRIOR, log_prior
 from peer.learning.training.privacy import PrivateSgd, Sampling
@@ -154,6 +155,7 @@ class TorchLearner:
         warn_of_idle_adjustments(plan, self._sizes)
         self._feed = Feed(self._train, data, index, fewest=self._fewest, at_once=self._at_once)
         self._step = own_step_for(plan, self._module, step, self._resting) if has_step else None
+        self._beside = BesideVector(self._module, self._step)
         # The round of the last `fit`, and the local state that it began with.
         self._began: tuple[int, LocalState] | None = None
         self._private: PrivateSgd | None = None
@@ -208,10 +210,7 @@ class TorchLearner:
 
     def tied_names(self) -> dict[str, str]:
         """Return the further names that `state_dict` has for some tensors, with their first."""
-        first: dict[int, str] = {}
-        tensors = self._module.state_dict(keep_vars=True)
-        found = {name: first.setdefault(id(tensor), name) for name, tensor in tensors.items()}
-        return {name: own for name, own in found.items() if name != own}
+        return tied_names(self._module)
 
     def groups(self) -> dict[str, list[str]]:
         """Return the tensors that each word of training.personal stands for."""
@@ -317,12 +316,13 @@ class TorchLearner:
 
         def load_weights() -> None:
             self._flat.load(model)
-            self._flat.restore(local)
+            self._beside.restore_tensors(self._flat, local)
 
         frozen = {} if self._frozen is None else self._frozen.sums()
         with self._seeded(t):
             has_trained = step.run(lambda: self._feed.for_step(self._plan, t), t, load_weights)
         step.forget_module()  # it is scored, too
+        self._beside.renew_attributes()
         self._module.zero_grad(set_to_none=True)
         if not has_trained:
             load_weights()
@@ -334,13 +334,14 @@ class TorchLearner:
         trained = self._flat.vector()
         if not np.isfinite(trained).all():  # the peer goes back, and so must its optimiser
             step.state = before
+            self._beside.renew_attributes()
         return trained
 
     def local_state(self) -> LocalState:
         """Return the module's tensors that are no part of the vector, the personal prior, and the
-        state of a step's optimisers, by name. Training changes none of these arrays."""
+        optimisers and attributes of a step, by name. Training changes none of these arrays."""
         prior = {} if self._prior is None else {PRIOR: _array(self._prior).copy()}
-        return self._flat.local_state() | prior | ({} if self._step is None else self._step.state)
+        return self._flat.local_state() | prior | self._beside.of_step
 
     def restore(self, state: LocalState) -> None:
         """Take over a `local_state`. Raises ValueError for that of another model."""
@@ -348,11 +349,8 @@ class TorchLearner:
             if prior.shape != (self._width,) or prior.dtype != np.float32:
                 raise ValueError(f"a prior of shape {prior.shape} for {self._width} classes")
             self._prior = torch.tensor(prior, device=self._device)
-        self._flat.restore(
-            {n: value for n, value in state.items() if not n.startswith((PRIOR, STEP))}
-        )
-        if self._step is not None:
-            self._step.state = {n: value for n, value in state.items() if n.startswith(STEP)}
+        others = {name: value for name, value in state.items() if not name.startswith(PRIOR)}
+        self._beside.restore(self._flat, others)
         self._began = None
 
     def _begin(self, t: int) -> None:
