@@ -65,7 +65,9 @@ def check_metric(plan: Plan, names: Iterable[str]) -> None:
             f"task.metric: the {plan.task.kind} task has no metric {plan.task.metric!r}",
             f"there are {', '.join(known)}; "
             + either("--import MODULE", python="importing a module")
-            + " adds metrics of your own",
+            + " adds metrics of your own, and "
+            + flag("evaluate")
+            + " gives a network any measure",
             option="plan",
             value="task.metric",
         )

@@ -38,7 +38,7 @@ OWN_ONLY = "the exported model uses nothing of the federation"
 ONE_CLASS_MARK = "all test rows are of one class"
 _ISOLATED = "it learned with nobody"
 _UNSKILLED = "cannot tell (a constant answer may do as well)"
-NO_MEASURE = "panmesh is not sure what to measure; give evaluate= or --evaluate"
+_NO_MEASURE = "panmesh is not sure what to measure; give evaluate= or --evaluate"
 _NO_SCORE = "there is no test loader, or evaluate gives no finite score on it"
 _NO_INTERVAL = (
     "evaluate gives no values of single samples, and the test loader has too few batches that it "
@@ -93,7 +93,7 @@ def outcome_text(verdict: Verdict) -> str:
 def why_untold(verdict: Verdict) -> str:
     """Return why a verdict cannot tell, if that is for lack of a measure or of what it gives."""
     if verdict.measured_by == "nothing":
-        return NO_MEASURE
+        return _NO_MEASURE
     if not lacks_interval(verdict):
         return ""
     return _NO_SCORE if verdict.difference is None else _NO_INTERVAL
@@ -146,7 +146,15 @@ def table_headings(plan: Plan, verdicts: Sequence[PeerVerdict]) -> dict[str, str
     first = {key: HEADINGS[key] for key in ("peer", "outcome", "difference", "interval")}
     scores = {"federated": f"{title} with the federation", "alone": f"{title} alone"}
     more = {name: name for name in (class_scores(binary) if binary else ()) if name != title}
+    if lacks_scores(verdicts):
+        scores = {}
     return first | scores | more | {key: HEADINGS[key] for key in ("rows", "needed", "partners")}
+
+
+def lacks_scores(verdicts: Sequence[PeerVerdict]) -> bool:
+    """Tell whether there are verdicts, and nothing has measured any of their models."""
+    kinds = {(told.verdict.measured_by, told.verdict.federated) for told in verdicts}
+    return kinds == {("nothing", None)}
 
 
 def table_cells(plan: Plan, told: PeerVerdict) -> dict[str, str]:
@@ -272,7 +280,7 @@ def _overall(headline: Headline, counts: Mapping[str, Any]) -> list[str]:
     if (figures := counts.get("federation")) is None:
         return [f"Verdict: {_counted(counts)}"]
     if figures.get("measured_by") == "nothing":
-        return [f"Verdict of the federation: cannot tell ({NO_MEASURE})"]
+        return [f"Verdict of the federation: cannot tell ({_NO_MEASURE})"]
     is_measured = figures.get("measured_by") == "evaluate"
     text = _measured_federation(headline, figures) if is_measured else _federation(figures)
     if counts["own_only"] == counts["peers"]:

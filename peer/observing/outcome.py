@@ -12,7 +12,6 @@ from peer.metrics import app_text
 from peer.metrics.bag_groups import LastBag, groups_of_bags
 from peer.metrics.found_groups import has_planted_groups
 from peer.metrics.headline import Headline
-from peer.metrics.verdict_text import NO_MEASURE
 from peer.observing.federation_log import FederationLog
 from peer.plan.catalog import FLOWER
 
@@ -44,7 +43,7 @@ class RunResult:
         who = self.who if self.is_finished else f"{self.who} {'has' if is_one else 'have'}"
         parts = ["" if self.is_finished else "so far", self.setting]
         if self.lacks_measure:
-            parts.append(f"{who} trained, but it is not known how well: {NO_MEASURE}")
+            parts.append(f"{who} trained, but without evaluate nothing tells how well")
         elif score is None:
             parts.append(f"{who} reported no result")
         else:

@@ -26,7 +26,7 @@ from peer.plan import Plan
 from peer.text.console import Console
 from peer.text.terminal import print
 from peer.views.terminal import LiveView, cluster_mark, table
-from peer.views.web.intervals import MEANINGS
+from peer.views.web.intervals import meanings_of
 
 NAME_WIDTH = 19
 _HEALTH = ("peer", "cluster", "round", "score", "balanced", "bag", "precision", "sent", "path")
@@ -135,6 +135,9 @@ def verdict_parts(
     `pooled` has the pooled model's scores, in a simulation."""
     if not verdicts:
         return []
+    warnings = [Text(line, "yellow") for line in verdict_text.warning_lines(plan, verdicts)]
+    if verdict_text.lacks_scores(verdicts):
+        return [*warnings]
     errors = (told.verdict.deciding_error for told in verdicts)
     measure = next((error.measure for error in errors if error), None)
     headings = {"outcome": "verdict", "needed": "test rows\nneeded"}
@@ -156,13 +159,14 @@ def verdict_parts(
     parts: list[RenderableType] = [*peer_table(rows, {**headings, **titles}, _IF_ANY)]
     if measure:
         parts += [Text(), *_scores(plan, verdicts, titles, pooled or {})]
-    parts += [Text(f"{name}: {MEANINGS[name]}", "dim") for name in [*MEANINGS][: 2 + bool(pooled)]]
+    meanings = [*meanings_of(verdicts).items()][: 2 + bool(pooled)]
+    parts += [Text(f"{name}: {meaning}", "dim") for name, meaning in meanings]
     parts += [Text(line, "dim") for line in verdict_text.reason_lines(verdicts)]
     if any(told.verdict.rows_needed for told in verdicts):
         parts.append(Text("test rows needed: about so many would tell such a difference", "dim"))
     if any(ONE_CLASS in told.verdict.warnings for told in verdicts):
         parts.append(Text(f"*: {verdict_text.ONE_CLASS_MARK}, so its scores say little", "dim"))
-    return [*parts, *(Text(line, "yellow") for line in verdict_text.warning_lines(plan, verdicts))]
+    return [*parts, *warnings]
 
 
 def _marked_name(plan: Plan, told: PeerVerdict) -> str:

@@ -107,6 +107,7 @@ def comparison(
     scores = {name: headline.format(counts.get(f"{name}_mean")) for name in ("alone", "federated")}
     if pooled:
         scores["pooled"] = headline.format(headline.mean(pooled.scores.values()))
+    meanings = meanings_of(verdicts) | ({"pooled": pooled.meaning} if pooled else {})
     if figures and not is_measured:
         measure = figures[0]["measure"]
         deciding = {name: error_text(figures[0][name]) for name in ("alone", "federated")}
@@ -114,14 +115,14 @@ def comparison(
             deciding["pooled"] = error_text(_pooled_error(verdicts, pooled))
         title = f"{overall_measure(measure)} over all sites" if whole else measure
         top = f"The verdict goes by the {title}, on test rows. Lower is better."
-        top += _tiles(deciding, pooled) + _other_scores(headline, scores, len(verdicts))
+        top += _tiles(deciding, meanings) + _other_scores(headline, scores, len(verdicts))
     else:
         measure = headline.title
         deciding = scores
         top = f"Mean {escape(measure)} on the test rows. "
-        top += f"{'Higher' if headline.maximise else 'Lower'} is better.{_tiles(scores, pooled)}"
+        top += f"{'Higher' if headline.maximise else 'Lower'} is better.{_tiles(scores, meanings)}"
     reasons = "".join(
-        f"<p>The verdict {escape(line)}.</p>" for line in verdict_text.reason_lines(shown)
+        f"<p>A site's verdict {escape(line)}.</p>" for line in verdict_text.reason_lines(shown)
     )
     if counts.get("unmeasured", 0) == len(verdicts) > 0:
         return f'<div class="paid">{reasons}</div>' if len(verdicts) == 1 else ""
@@ -139,6 +140,13 @@ def comparison(
         f'<th scope="col" class="wide">verdict</th></tr></thead><tbody>{"".join(lines)}</tbody>'
         f"</table><small>{escape(_caption(figures, len(verdicts)))}</small>{reasons}</div>"
     )
+
+
+def meanings_of(verdicts: Sequence[PeerVerdict]) -> dict[str, str]:
+    """Return the `MEANINGS` that hold for some verdicts."""
+    if any(told.verdict.measured_by == "evaluate" for told in verdicts):
+        return MEANINGS | {"alone": "the same network, which a site trains by itself"}
+    return MEANINGS
 
 
 def headline_scores(plan: Plan, verdicts: Sequence[PeerVerdict]) -> str:
@@ -274,8 +282,7 @@ def _line(kind: str, cells: Sequence[str], bar: str, words: str) -> str:
     )
 
 
-def _tiles(values: Mapping[str, str], pooled: PooledModel | None) -> str:
-    meanings = MEANINGS | ({"pooled": pooled.meaning} if pooled else {})
+def _tiles(values: Mapping[str, str], meanings: Mapping[str, str]) -> str:
     tiles = "".join(
         f'<div style="border-color: {COLOURS[name]}"><b>{value}</b>'
         f"<strong>{name}</strong><small>{escape(meanings[name])}</small></div>"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 
 from peer.data.loading.advice import INFLATING
 from peer.metrics import group_text
@@ -77,6 +78,11 @@ def write_report(
     section = f"<p>{escape(answer)}</p>"
     if formed or groups:
         section = groups_section(planned, formed or groups)
+    partners = [
+        partner_table(trial.folder(name), name, groups)
+        for name in results.methods
+        if has_partners(trial.plan_of(name))
+    ]
     page = Page(
         title=results.title,
         opening=findings.opening,
@@ -85,11 +91,7 @@ def write_report(
         facts=[(name, f"{value:,}") for name, value in facts.items()],
         sheet=results.by_method(),
         by_site=results.by_site(by_site) if results.has_scores else None,
-        partners=[
-            partner_table(trial.folder(name), name, groups)
-            for name in results.methods
-            if has_partners(trial.plan_of(name))
-        ],
+        partners=partners if results.has_scores else [replace(own, metric="") for own in partners],
         verdicts=verdicts,
         advice=[above, *map(reword, findings.advice)],
         groups=section,

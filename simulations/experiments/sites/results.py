@@ -33,6 +33,10 @@ _OF_NETWORKS = {
     BEST: 'is "alone": the same network, trained by each site on its own rows',
 }
 """What differs where a site has no other model than its network."""
+_WITHOUT_MEASURE = {
+    AUTO: "averages the networks of all sites, since nothing measures which of them help",
+    BEST: _OF_NETWORKS[BEST],
+}
 _POOLED = {BOOSTING: "gradient boosting", LINEAR: "a linear model"}
 
 
@@ -93,7 +97,8 @@ class Results(ABC):
 
     def looks_for_groups(self, method: str) -> bool:
         """Tell whether a method's bags say which sites belong together."""
-        return forms_groups(self.first.plan_of(method))
+        is_blind = method == AUTO and not self.has_scores
+        return forms_groups(self.first.plan_of(method)) and not is_blind
 
     def groups_by_networks(self) -> list[list[str]] | None:
         """Return the names of the sites whose networks are alike; None if that is not tested."""
@@ -118,13 +123,17 @@ class Results(ABC):
     @property
     def _names(self) -> list[str]:
         """The metrics, the headline first."""
-        if not self.has_scores:
-            return []
         sites = self.metrics[ALONE][self.first.plan.seed]
-        return list(dict.fromkeys([self.headline.name, *(name for own in sites for name in own)]))
+        first = [self.headline.name] if self.has_scores else []
+        return list(dict.fromkeys([*first, *(name for own in sites for name in own)]))
 
     def by_method(self, *, marks_best: bool = True) -> Sheet:
         """Return a line for each method: means over sites, with their deviation over seeds."""
+        if not self.has_scores:
+            names = {"method": list(self.metrics)}
+            return Sheet(
+                "Without a measure, they have no scores.", names, [], [None] * len(self.metrics)
+            )
         columns, headline = [], self.headline
         for name in self._names:
             own = (
@@ -191,7 +200,7 @@ class Results(ABC):
         known = (
             METHODS
             | _BASELINES
-            | self.own_meanings
+            | (self.own_meanings if self.has_scores else _WITHOUT_MEASURE)
             | ({self.first.plan.method: SUMMED} if self.first.plan.by_sums else {})
         )
         for name in _POOLED:

@@ -60,7 +60,7 @@ def _print_verdicts(findings: Findings, console: Console, *, is_brief: bool) -> 
     table = findings.tables[plan.method]
     title = f"{plan.method} against each site alone, seed {plan.seed}"
     console.out(*([] if is_brief else ["", title]), *table.overall, sep="\n")
-    if plan.n <= _PRINTED_SITES and results.has_scores and not is_brief:
+    if plan.n <= _PRINTED_SITES and not is_brief:
         titles = {"peer": "site", "score": results.headline.title}
         name = results.first.pooled
         pooled = dict(enumerate(results.scores(name))) if name else None
@@ -68,7 +68,7 @@ def _print_verdicts(findings: Findings, console: Console, *, is_brief: bool) -> 
         return
     if not findings.lacks_measure:
         for line in verdict_text.reason_lines(table.verdicts):
-            console.out(f"The verdict of a site {line}.")
+            console.out(f"A site's verdict {line}.")
     if table.warnings:
         console.out(*table.warnings, sep="\n")
 

@@ -167,6 +167,28 @@ def test_the_command_takes_a_function_of_the_sites(tmp_path):
     assert verdicts["methods"]["fedavg"]["verdicts"]["federation"]["measured_by"] == "evaluate"
 
 
+def test_ctrl_c_keeps_the_scores_of_the_finished_seeds(tmp_path):
+    def until_the_second_seed(module, batches, t):
+        if (tmp_path / "scores.csv").exists():
+            raise KeyboardInterrupt
+        step(module, batches, t)
+
+    with pytest.raises(KeyboardInterrupt):
+        simulate(
+            three_sites(), train=until_the_second_seed, methods="local", seeds=[0, 1], out=tmp_path
+        )
+    assert (tmp_path / "scores.csv").read_text().count("local,0,") == 3
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("method", ["auto", "fedavg"])
+def test_real_peers_with_the_plan_reach_the_same_scores(method):
+    sites = three_sites(validates=True)
+    result = simulate(sites, methods=method)
+    peers = panmesh.run(result.plan, data=sites, model=network, train=step, evaluate=numbers)
+    assert [peer.score for peer in peers] == [own["federated"] for own in result.verdicts.values()]
+
+
 @pytest.mark.slow
 def test_workers_give_the_same_scores(monkeypatch):
     here = simulate(three_sites(validates=True), methods=["auto", "cfl"])

@@ -21,7 +21,6 @@ _WITHOUT_VALIDATION = {
     AUTO: "averages a site's network with those that help it on its first training batches",
     BEST: 'is "alone": without a validation loader, that is the network of local',
 }
-_WITHOUT_MEASURE = {AUTO: "averages the networks of all sites, since nothing measures which help"}
 
 
 class MeasuredResults(Results):
@@ -60,15 +59,9 @@ class MeasuredResults(Results):
             rows = [*map(_with_shared_test, rows)]
         return verdict_table(self.first.plan_of(method), rows, read_topology(folder))
 
-    def looks_for_groups(self, method: str) -> bool:
-        """See `Results`. `auto` needs a measure for that."""
-        return super().looks_for_groups(method) and (self.has_scores or method != AUTO)
-
     @property
     def own_meanings(self) -> dict[str, str]:
         """See `Results`."""
-        if not self.has_scores:
-            return _WITHOUT_MEASURE
         return _WITH_VALIDATION if self._validating else _WITHOUT_VALIDATION
 
     @property
