@@ -279,7 +279,7 @@ def _interval(
     labels, name, units = data.test_y, headline_of(plan).name, _units(data)
     m = len(np.unique(units))
     counts = [m, m]
-    if name in _BY_CLASS:
+    if name in _BY_CLASS and labels.ndim == 1:
         counts = sorted(len(np.unique(units[labels == c])) for c in np.unique(labels))
     if m < LEAST_UNITS or len(counts) < 2 or counts[-2] < LEAST_POSITIVE:
         return None

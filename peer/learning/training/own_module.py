@@ -16,7 +16,11 @@ from peer.data.sources.own_module.scan import Scan
 from peer.learning.modules.calling import Caller
 from peer.learning.modules.modes import in_training
 from peer.learning.training.own_step.step import OwnStep, check_plan_for_step
-from peer.learning.training.tallied_tasks import Tallied, check_plan_for_arrays
+from peer.learning.training.tallied_tasks import (
+    Tallied,
+    check_metrics_for_arrays,
+    check_plan_for_arrays,
+)
 from peer.learning.training.tasks import CLASSIFICATION, Task
 from peer.plan import Plan
 
@@ -32,6 +36,8 @@ def caller_for(plan: Plan, data: PeerData, task: Task, *, has_step: bool) -> Cal
         _warn_of_doubt(plan, data.calling)
     if isinstance(task, Tallied):
         check_plan_for_arrays(plan)
+        if not data.is_blank:  # a model that only answers has no metrics
+            check_metrics_for_arrays(plan, task)
     return Caller(
         data.calling or Calling(),
         data.fields,

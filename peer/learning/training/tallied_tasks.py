@@ -17,7 +17,9 @@ from peer.base.logs import warn_once
 from peer.data.dataset.calling import Calling
 from peer.errors import UserError
 from peer.learning.training.tasks import Array, Metrics, Task
+from peer.metrics.rows import METRICS
 from peer.plan import Plan
+from peer.wording import flag
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -25,6 +27,9 @@ if TYPE_CHECKING:
 
 class Tallied(Task):
     """The base of these tasks, and itself the task of a module that only its own loss can score."""
+
+    metric_names: tuple[str, ...] = ()
+    """Those of its `metrics`."""
 
     def terms(self, outputs: Tensor, labels: Tensor) -> tuple[Tensor, list[Tensor]]:  # noqa: ARG002
         """Return which values [m, n] have a label, and what is summed of them, first their loss."""
@@ -58,6 +63,8 @@ def mean_losses(tallies: Array) -> Array:
 class _Binary(Tallied):
     """Each value is 0 or 1, and has one logit. A negative one or NaN is no label."""
 
+    metric_names = ("accuracy", "f1")
+
     def terms(self, outputs: Tensor, labels: Tensor) -> tuple[Tensor, list[Tensor]]:
         from torch.nn.functional import binary_cross_entropy_with_logits
 
@@ -83,6 +90,8 @@ class _Binary(Tallied):
 
 class _Classes(Tallied):
     """Each value is a class. One that the outputs lack, such as -100 or 255, is no label."""
+
+    metric_names = ("accuracy",)
 
     def __init__(self, axis: int, ignored: int | None) -> None:
         self._ignored = -1 if ignored is None else ignored
@@ -112,6 +121,8 @@ class _Classes(Tallied):
 class _Numbers(Tallied):
     """Each value is a number, learned by the squared error in its own unit. NaN is no label."""
 
+    metric_names = ("rmse", "mae")
+
     def terms(self, outputs: Tensor, labels: Tensor) -> tuple[Tensor, list[Tensor]]:
         labels = labels.reshape(len(outputs), -1).float()
         errors = outputs.reshape(labels.shape) - labels.nan_to_num()
@@ -136,6 +147,23 @@ def check_plan_for_arrays(plan: Plan) -> None:
         raise UserError(
             f"{key} needs one class a sample, and these labels are arrays", "leave it out"
         )
+
+
+def check_metrics_for_arrays(plan: Plan, task: Tallied) -> None:
+    """Raise UserError for a headline metric that no tally gives, and name the registered metrics,
+    which need single predictions."""
+    known = (*task.metric_names, "loss")
+    hint = "compute it in a function of your own, and give that as " + flag("evaluate")
+    if plan.task.metric not in (None, *known):
+        raise UserError(
+            f"task.metric: for labels like these, panmesh has {', '.join(known)}, and no "
+            f"{plan.task.metric}",
+            hint,
+            option="plan",
+            value="task.metric",
+        )
+    for name in METRICS:
+        warn_once(f"the metric {name} is left out, as it needs one prediction a sample; " + hint)
 
 
 def task_of_labels(task: Task, calling: Calling | None) -> Task:

@@ -15,12 +15,13 @@ from peer.base.files.spreadsheet import csv_text
 from peer.base.files.user_files import write_output
 from peer.base.sources import UNMEASURED, Sources, is_object
 from peer.base.user_code import HELD
+from peer.data.dataset.calling import is_uncertain
 from peer.data.pretrained.base import uses_base
 from peer.data.sources.objects import has_folders
 from peer.learning.blend.registry import tell_of_limits
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM, ESTIMATORS
-from peer.plan.methods import ALONE
+from peer.plan.methods import ALONE, traits_of
 from peer.plan.tables.data import TablePlan
 from peer.storage.run_directory import MODELS, PLAN, SUMMARY, read_json, write_json
 from simulations.experiments.sites import DEFAULT_METHODS
@@ -88,6 +89,7 @@ class Experiment:
         changes: Mapping[str, Any],
         device: str = "cpu",
     ) -> None:
+        self._has_default_methods = methods is None
         methods = default_methods(changes) if methods is None else methods
         self.methods = with_local_last(methods)
         self.seeds = list(dict.fromkeys(seeds))
@@ -128,6 +130,8 @@ class Experiment:
         for place, seed in enumerate(self.seeds):
             trial, data = self._trial(seed, out)
             if results is None:
+                if self._has_default_methods and is_uncertain(trial.dataset.calling):
+                    self.methods = without_choosers(self.methods)
                 results = OutputResults(self.planned, trial, self.methods)
                 self._begin(trial, data)
                 audience.introduce(results.introduction)
@@ -170,6 +174,11 @@ def default_methods(changes: Mapping[str, Any]) -> Sequence[str]:
     """Return the methods for a user who names none, and makes these `changes` of the plan."""
     by_sums = changes.get("share") == "sums" or changes.get("epsilon")
     return DEFAULT_METHODS[:1] if by_sums else DEFAULT_METHODS  # the others need single models
+
+
+def without_choosers(methods: Sequence[str]) -> list[str]:
+    """Return the methods that do not choose their partners by a measure."""
+    return [method for method in methods if not traits_of(method).chooses_by_loss]
 
 
 def with_local_last(methods: Sequence[str]) -> list[str]:

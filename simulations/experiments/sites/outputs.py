@@ -10,6 +10,7 @@ import numpy as np
 
 from peer.base.names import shown
 from peer.base.user_code import HELD
+from peer.data.dataset.calling import is_uncertain
 from peer.data.dataset.dataset import Array, Dataset
 from peer.data.dataset.partition import deal
 from peer.export.answers.printing import prediction_cells
@@ -27,7 +28,7 @@ from simulations.experiments.sites import alike
 from simulations.experiments.sites.jobs import BEST, Trial
 from simulations.experiments.sites.page import what_leaves
 from simulations.experiments.sites.planning import Planned
-from simulations.experiments.sites.results import Results
+from simulations.experiments.sites.results import NO_SCORES, NOBODY_LOOKED, Results
 from simulations.experiments.sites.samples import SiteData
 from simulations.reports.verdicts import VerdictTable, verdict_table
 from simulations.running.study import final_scores
@@ -44,6 +45,9 @@ class OutputResults(Results):
         sizes = [np.bincount(np.asarray(g), minlength=first.plan.n).tolist() for g in groups]
         super().__init__(first, methods, sizes, positive_of(first.plan, first.dataset.class_names))
         self._planned = planned
+        self.has_scores = not is_uncertain(first.dataset.calling)
+        if not self.has_scores:
+            self.why_no_groups = NOBODY_LOOKED
         self.predictions = [("method", "seed", "site", "row", "prediction")]
 
     def add(self, trial: Trial, data: SiteData) -> None:
@@ -64,6 +68,8 @@ class OutputResults(Results):
                     own = evaluate(trial.scorer(plan), outputs, dataset.test_y[tests[index]])
                     row = MetricRow(t=plan.rounds, index=index, **columns_of(own))
                     found[index].setdefault(self.headline.name, self.headline.of(row))
+            if not (self.has_scores or _has_own_loss(dataset)):
+                found = [{} for _ in found]
             self.metrics.setdefault(method, {})[plan.seed] = found
             if dataset.is_tallied or scores.ndim > 2:  # a mask is nothing for a cell of a table
                 continue
@@ -88,12 +94,13 @@ class OutputResults(Results):
 
     def groups_by_networks(self) -> list[list[str]] | None:
         """See `Results`."""
-        return alike.groups_by_networks(self.first)
+        return alike.groups_by_networks(self.first) if self.has_scores else None
 
     @property
     def introduction(self) -> list[str]:
         """See `Results`."""
-        return _introduction(self._planned, self.first)
+        first, *others = _introduction(self._planned, self.first)
+        return [first if self.has_scores else NO_SCORES, *others]
 
     @property
     def title(self) -> str:
@@ -110,6 +117,11 @@ class OutputResults(Results):
             return False
         labels = self.first.dataset.test_y[self.first.tests_of(index)]
         return self.first.plan.task.kind == "classification" and len(np.unique(labels)) == 1
+
+
+def _has_own_loss(dataset: Dataset) -> bool:
+    """Tell whether the module computes its loss itself, which is then no score by a guess."""
+    return dataset.calling is not None and dataset.calling.label_kind == "loss"
 
 
 def _verdicts_of(results: OutputResults, method: str) -> VerdictTable | None:

@@ -22,6 +22,8 @@ from simulations.experiments.sites.trials import BaseTrial
 from simulations.reports.latex import Column, Sheet, Value
 from simulations.reports.verdicts import VerdictTable
 
+NOBODY_LOOKED = "Nobody has looked for groups: none of these methods does."
+NO_SCORES = "nothing measures the models"
 _SIZES = ("training rows", "test rows")
 _BASELINES = {
     "local-linear": "is a linear model of each site's own rows",
@@ -48,7 +50,7 @@ class Results(ABC):
     """
 
     has_scores = True
-    why_no_groups: str
+    why_no_groups = NOBODY_LOOKED
     """What is said if neither a method nor `groups_by_networks` has looked for groups."""
 
     def __init__(

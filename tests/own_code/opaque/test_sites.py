@@ -127,6 +127,21 @@ def test_without_a_measure_no_method_chooses_by_one_and_nothing_is_claimed():
         assert "accuracy" not in text
 
 
+def test_an_uncertain_guess_gives_no_scores_and_no_advice():
+    def ranking(module, batches, t):
+        optimiser = torch.optim.SGD(module.parameters(), 0.1)
+        for x, y in batches:
+            optimiser.zero_grad()
+            (module(x).sum(1) * (y - 1)).tanh().mean().backward()
+            optimiser.step()
+
+    result = panmesh.simulate_sites(three_sites(), model=network, train=ranking, rounds=1)
+    assert "panm-loss" not in result.models_by_method
+    assert result.verdict["measured_by"] == "nothing"
+    assert "accuracy" not in str(result) + result.report + str(result.scores)
+    assert "No method has shown" not in str(result)
+
+
 def test_no_default_method_chooses_on_the_test_loader():
     sites = [(both, both) for both in (loader(8, 0), loader(8, 1))]
     with pytest.warns(panmesh.PanmeshWarning, match="panm-loss is left out"):

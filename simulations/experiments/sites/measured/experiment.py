@@ -23,6 +23,7 @@ from simulations.experiments.sites.experiment import (
     conclude,
     default_methods,
     with_local_last,
+    without_choosers,
     write_scores,
 )
 from simulations.experiments.sites.findings import Findings
@@ -61,15 +62,16 @@ class MeasuredExperiment:
 
     def _possible(self, methods: Sequence[str]) -> Sequence[str]:
         """Return the default methods without those that would have nothing to choose by."""
-        needy = [method for method in methods if traits_of(method).chooses_by_loss]
-        if self._sources.texts.evaluate != UNMEASURED:
-            if not (needy and self._trains_on_tests()):
-                return methods
-            warn_once(
-                f"{shown(needy)} is left out, since a site trains on its test loader, and no "
-                "choice may see that; give (train, validation, test)"
-            )
-        return [method for method in methods if method not in needy]
+        others = without_choosers(methods)
+        if self._sources.texts.evaluate == UNMEASURED:
+            return others
+        if len(others) == len(methods) or not self._trains_on_tests():
+            return methods
+        warn_once(
+            f"{shown([own for own in methods if own not in others])} is left out, since a site "
+            "trains on its test loader, and no choice may see that; give (train, validation, test)"
+        )
+        return others
 
     def _trains_on_tests(self) -> bool:
         """Tell whether a site has given no other loader than the one that tests."""

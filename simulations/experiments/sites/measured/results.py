@@ -9,7 +9,7 @@ from peer.plan.methods import ALONE, AUTO
 from peer.storage.runs.rows import final_rows, read_metrics, read_topology
 from simulations.experiments.sites.baselines import BEST
 from simulations.experiments.sites.measured.trial import MeasuredTrial
-from simulations.experiments.sites.results import Results
+from simulations.experiments.sites.results import NO_SCORES, Results
 from simulations.reports.verdicts import VerdictTable, verdict_table
 
 _WITH_VALIDATION = {
@@ -27,7 +27,6 @@ class MeasuredResults(Results):
     """The `Results` of `MeasuredTrial`s."""
 
     first: MeasuredTrial
-    why_no_groups = "Nobody has looked for groups: none of these methods does."
 
     def __init__(self, first: MeasuredTrial) -> None:
         loaders = [*map(first.loaders, range(first.plan.n))]
@@ -71,7 +70,7 @@ class MeasuredResults(Results):
         measure = f"evaluate decides by its {headline.title}; "
         measure += f"{'higher' if headline.maximise else 'lower'} is better"
         if not self.has_scores:
-            measure = "nothing measures the models"
+            measure = NO_SCORES
         sizes = [f"{count:,} {name}" for name, count in self.facts.items()]
         n = self.first.plan.n
         return [measure, f"{', '.join(sizes)}; {self._validating} of {n} have a validation loader"]
