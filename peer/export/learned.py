@@ -6,7 +6,7 @@ import threading
 import warnings
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn, cast
 
@@ -168,11 +168,12 @@ class LearnedModel:
         return {name: own for name, own in named.items() if name not in (SINGLE, ATTRIBUTES)}
 
     def _note_attributes(self, subject: str) -> None:
-        if lack := self._lack_of_weights():
+        if lack := self._lack_of_weights:
             warn_once(f"{subject} only the weights, {lack}")
 
+    @cached_property
     def _lack_of_weights(self) -> str:
-        """Say what a module lacks if it gets only this model's weights; "" if nothing."""
+        """What a module lacks if it gets only this model's weights; "" if nothing."""
         with self._lock, plain_torch():
             names = needed_attributes(self._learner, self.card, self.checkpoint.exported)
         if not names:

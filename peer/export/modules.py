@@ -23,7 +23,7 @@ from peer.learning.blend.weighing.single import with_prior
 from peer.learning.learner import Vector, local_state, restore
 from peer.learning.modules.calling import Logits
 from peer.learning.modules.handing_back import as_handed_back, in_unit
-from peer.learning.modules.untouched import copied
+from peer.learning.modules.untouched import copied, copied_to_cpu
 from peer.learning.training.prior import PRIOR
 from peer.learning.training.torch_learner import TorchLearner
 from peer.plan.tables.data import Encoding, Scale
@@ -44,7 +44,7 @@ def final_module(
         is_plain = own.is_called_plainly()
         module: nn.Module = own.module((part or exported).vector)
         if on_cpu and not next(module.parameters()).is_cpu:
-            module = copied(module).cpu()
+            module = copied_to_cpu(module)
         module = module if is_plain else Logits(module, own.caller).eval()
         return module if prior is None else _Shifted(module, prior).eval()
 
@@ -70,7 +70,7 @@ def bare_network(
     whole = cast(TorchLearner, learner.whole if isinstance(learner, Finishing) else learner)
     if prior_bias is not None:
         model = with_prior(model, whole.manifest, prior_bias, local_state(whole)[PRIOR])
-    network = copied(whole.module(model)).cpu()
+    network = copied_to_cpu(whole.module(model))
     return as_handed_back(network, whole.caller, was_double=whole.was_double)
 
 

@@ -33,7 +33,7 @@ def write_network(learned: LearnedModel, out: Path) -> list[str]:
         state.pop(name, None)  # a buffer that the step has added, which a new module would refuse
     write_output(out, _content(state), mode=OWNER_ONLY)
     lines = ["it is one network: give safetensors.torch.load_file(FILE) to its load_state_dict"]
-    if lack := learned._lack_of_weights():
+    if lack := learned._lack_of_weights:
         lines.append(f"it has only the weights, {lack}")
     if others := beside_network(card, learned.checkpoint.local):
         lines.append(f"it answers otherwise than peer predict, which also uses {others}")

@@ -153,3 +153,14 @@ def test_the_federated_network_gets_its_attributes_back_after_a_renewal(tmp_path
     with collected_warnings() as notes:
         learned.export(tmp_path / "model.safetensors")
     assert not notes  # a mere counter changes no output
+
+
+@pytest.mark.usefixtures("gpu")
+def test_a_model_on_a_gpu_gives_a_network_whose_attributes_are_on_the_cpu():
+    learner, card = learner_for(centring, loaders(far_clouds)["north"], final={})
+    tensors = tensors_of(learner, learner.fit(learner.initial(), 1))
+    on_cpu, on_gpu = (model_of_tensors(card, tensors, "", 1, device=own) for own in ("cpu", "cuda"))
+    x = far_clouds(5)[0]
+    assert on_gpu.network().mean.is_cpu
+    torch.testing.assert_close(on_gpu.network()(x), on_cpu.network()(x))
+    torch.testing.assert_close(on_gpu.module()(x), on_cpu.module()(x))

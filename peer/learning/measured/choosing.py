@@ -18,6 +18,7 @@ from peer.learning.blend.networks import Network
 from peer.learning.blend.renewals import renewal_warnings
 from peer.learning.learner import (
     MAKING,
+    THAWED,
     Learner,
     LocalState,
     Scores,
@@ -31,7 +32,7 @@ from peer.learning.measured.alone import Alone, BestRound, trained_alone
 from peer.learning.measured.in_use import InUse
 from peer.learning.measured.learner import Measured
 from peer.learning.opaque.loaders import samples_in
-from peer.learning.opaque.weights import THAWED, model_part
+from peer.learning.opaque.weights import model_part
 from peer.metrics.difference import MAX_SCORE
 from peer.metrics.headline import headline_of
 from peer.metrics.verdict import Verdict

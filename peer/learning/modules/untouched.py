@@ -16,6 +16,9 @@ from peer.base.rng import generators_kept
 from peer.base.user_code import user_code_errors
 from peer.compute.seeding import torch_generators_kept
 
+_DEEPEST = 4
+"""[choice] A tensor is found within so many lists or dicts."""
+
 
 @contextmanager
 def untouched(module: nn.Module) -> Iterator[None]:
@@ -52,6 +55,25 @@ def copied(module: nn.Module) -> nn.Module:
         held = (own for part in module.modules() for own in vars(part).values())
         computed = [own for own in held if isinstance(own, Tensor) and not own.is_leaf]
         return copy.deepcopy(module, {id(own): own.detach().clone() for own in computed})
+
+
+def copied_to_cpu(module: nn.Module) -> nn.Module:
+    """Return a copy on the CPU, also of the tensors that it has as attributes. Raises UserError."""
+    other = copied(module).cpu()
+    if not next(module.parameters()).is_cpu:
+        for part in other.modules():
+            vars(part).update({key: _on_cpu(value) for key, value in vars(part).items()})
+    return other
+
+
+def _on_cpu(value: Any, depth: int = 0) -> Any:
+    if isinstance(value, Tensor):
+        return value.cpu()
+    if depth < _DEEPEST and type(value) is dict:
+        return {key: _on_cpu(member, depth + 1) for key, member in value.items()}
+    if depth < _DEEPEST and type(value) in (list, tuple):
+        return type(value)(_on_cpu(member, depth + 1) for member in value)
+    return value
 
 
 def kept_buffers(module: nn.Module) -> Callable[[], bool]:

@@ -13,9 +13,9 @@ from peer.base.rng import Purpose, integer_seed
 from peer.compute.seeding import seeded
 from peer.compute.steps import Step
 from peer.errors import UserError
-from peer.learning.learner import ATTRIBUTES, STEP, UNTESTED, LocalState, Scores, Vector
+from peer.learning.learner import ATTRIBUTES, STEP, THAWED, UNTESTED, LocalState, Scores, Vector
 from peer.learning.opaque.loaders import length_of, samples_in
-from peer.learning.opaque.weights import THAWED, Weights, manifest_of
+from peer.learning.opaque.weights import Weights, manifest_of
 from peer.learning.training.own_step.attributes import Attributes
 from peer.learning.training.own_step.step import OwnStep
 from peer.plan import Plan

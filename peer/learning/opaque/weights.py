@@ -18,8 +18,6 @@ from peer.errors import UserError
 from peer.learning.learner import ATTRIBUTES, THAWED, Entry, LocalState, Manifest, Vector
 from peer.learning.modules.digests import joint_digest, tensor_digest
 
-__all__ = ["THAWED", "Weights", "manifest_of", "model_part"]
-
 
 def model_part(state: LocalState, manifest: Manifest) -> LocalState:
     """Return what of a learner's state belongs to its model, and not only to its training."""

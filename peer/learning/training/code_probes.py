@@ -34,7 +34,7 @@ from peer.learning.modules.made_up import (
     made_up_weights,
     muted,
 )
-from peer.learning.modules.untouched import copied, traceless
+from peer.learning.modules.untouched import copied_to_cpu, traceless
 from peer.learning.training.torch_learner import TorchLearner
 from peer.plan.digests import digest_of
 
@@ -102,7 +102,7 @@ class Prober:
     def _module(self, model: Vector) -> nn.Module:
         module = self._learner.module(model)
         # A GPU may compute in fewer bits, and a token that is too large would end its use.
-        return module if next(module.parameters()).is_cpu else copied(module).cpu()
+        return module if next(module.parameters()).is_cpu else copied_to_cpu(module)
 
     def _first_taken(
         self, module: nn.Module, candidates: Iterable[dict[str, Any]]
