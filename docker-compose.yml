@@ -50,6 +50,7 @@ x-own: &own
     PANMESH_DEALT:
     PANMESH_TASK:
     PANMESH_TRAIN:
+    PANMESH_EVALUATE:
     PANMESH_IMPORTS:
 
 services:

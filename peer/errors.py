@@ -85,6 +85,14 @@ class ModuleFailsError(OtherModuleError):
     """This device's new module code has not passed its trial."""
 
 
+class MetricError(UserError):
+    """The plan does not say which number of the user's `evaluate` decides, or which way."""
+
+
+class EvaluationError(UserError):
+    """The user's `evaluate` has raised."""
+
+
 class SchemaMismatchError(UserError):
     """The federation means something else by inputs or classes than this peer."""
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from bootstrap.cli.tickets import State
+from bootstrap.cli.tickets import Direction, State
 from peer.base.files.atomic import write_atomically
 from peer.base.files.user_files import text_of
 from peer.base.names import name_key, shown
@@ -40,6 +40,7 @@ def change(
     ] = None,
     positive: table.Positive = None,
     metric: Annotated[str | None, typer.Option(help="Another headline metric.")] = None,
+    direction: Direction = None,
     omit: Annotated[
         list[str] | None,
         typer.Option(help="Columns to ignore, in place of the plan's list.", metavar="A,B"),
@@ -84,9 +85,8 @@ def change(
     if rollout is None and model is None:
         check_one_module(devices)
     with table.in_terms_of_flags():
-        wanted = Change(
-            roles, task, metric, model, epsilon, example, rollout.module if rollout else None
-        )
+        module = rollout.module if rollout else None
+        wanted = Change(roles, task, metric, model, epsilon, example, module, direction)
         text = next_text(written, served, wanted)
     plan = checked(Plan.from_toml(text, source="the changed plan"))
     check_change(directory, plan)

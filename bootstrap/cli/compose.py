@@ -38,7 +38,8 @@ COUNT: Final = Path("/federation/count")
 SERVED: Final = Path("/tmp/plan.toml")  # noqa: S108 - each container has its own /tmp
 WITHOUT_COUNT: Final = 10.0
 """Seconds between the node's own looks at the number of peers, while `count` says nothing."""
-_OF_SOURCES: Final = ("FOLDER", "PANMESH_DATA", "PANMESH_MODEL", "PANMESH_TASK", "PANMESH_TRAIN")
+_OF_CODE: Final = ("PANMESH_MODEL", "PANMESH_TASK", "PANMESH_TRAIN", "PANMESH_EVALUATE")
+_OF_SOURCES: Final = ("FOLDER", "PANMESH_DATA", *_OF_CODE)
 _READABLE: Final = 'the containers run as user 10001: chmod -R a+rX "$FOLDER" lets them read it'
 
 

@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 
 NODE_PATIENCE: Final = 20.0
 """Seconds within which a running node must have taken a revocation."""
+_OWN_CODE: Final = ("data", "model", "train", "evaluate")
 
 State = Annotated[
     Path | None,
@@ -47,6 +48,10 @@ Advertise = Annotated[
         envvar="PANMESH_BOOTSTRAP_ADVERTISE",
     ),
 ]
+Direction = Annotated[
+    str | None,
+    typer.Option(help="Whether a --metric of your own is better high or low.", metavar="max|min"),
+]
 Name = Annotated[str, typer.Argument(help="The name of the device, or of a ticket for several.")]
 
 
@@ -61,8 +66,13 @@ def init(
         typer.Option(help="classification or regression; if not given, the devices' labels tell."),
     ] = None,
     metric: Annotated[
-        str | None, typer.Option(help="The score to show first, such as auc or mae.")
+        str | None,
+        typer.Option(
+            help="The score to show first, such as auc or mae; or the number of the devices' "
+            "--evaluate that decides."
+        ),
     ] = None,
+    direction: Direction = None,
     subject: Annotated[
         str | None,
         typer.Option(help="Column of the patient whose rows stay together.", metavar="COLUMN"),
@@ -151,7 +161,7 @@ def init(
         )
     wishes = Wishes(
         name, roles, task, count, pace, min_peers, start, model, metric, share and share.value,
-        epsilon, encoding, method,
+        epsilon, encoding, method, direction,
     )  # fmt: skip
     toml = _first_plan(directory, plan, wishes)
     if start_from is not None:
@@ -220,6 +230,10 @@ def tell_of_founding(made: FederationDirectory) -> None:
         print("each device names its app: peer --flower DIR")
     elif plan.data == OWN and not plan.table.labels:
         print("for tables, name the column to predict there: label, under [table]")
+    if plan.task.direction is not None and plan.model != FLOWER:
+        better = "higher" if plan.task.direction == "max" else "lower"
+        print(f"{plan.task.metric} decides, and {better} is better")
+        print("each device measures it: peer --evaluate MODULE:FUNCTION")
     if plan.task.infer:
         print("the first devices' labels decide between classification and regression")
     if plan.by_sums:
@@ -277,7 +291,10 @@ def invite(
             f"bootstrap revoke {shlex.quote(name.strip())} withdraws it; its devices stay members."
         )
     by_model = {CUSTOM: "--data FILE --model MODULE:FUNCTION", FLOWER: "--flower DIR"}
-    sources = by_model.get(directory.plan().model, "--data FILE")
+    plan = directory.plan()
+    sources = by_model.get(plan.model, "--data FILE")
+    if plan.model == CUSTOM and plan.task.direction is not None:
+        sources = " ".join(f"--{name} MODULE:FUNCTION" for name in _OWN_CODE)
     if out is not None:
         write_output(out, f"{ticket.text()}\n", mode=OWNER_ONLY)
     print(ticket.text() if out is None else f"wrote {out}")

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 import tomlkit
 
+from bootstrap.tickets.first_plan import metric_keys
 from peer.base.flower_app import dotted
 from peer.base.names import name_key
 from peer.errors import UserError
@@ -32,6 +33,7 @@ class Change(NamedTuple):
     epsilon: float | None = None
     example: Path | None = None
     module: str | None = None
+    direction: str | None = None
 
 
 def edited(text: str, keys: Mapping[str, Any]) -> str:
@@ -87,8 +89,13 @@ def next_text(text: str, served: Plan | None, change: Change) -> str:
         keys |= {"task.infer": None, "task.kind": task_kind(change.task)}
     if change.model is not None:
         keys |= {"model": change.model, "model_digest": None}
-    if change.metric is not None:
-        keys["task.metric"] = change.metric
+    if change.metric not in (None, plan.task.metric) or change.direction is not None:
+        metric = change.metric or plan.task.metric
+        keys["task.direction"] = None  # it was that of the former metric
+        named = metric_keys(metric, change.direction, change.model or plan.model)
+        keys |= {f"task.{key}": value for key, value in named.items()}
+    elif change.metric is not None:  # a new label or task would remove both
+        keys |= {"task.metric": change.metric, "task.direction": plan.task.direction}
     if change.epsilon is not None:
         keys |= {"share": "sums", "epsilon": change.epsilon, "final.groups": None}
     text = edited(text, keys)

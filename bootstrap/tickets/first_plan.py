@@ -9,7 +9,8 @@ import tomli_w
 
 from peer.base.names import name_key, shown
 from peer.errors import UserError
-from peer.learning.task_check import TASK_METRICS, task_kind
+from peer.learning.task_check import TASK_METRICS, measure_keys, task_kind
+from peer.metrics.rows import METRICS
 from peer.plan import MatchingPlan, Plan
 from peer.plan.catalog import CUSTOM, FLOWER, OWN
 from peer.plan.methods import AUTO, TABLE_TRAINING, traits_of
@@ -131,6 +132,7 @@ class Wishes(NamedTuple):
     epsilon: float | None = None
     example: Encoding | None = None
     method: str = AUTO
+    direction: str | None = None
 
 
 def plan_text(wishes: Wishes) -> str:
@@ -156,10 +158,11 @@ def plan_text(wishes: Wishes) -> str:
     has_sums = bool(traits_of(wishes.method).blend or wishes.epsilon)
     # With a table's options, the usual text lets the plan's check say what does not fit.
     is_app = keys["model"] == FLOWER and not (is_table or card)
+    measure = metric_keys(wishes.metric, wishes.direction, keys["model"])
     return (_APP_TEXT if is_app else _TEXT).format(
         header=HEADER,
         network=_NETWORK,
-        metric=tomli_w.dumps({"metric": wishes.metric or "accuracy"}).strip(),
+        metric=tomli_w.dumps({"metric": "accuracy"} | measure).strip(),
         blend="" if has_sums else _BLEND,
         sums=str(has_sums).lower(),
         **(_module_lines(wishes, roles) if is_module else _table_lines(wishes, roles)),
@@ -168,7 +171,7 @@ def plan_text(wishes: Wishes) -> str:
         share=_share_lines(wishes),
         groups=_GROUPS if has_sums and not wishes.epsilon else "",
         encoding=_encoding_lines(wishes.example),
-        task=_task_lines(wishes, card),
+        task=_task_lines(wishes, card, measure),
         base=tomli_w.dumps(_tables_of_base(card)),
     )
 
@@ -236,7 +239,19 @@ def _encoding_lines(encoding: Encoding | None) -> str:
     return f"\n# Ranges and names of the example table. Every device sees them.\n{text}"
 
 
-def _task_lines(wishes: Wishes, card: ModelCard | None) -> str:
+def metric_keys(metric: str | None, direction: str | None, model: object) -> dict[str, str]:
+    """Return the keys of [task] for --metric and --direction, in a plan of a `model`.
+
+    Raises UserError for a number of the devices' `evaluate` whose direction is not known.
+    """
+    of_panmesh = {"loss", *METRICS}.union(*TASK_METRICS.values())
+    if direction is None and (model != CUSTOM or metric in of_panmesh):
+        return {"metric": metric} if metric else {}
+    named = measure_keys(metric, direction)
+    return {key.removeprefix("task."): value for key, value in named.items()}
+
+
+def _task_lines(wishes: Wishes, card: ModelCard | None, measure: dict[str, str]) -> str:
     """Return the keys of [task]. Where no wish tells the task of a label, the devices will."""
     of_metric = next((kind for kind, own in TASK_METRICS.items() if wishes.metric in own), None)
     task = wishes.task or (card.task if card else of_metric)
@@ -244,7 +259,7 @@ def _task_lines(wishes: Wishes, card: ModelCard | None) -> str:
     line = f'kind = "{kind}"  # classification, or regression for a quantity'
     if task is None and wishes.roles.labels and not wishes.roles.positive:
         line = 'infer = true  # the first devices decide; or write kind = "regression" in its place'
-    return f"{line}\n{tomli_w.dumps({'metric': wishes.metric}) if wishes.metric else ''}".strip()
+    return f"{line}\n{tomli_w.dumps(measure)}".strip()
 
 
 def check_labels(roles: TablePlan, card: ModelCard) -> None:

@@ -15,15 +15,18 @@ from typing import Final
 
 from peer.base.files.secrets import check_keeps_secrets
 from peer.base.logs import collected_warnings
+from peer.base.user_code import with_place
 from peer.cli import what_leaves
+from peer.cli.own_code_findings import own_code_findings
 from peer.data.dataset.dataset import Dataset
 from peer.data.loading.local_data import LocalData
-from peer.errors import ConsentError, StateError, UserError
+from peer.errors import ConsentError, MetricError, StateError, UserError
 from peer.joining.leaving import joins_again
 from peer.joining.preview import Preview
 from peer.metrics.formatting import human_bytes
 from peer.network.security.identity import KEY_FILE, IdentityKey
-from peer.plan.catalog import FLOWER, OWN
+from peer.plan import Plan
+from peer.plan.catalog import CUSTOM, FLOWER, OWN
 from peer.plan.tables.common import LEAST_MEMBERS
 from peer.runtime.health.diagnosis import Finding, Level, check_network, known_plan
 from peer.runtime.owner.floors import Floors
@@ -35,6 +38,8 @@ from peer.runtime.owner.last_data import (
     with_last_data,
 )
 from peer.runtime.owner.limits import with_kept_limits
+from peer.runtime.start.first_round import FirstRound
+from peer.runtime.start.own_measure import with_own_measure, word_for_device
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import CHECKPOINTS, newest_checkpoint
 from peer.storage.kept_models import MOST_KEPT, kept_models
@@ -43,6 +48,7 @@ from peer.text.terminal import print
 
 LEAST_FREE: Final = 50 * 10**6
 """Bytes that a peer with a small model needs; a large one needs three more checkpoints."""
+_LOADERS: Final = "they are loaders, which only your own step and measure read"
 
 
 def doctor(settings: PeerSettings) -> bool:
@@ -52,7 +58,8 @@ def doctor(settings: PeerSettings) -> bool:
     settings = with_last_data(settings, None)
     guard = Guard(settings, is_trial=True)
     findings = check_data(settings, preview, guard)
-    has_data = guard.data is not None and findings[0].level is not Level.FAILED
+    are_read = guard.data is not None or findings[0].text == _LOADERS
+    has_data = are_read and findings[0].level is not Level.FAILED
     findings[1:1] = map(_noted, what_leaves.personal_notes(guard.data))
     findings += [*network, *_disk(settings), *_floors(settings, preview, has_data=has_data)]
     for check, level, text, hint in findings:
@@ -123,18 +130,47 @@ def check_data(
         return _check_app(settings, preview)
     if settings.data is None:
         return [Finding("data", Level.SKIPPED, "no data are given", "give --data FILE")]
+    first = FirstRound()
+    plan = None
+    failures = []
     with _unprinted_notes() as notes:
         try:
             warn_of_lost_omissions(settings)
-            if (plan := known_plan(settings, preview)) is None:
-                found = _without_plan(settings.data, is_invited=settings.is_invited)
-            else:
+            if (plan := known_plan(settings, preview)) is not None:
                 warn_of_columns_let_in(settings, plan, is_trial=True)
                 guard = guard or Guard(settings, is_trial=True)
-                found = _rehearsed(*rehearse(settings, plan, preview, guard))
+                found = _rehearsed(*rehearse(settings, plan, preview, guard, first))
+            else:
+                _try_without_plan(settings, first)
+                found = _without_plan(settings.data, is_invited=settings.is_invited)
         except (UserError, StateError) as error:
+            if isinstance(error, MetricError):
+                word_for_device(error, settings)
             found = Finding.of("consent" if isinstance(error, ConsentError) else "data", error)
-    return [found, *map(_noted, notes)]
+            if first.has_begun:
+                check = "evaluation" if first.stepped else "step"
+                failures = [Finding(check, Level.FAILED, with_place(error), error.hint)]
+                found = _rehearsed(None, "")
+    if first.is_opaque and first.has_begun:
+        found = Finding("data", Level.OK, _LOADERS)
+    of_code = own_code_findings(first, plan, has_failed=bool(failures))
+    return [found, *of_code, *failures, *map(_noted, notes)]
+
+
+def _try_without_plan(settings: PeerSettings, first: FirstRound) -> None:
+    """Run the first round of opaque sources, whose code reads no plan. Raises UserError."""
+    from peer.runtime.start.offline import build_learner
+
+    if settings.model is None:
+        return
+    index = settings.index or 0
+    plan = Plan(model=CUSTOM, data=OWN)
+    settings = with_own_measure(settings.for_index(index), plan)
+    if settings.sources.is_opaque:
+        settings = first.watching(settings)
+        learner, _ = build_learner(plan, index, settings, None, budget=None, start=None)
+        with suppress(MetricError):
+            first.run(learner)
 
 
 def _check_app(settings: PeerSettings, preview: Preview) -> list[Finding]:

@@ -47,6 +47,8 @@ _HELP = {
         "or MODULE:FUNCTION that makes a custom one.",
         "--task MODULE:NAME": "Loss and metrics of a custom task.",
         "--train MODULE:FUNCTION": "Your own training step: step(module, batches, t).",
+        "--evaluate MODULE:FUNCTION": "Your own measure: evaluate(module, loader) returns a number "
+        "or named numbers, of which the plan's metric decides.",
         "--import MODULE": "Module with methods or metrics of your own; repeatable.",
         "--device": "Where to train: cpu, cuda or auto.",
         "--threads": "Threads of one training step.",

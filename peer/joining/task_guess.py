@@ -57,8 +57,8 @@ def guess_task(data: Sources | str | None, plan: Plan) -> Guess:
     from peer.data.sources.tabular import table_files
 
     sources = as_sources(data)
-    if not sources.texts.data:
-        return Guess()
+    if not sources.texts.data or sources.is_opaque:
+        return Guess()  # with no rows, it takes no side
     read, request = reader_of(sources)
     if read not in (table_files, read_import, read_object):  # the others have no label column
         return Guess()

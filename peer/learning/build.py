@@ -22,7 +22,7 @@ from peer.errors import UserError
 from peer.learning.blend.access import with_verdict
 from peer.learning.blend.finishing import Finishing
 from peer.learning.blend.registry import tell_of_limits
-from peer.learning.learner import FINAL, MAKING, Learner, LocalState
+from peer.learning.learner import FINAL, MAKING, TRAINED_TWICE, Learner, LocalState
 from peer.learning.measured.training_plan import plan_of_training
 from peer.learning.personal import with_personal
 from peer.learning.task_check import (
@@ -122,7 +122,7 @@ def prepare(
         if start is None:
             _check_factory(card, learner)
         try_learner(learner, training)
-    if verdict and _size(learner) <= _TRAINED_TWICE and plan.adapter is None:
+    if verdict and _size(learner) <= TRAINED_TWICE and plan.adapter is None:
         plan = with_verdict(plan)
     if sources.evaluate is not None:
         from peer.learning.measured.build import prepare_measured
@@ -180,8 +180,6 @@ _FACTORIES_SEEN: set[tuple[object, ...]] = set()
 """Factories that this process has called twice."""
 _LARGE = 1 << 24
 """Values of a model that is not built a second time to look at its factory."""
-_TRAINED_TWICE = 1 << 22
-"""[choice] Values of the largest model that is trained alone, too, without being asked for."""
 
 
 def _size(learner: Learner) -> int:

@@ -38,6 +38,8 @@ STEP = "step/"
 """Prefix of the state of the optimisers that a user's training step keeps."""
 ATTRIBUTES = f"{STEP}attributes"
 """The bytes of what that step has set on the module beside its tensors."""
+TRAINED_TWICE = 1 << 22
+"""[choice] Values of the largest model that is trained alone, too, without being asked for."""
 THAWED = f"{STEP}thawed/"
 """Prefix of the frozen tensors that a step has changed after all, such as a moving average."""
 
@@ -203,8 +205,8 @@ def columns_of(scores: Scores | None) -> dict[str, Any]:
         return {"accuracy": None, "loss": None}
     metrics = scores.metrics
     accuracy = metrics.pop("accuracy", None)
-    untested = accuracy is None and math.isnan(scores.loss)
-    columns = {"accuracy": accuracy, "loss": None if untested else scores.loss, "metrics": metrics}
+    loss = None if math.isnan(scores.loss) else scores.loss  # a user's `evaluate` may give none
+    columns = {"accuracy": accuracy, "loss": loss, "metrics": metrics}
     if scores.by_app is not None:
         loss = scores.loss if math.isfinite(scores.loss) else None
         return columns | {"loss": loss, "by_app": scores.by_app}

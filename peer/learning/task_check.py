@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from peer.base.sources import UNMEASURED, Sources
-from peer.errors import UserError
+from peer.errors import MetricError, UserError
 from peer.metrics.headline import has_known_direction, headline_named
 from peer.metrics.rows import METRICS
 from peer.plan import Plan
@@ -97,7 +97,7 @@ def measure_keys(metric: str | None, direction: str | None) -> dict[str, Any]:
 
 def _check_direction(metric: str) -> None:
     if not has_known_direction(metric):
-        raise UserError(
+        raise MetricError(
             f"nothing says whether more {metric} is better",
             "add " + flag("direction", "max") + " or " + flag("direction", "min"),
         )

@@ -26,6 +26,7 @@ from peer.base.tasks import Start, background, in_own_task
 from peer.errors import (
     BeganApart,
     InitialTaken,
+    MetricError,
     ModelMismatchError,
     PanmeshError,
     PlanChanged,
@@ -36,6 +37,7 @@ from peer.joining.joining import Joining
 from peer.joining.ways import joining_for
 from peer.learning.learner import Learner, local_state, restore
 from peer.learning.training.budget import spent_by
+from peer.metrics.headline import headline_of
 from peer.metrics.rows import MetricRow
 from peer.network.swarm.rings import FEW
 from peer.network.swarm.swarm import Swarm
@@ -75,6 +77,7 @@ from peer.runtime.owner.limits import keep_limits
 from peer.runtime.owner.recipients import Recipients
 from peer.runtime.start.drivers import Rounds, rounds_for
 from peer.runtime.start.offline import keep_a_model
+from peer.runtime.start.own_measure import word_for_device
 from peer.runtime.start.preparation import LearnerFactory as LearnerFactory  # noqa: PLC0414
 from peer.runtime.start.preparation import Preparation
 from peer.runtime.start.start_checks import check_start, in_common, keep_floors
@@ -184,6 +187,8 @@ class Peer:
                 except PlanChanged:
                     log.info("the federation's plan has changed; going on by the new one")
                 except UserError as error:
+                    if isinstance(error, MetricError):
+                        word_for_device(error, self._settings)
                     if not self._refusals.outlives(error):
                         raise
                 self._is_held_up = True  # a step of the old plan may still write
@@ -415,6 +420,7 @@ class Peer:
             on_round=lambda _, row: self._after_round(recorder, row),
             schema=schema,
             probing=preparation.module.probes,
+            next_card=preparation.next_card,
         )
         recorder: Recorder = await self._in_worker(make_recorder)
         return PeerContext(
@@ -519,6 +525,7 @@ class Peer:
             status=rounds.status,
             row=row and row.for_others(rounds.plan),
             traffic=self._counters.snapshot(),
+            headline=headline_of(rounds.plan),
         )
 
     async def _in_worker(self, work: Callable[..., Item], *arguments: Any) -> Item:

@@ -137,8 +137,10 @@ def run(
     alone it runs the whole federation here over real sockets, with a coordinator if the method has
     one. With a `plan`, `index` and `peer` it runs one peer of it.
 
-    `settings` are those of `PeerSettings`. `data`, `model`, `task` and `train` may be objects, with
-    `label`, `site` and the other options, as in `simulate_sites`; notes are a `PanmeshWarning`.
+    `settings` are those of `PeerSettings`. `data`, `model`, `task`, `train` and `evaluate` may be
+    objects, with `label`, `site` and the other options, as in `simulate_sites`; notes are a
+    `PanmeshWarning`. Beside a `plan`, `metric` names the number of `evaluate` that decides, and
+    `direction` is "max" or "min".
     `flower` is the folder of a Flower app, with dicts as `run_config` and `node_config`.
     Without `state` a temporary directory holds the state, until no result is used any more.
 

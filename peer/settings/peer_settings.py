@@ -55,7 +55,7 @@ _SOURCES = {
 class PeerSettings(SettingValues):
     """Settings of one `peer` process.
 
-    A program may give `data`, `model`, `task` and `train` as objects, as in `run`.
+    A program may give `data`, `model`, `task`, `train` and `evaluate` as objects, as in `run`.
 
     Examples:
         >>> from panmesh import PeerSettings
@@ -80,12 +80,19 @@ class PeerSettings(SettingValues):
 
     @property
     def sources(self) -> Sources:
-        """The data, model, task and training step, as objects where they were given so."""
+        """The data, model, task, training step and measure, as objects where they were given so."""
         texts = {part: getattr(self, name) for name, part in _SOURCES.items()}
         sources = self._objects.changed(**texts)
         if self.flower is None:  # a config alone is for the app that the state remembers
             return sources
         return sources.with_flower(FlowerApp.of(self.flower, self.run_config, self.node_config))
+
+    def with_sources(self, sources: Sources) -> PeerSettings:
+        """Return these settings with other data or code."""
+        texts = {name: getattr(sources.texts, part) for name, part in _SOURCES.items()}
+        other = self.model_copy(update=texts)
+        other._objects = sources
+        return other
 
     @property
     def lifted(self) -> frozenset[str]:

@@ -44,7 +44,7 @@ def keep_model_alone(
     plan: Plan,
     card: ModelCard,
     checkpoint: Checkpoint,
-    sides: Sides,
+    sides: Sides | None,
     *,
     kind: str = ALONE,
 ) -> None:
@@ -59,7 +59,8 @@ def keep_model_alone(
         folder.mkdir(0o700, exist_ok=True)
         with StateDirectory(unfinished) as directory:
             directory.keep_card(card)
-            directory.keep_sides(sides)
+            if sides is not None:
+                directory.keep_sides(sides)
             directory.save(checkpoint)
         RunWriter(unfinished, plan).close()
         Remembered.of(state).keep(unfinished)

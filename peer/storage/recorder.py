@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
+from peer.data.dataset.card import ModelCard
 from peer.data.dataset.schema import Schema
 from peer.learning.learner import Learner, Manifest, Scores, Vector, columns_of, tensors_of
 from peer.learning.training.budget import Budget, SharedBudget
@@ -72,6 +73,7 @@ class Recorder:
     """Writes the run directory and the checkpoints of the peer of an index, in its state.
 
     `budget` is the epsilon of a plan with privacy; `schema` what inputs and classes mean.
+    `next_card` replaces the state's card as soon as no usable model of that one is left.
     """
 
     def __init__(
@@ -86,6 +88,7 @@ class Recorder:
         on_round: OnRound | None,
         schema: Schema | None = None,
         probing: Probing | None = None,
+        next_card: ModelCard | None = None,
     ) -> None:
         self.plan = plan
         self.index = index
@@ -97,6 +100,7 @@ class Recorder:
         self._on_round = on_round
         self._schema = schema
         self._probing = probing
+        self._next_card = next_card
         self._writer = RunWriter(state.path, plan)
         kept = None if plan.until is None else 2 * KEPT_ROUNDS
         self.journal = Journal(impersonal=plan.hides_scores, kept=kept)
@@ -220,6 +224,9 @@ class Recorder:
         has_finished = state.t >= self.plan.last
         has_diverged = self.last is not None and self.last[0].diverged
         checkpoint = self._sparing.shorten(checkpoint, has_diverged=has_diverged)
+        if self._next_card is not None and (ends or not self._state.has_usable):
+            self._state.keep_card(self._next_card)
+            self._next_card = None
         if ends and not has_finished:
             self._state.keep_usable(checkpoint)
         self._state.save(checkpoint)

@@ -21,8 +21,8 @@ _IfGiven = Annotated[str | None, Field(exclude_if=operator.not_)]
 class Remembered(Checksummed):
     """The last `--data`, with absolute paths and all its options, and the last `--dealt`.
 
-    `model`, `task` and `train` are the import paths that the owner last gave on this machine, and
-    `flower` is the app with its configs.
+    `model`, `task`, `train` and `evaluate` are the import paths that the owner last gave on this
+    machine, and `flower` is the app with its configs.
     """
 
     data: str | None = None
@@ -30,6 +30,7 @@ class Remembered(Checksummed):
     model: _IfGiven = None
     task: _IfGiven = None
     train: _IfGiven = None
+    evaluate: _IfGiven = None
     flower: Annotated[FlowerApp | None, Field(exclude_if=operator.not_)] = None
 
     @classmethod
@@ -46,7 +47,7 @@ class Remembered(Checksummed):
     def keep(self, state: Path) -> None:
         """Store it; without data or code, remove the file. Raises StateError."""
         with storing(state / REMEMBERED):
-            if not (self.data or self.model or self.task or self.train or self.flower):
+            if not any((self.data, self.model, self.task, self.train, self.evaluate, self.flower)):
                 (state / REMEMBERED).unlink(missing_ok=True)
             else:
                 self.write(state / REMEMBERED)

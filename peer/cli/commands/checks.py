@@ -20,7 +20,8 @@ from peer.storage.run_directory import HEALTH, replica_states
 from peer.text.terminal import print, print_json
 
 _INSPECT = "write peer inspect FILE --label COLUMN, or peer inspect --state DIR"
-_OF_DATA = ("data", "model", "task", "imports", "dealt", "share", "epsilon", "members")
+_OF_CODE = ("model", "task", "train", "evaluate", "imports")
+_OF_DATA = ("data", *_OF_CODE, "dealt", "share", "epsilon", "members")
 _OF_JOINING = ("bootstrap", "state", "listen", "federation", "plan", "index", "peer")
 _OF_BROKER = ("mqtt", "mqtt_ca", "mqtt_password_file")
 _OF_APP = ("flower", "run_config", "node_config")
@@ -81,7 +82,8 @@ def _health(state: Path, *, ready: bool, finished: bool) -> tuple[bool, str]:
 def doctor(context: typer.Context, *, flags: DoctorFlags) -> None:
     """Check this device's data, ticket, network and disk, and list what it would send.
 
-    Run it before you join: the ticket stays unused. It exits with 1 if a check fails.
+    Run it before you join: the ticket stays unused. It runs your own training step and evaluation
+    once, and shows their numbers. It exits with 1 if a check fails.
     """
     from peer.cli.doctor import doctor as examine
 

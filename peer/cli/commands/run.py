@@ -129,5 +129,7 @@ def _log_round(plan: Plan, row: MetricRow) -> None:
     facts = row.model_dump(include={"t", "index", "accuracy", "precision", "bag_size"})
     if row.by_app:
         facts |= row.model_dump(include={"loss", "metrics", "by_app"})
+    if plan.task.direction is not None:
+        facts |= row.model_dump(include={"metrics"}) | {"direction": plan.task.direction}
     traffic = row.model_dump(include={"wire_sent", "wire_received"})
     logger.info("round %s", round_of(plan, row.t), extra=facts | score_fields(plan, row) | traffic)

@@ -80,6 +80,10 @@ class Difference(NamedTuple):
     hint: str
 
 
+NO_SCHEMA = Schema((), 0)
+"""That of a model whose inputs and outputs only the user's code knows."""
+
+
 def difference(theirs: Schema, ours: Schema) -> Difference | None:
     """Return the first thing by which two schemas differ, None where they are equal."""
     return next(_differences(theirs, ours), None)

@@ -7,6 +7,7 @@ from functools import partial
 
 import torch
 from torch import nn
+from torch.nn.parameter import is_lazy
 
 from peer.base.logs import warn_once
 from peer.base.sources import UNMEASURED, Sources
@@ -17,10 +18,10 @@ from peer.compute.lightning.evaluation import logged
 from peer.compute.module_step import setting_for, step_of
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.partition import PeerData
-from peer.data.dataset.schema import Schema
+from peer.data.dataset.schema import NO_SCHEMA
 from peer.errors import UserError
 from peer.learning.blend.access import with_verdict
-from peer.learning.learner import Learner, LocalState
+from peer.learning.learner import TRAINED_TWICE, Learner, LocalState
 from peer.learning.measured.choosing import Choosing
 from peer.learning.measured.learner import Measured
 from peer.learning.measured.measure import Measure
@@ -36,9 +37,6 @@ from peer.learning.training.own_step.step import check_plan_for_step
 from peer.learning.training.torch_learner import TorchLearner
 from peer.plan import Plan
 from peer.wording import flag
-
-NO_SCHEMA = Schema((), 0)
-"""That of a card whose inputs and outputs only the user's code knows."""
 
 
 def prepare_opaque(
@@ -75,8 +73,13 @@ def prepare_opaque(
                 ) from None
         return learner
 
-    plan = with_verdict(plan) if verdict else plan
+    if verdict and not plan.has_verdict and _size_of(make_module()) <= TRAINED_TWICE:
+        plan = with_verdict(plan)
     return measured_learner(plan, sources, loaders, make, make_module), card
+
+
+def _size_of(module: nn.Module) -> int:
+    return sum(tensor.numel() for tensor in module.parameters() if not is_lazy(tensor))
 
 
 def prepare_measured(

@@ -16,7 +16,8 @@ from peer.base.names import shown
 from peer.base.user_code import user_code_errors
 from peer.compute.seeding import seeded
 from peer.data.dataset.dataset import Array
-from peer.errors import UserError
+from peer.errors import EvaluationError as EvaluationError  # noqa: PLC0414
+from peer.errors import MetricError, UserError
 from peer.learning.learner import Scores
 from peer.learning.opaque.loaders import samples_in
 from peer.learning.task_check import UNNAMED, metric_name
@@ -31,10 +32,6 @@ MOST_NUMBERS: Final = 32
 _COLUMNS: Final = {*MetricRow.model_fields, "round", "node", "graph", "method", "seed", "site"}
 """Names that exported tables use already."""
 _FORMS: Final = "return a number, a dict of numbers by name, or an array with one for each sample"
-
-
-class EvaluationError(UserError):
-    """The user's `evaluate` has raised."""
 
 
 class Result(NamedTuple):
@@ -98,7 +95,7 @@ class Measure:
             if (values := _values(returned)) is None:
                 raise UserError(f"evaluate returned a {type(returned).__name__}", _FORMS)
             if not self._is_named:
-                raise UserError(
+                raise MetricError(
                     "evaluate returns a number without a name, and the plan does not say whether "
                     "more of it is better",
                     _how_to_state(),
@@ -109,7 +106,7 @@ class Measure:
         if deciding == UNNAMED and len(arrays) == 1:
             arrays[UNNAMED] = next(iter(arrays.values()))
         if deciding not in arrays:
-            raise UserError(
+            raise MetricError(
                 f"the plan's metric is {deciding}, and evaluate returns "
                 + (shown([*arrays]) or "no number"),
                 _how_to_state(),
@@ -158,5 +155,4 @@ def _how_to_state() -> str:
         + flag("metric", "NAME")
         + " and "
         + flag("direction", "max")
-        + "; in a fleet, bootstrap init takes both"
     )

@@ -121,6 +121,7 @@ def _called(sources: Sources, index: int) -> Any:
     """Return what the user's function gives. It is called once, since loading may take long."""
     function = sources.data
     if not is_object(function):
+        _check_names_function(sources)
         function = import_data_function(function.replace("{index}", str(index)))
     arguments = () if takes(function, 0) else (index,)
     key = ("result of", str(sources.texts.data).replace("{index}", str(index)), *arguments)
@@ -128,6 +129,17 @@ def _called(sources: Sources, index: int) -> Any:
         with user_code_errors("data: the function failed"):
             sources.scans[key] = function(*arguments)
     return sources.scans[key]
+
+
+def _check_names_function(sources: Sources) -> None:
+    from peer.data.sources.registry import SOURCES, reader_of
+
+    request = reader_of(sources)[1]
+    if request.text.partition(":")[0] in SOURCES or request.options:
+        raise UserError(
+            "train and evaluate get your own loaders, so data can be no file, and takes no option",
+            "name a function that returns (train, test): " + flag("data", "MODULE:FUNCTION"),
+        )
 
 
 def samples_in(loader: Any) -> int | None:

@@ -17,6 +17,8 @@ from peer.data.sources.growth import forget_reading
 from peer.data.sources.unreadable import UnreadableSampleError
 from peer.errors import (
     ConsentError,
+    EvaluationError,
+    MetricError,
     ModelMismatchError,
     ModuleFailsError,
     OtherModuleError,
@@ -57,7 +59,9 @@ LOOK = 1.0
 """Seconds between two looks at the data files of a device that cannot follow the plan."""
 RETRY = 600.0
 """Seconds after which it tries again if it has no files to look at, but a function or a Dataset."""
-_MISFITS = (ModelMismatchError, OtherModuleError, SchemaMismatchError)
+_MISFITS = (MetricError, ModelMismatchError, OtherModuleError, SchemaMismatchError)
+_OF_SAMPLES = (UnreadableSampleError, EvaluationError)
+"""Faults that may pass. Whether `evaluate` or its loader has failed, nobody can tell."""
 
 
 class ModelRetired(PlanChanged):
@@ -140,7 +144,7 @@ class Refusals:
         """Tell whether the peer goes on after an error."""
         if self._tried is None:
             return False
-        if isinstance(error, UnreadableSampleError) and takes_changes(self._tried):
+        if isinstance(error, _OF_SAMPLES) and takes_changes(self._tried):
             return holds_model(self._state)  # a Dataset that is read batch by batch has no copy
         if self._is_adjusted and self._is_starting and self._may_wait:
             return True
@@ -169,7 +173,7 @@ class Refusals:
                 log.warning("to keep a column out, start the peer with it in #omit")
             log.warning("%s", error.hint)
             return True
-        if isinstance(error, UnreadableSampleError):
+        if isinstance(error, _OF_SAMPLES):
             forget_reading(self._settings.sources)
             self._cause = Cause.TABLE_REFUSED
             trouble = "waits for its data"

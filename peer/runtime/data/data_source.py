@@ -17,7 +17,7 @@ from peer.data.dataset.card import ModelCard
 from peer.data.dataset.classes import MAX_CLASSES
 from peer.data.dataset.dataset import Dataset
 from peer.data.dataset.labels import Classes
-from peer.data.dataset.schema import Schema, difference
+from peer.data.dataset.schema import NO_SCHEMA, Schema, difference
 from peer.data.dataset.splits import Sides, keep_sides
 from peer.data.encoding.summary import Summary
 from peer.data.sources.unreadable import UnreadableSampleError
@@ -108,14 +108,14 @@ class DataSource:
         start: ModelCard | None = None,
         guard: Guard | None = None,
         *,
-        on_table: Callable[[Plan, Callable[[], Dataset]], None] | None = None,
+        on_table: Callable[[Plan, Callable[[], Dataset | None]], None] | None = None,
         is_trial: bool = False,
     ) -> None:
         self._on_table = on_table
         self._is_trial = is_trial
         self._size: Size | None = None  # of the last reading
         self._guard = guard
-        self._start = start
+        self._start = None if start is None or start.is_opaque else start
         self.is_own = settings.data is not None and not settings.dealt
         self.dataset: Dataset | None = None
         self._plan, self._settings, self._state = plan, settings, state
@@ -137,6 +137,16 @@ class DataSource:
         from peer.runtime.data.former_classes import within_head
 
         plan, settings = self._plan, self._settings
+        if checkpoint is not None and checkpoint.schema == NO_SCHEMA:
+            raise StateError(
+                f"only your own step and measure know how to call the model in {self._state.path}",
+                "give "
+                + flag("train")
+                + " and "
+                + flag("evaluate")
+                + ", or another "
+                + flag("state"),
+            )
         check_sources(plan, settings.sources)
         card = self._stored_card(checkpoint) or self._start
         spec = settings.data or plan.data
@@ -229,7 +239,8 @@ class DataSource:
                 is_new=is_new,
             )
         if self.is_own and has_own_rows(self._settings):
-            self._check_size(local)
+            rows, labelled = local.size
+            self._check_size(local.name, Size(rows=rows, labelled=labelled))
         return local
 
     def _check_inputs(self, card: ModelCard | None, checkpoint: Checkpoint, schema: Schema) -> None:
@@ -246,12 +257,10 @@ class DataSource:
         except StateError as error:
             raise OtherInputsError(error.message, error.hint) from None
 
-    def _check_size(self, local: LocalData) -> None:
-        rows, labelled = local.size
-        size = Size(rows=rows, labelled=labelled)
+    def _check_size(self, name: str, size: Size) -> None:
         # A start without a model forgets the size, and its trial must foresee that.
         if not self._is_trial or holds_model(self._state.path):
-            check_size(local.name, size, self._state.path, is_trial=self._is_trial)
+            check_size(name, size, self._state.path, is_trial=self._is_trial)
         self._size = size
 
     def _check(self, local: LocalData, dataset: Dataset | None) -> None:
@@ -278,7 +287,7 @@ class DataSource:
         local = self._read(self._settings.data, index, self._start, is_new=True)
         self._publish(local, None)
 
-    def read_by(self, index: int, card: ModelCard) -> Dataset:
+    def read_by(self, index: int, card: ModelCard) -> Dataset | None:
         """Return the peer's own data as they are now, by a model's card.
 
         Raises UserError, or StateError when they no longer fit that model.

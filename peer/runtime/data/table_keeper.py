@@ -13,6 +13,7 @@ import math
 import time
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from typing import Any, Final, TypeVar
 
 from peer.base.condition import Cause
@@ -39,6 +40,7 @@ from peer.runtime.data.data_source import (
     UnusableDataError,
     prior_of,
 )
+from peer.runtime.data.loader_source import has_other_lengths, kind_of_source
 from peer.runtime.owner.last_data import absolute_spec
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import CHECKPOINTS
@@ -76,12 +78,16 @@ def can_grow(sources: Sources) -> bool:
 class FunctionWatch:
     """Tells when sources that `can_grow` must be read again. Use it in the thread that reads.
 
-    A function is called at least once in `renewal` rounds, however long it takes.
+    A function is called at least once in `renewal` rounds, however long it takes. `look` tells
+    whether the data have changed, in place of a glance at their samples.
     """
 
-    def __init__(self, sources: Sources, renewal: int) -> None:
+    def __init__(
+        self, sources: Sources, renewal: int, look: Callable[[], bool] | None = None
+    ) -> None:
         self._sources = sources
-        self._path = reader_of(sources)[1].argument
+        path = reader_of(sources)[1].argument
+        self._differs = look or partial(has_other_samples, sources, path)
         self._is_function = callable(sources.data) or not is_object(sources.data)
         self._renewal = renewal
         self._rounds = 0  # since the last call
@@ -104,7 +110,7 @@ class FunctionWatch:
 
     def _look(self) -> bool:
         began = time.monotonic()
-        has_changed = has_other_samples(self._sources, self._path)
+        has_changed = self._differs()
         now = time.monotonic()
         self._due = now + max(LEAST_REST, REST_PER_SECOND * (now - began))
         self._rounds = 0
@@ -137,11 +143,20 @@ class TableKeeper:
         self._noun = "table" if plan.table.label else "data"
         self._goes_on = takes_changes(plan)
         self._function: FunctionWatch | None = None
-        if self._goes_on and can_grow(settings.sources):
+        self._plan = plan
+        if self._goes_on and not settings.sources.is_opaque and can_grow(settings.sources):
             self._function = FunctionWatch(settings.sources, plan.periods.every)
         self._retry_at = math.inf
         self._has_asked = False  # whether the owner is asked to confirm a smaller table
         self._has_news = False  # whether a look has found usable rows that no learner has yet
+
+    def follow(self, settings: PeerSettings) -> None:
+        """Take the settings once it is known whose measure decides. Of opaque ones, only the
+        lengths of the loaders are watched."""
+        self._settings = settings
+        if self._goes_on and (sources := settings.sources).is_opaque:
+            look = partial(has_other_lengths, sources, self._plan, self._index)
+            self._function = FunctionWatch(sources, self._plan.periods.every, look)
 
     async def first_reading(self, read: Callable[[], Item], router: Router) -> Item:
         """Return what `read` does, as soon as the table lets it.
@@ -183,7 +198,7 @@ class TableKeeper:
         self,
         source: DataSource,
         card: ModelCard,
-        make: Callable[[Dataset], tuple[Learner, ModelCard | None]],
+        make: Callable[[Dataset | None], tuple[Learner, ModelCard | None]],
         learner: Learner,
     ) -> Learner | None:
         """Return a learner of the changed data that goes on where `learner` is, or None.
@@ -192,13 +207,15 @@ class TableKeeper:
         """
 
         def renewed() -> Learner:
-            dataset, sides = keep_sides(source.read_by(self._index, card), self._state.sides())
+            dataset, sides = source.read_by(self._index, card), None
+            if dataset is not None:
+                dataset, sides = keep_sides(dataset, self._state.sides())
             newer, newer_card = make(dataset)
             if newer.manifest != learner.manifest:
                 raise UserError("they would change the model's layout")
             restore(newer, local_state(learner) | prior_of(newer))
             source.store_size()
-            if newer_card is not None:  # the new rows may have other ranges
+            if newer_card is not None and dataset is not None:  # the new rows may have other ranges
                 site = with_order_of(card, newer_card).site
                 self._state.keep_card(replace(card, site=site))
             if sides is not None:
@@ -265,7 +282,8 @@ class TableKeeper:
         card = stored_card(folder)
         if plan is None or card is None or any(path.glob(CHECKPOINTS)):
             return False
-        return DataSource(plan, self._settings, self._state, is_trial=True).fits(self._index, card)
+        source = kind_of_source(self._settings)(plan, self._settings, self._state, is_trial=True)
+        return source.fits(self._index, card)
 
     def _refuse(self, error: UserError | StateError, consequence: str) -> None:
         path = self._state.path

@@ -89,6 +89,7 @@ class PeersCollector(Collector):
         )
         yield from _gauges(peers or ())
         yield _scores(peers or ())
+        yield _headlines(peers or ())
         yield from _counters(peers or ())
 
     def _ask(self) -> Sequence[Health] | None:
@@ -131,6 +132,18 @@ def _scores(peers: Sequence[Health]) -> Metric:
             for name, value in ({"accuracy": row.accuracy, "loss": row.loss} | row.metrics).items():
                 if value is not None:
                     family.add_metric([str(seen.index), name], value)
+    return family
+
+
+def _headlines(peers: Sequence[Health]) -> Metric:
+    """Return the score that decides, with the direction in which it is better."""
+    labels = ["peer", "metric", "direction"]
+    family = GaugeMetricFamily("panmesh_headline", "The plan's metric.", labels=labels)
+    for seen in peers:
+        headline = seen.headline
+        if headline and seen.row and (score := headline.of(seen.row)) is not None:
+            direction = "max" if headline.maximise else "min"
+            family.add_metric([str(seen.index), headline.name, direction], score)
     return family
 
 

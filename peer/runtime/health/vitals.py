@@ -18,6 +18,7 @@ from peer.base.condition import Ending, HeldFit
 from peer.base.files.formats import STATE
 from peer.base.names import printable
 from peer.errors import StateError, UserError, first_failure
+from peer.metrics.headline import Headline
 from peer.metrics.rows import MetricRow
 from peer.network.transport.activity import Activity
 from peer.network.wire.conditions import ToldCondition, ToldFit
@@ -43,6 +44,7 @@ class Health:
         known: indices of the present others. left_out: those that it leaves out of exchanges.
         row: its last finished round since its start, without private figures.
         traffic: `peer.network.wire.counters.Counters.snapshot`.
+        headline: the plan's metric, once the rounds have begun.
     """
 
     index: int
@@ -51,6 +53,7 @@ class Health:
     status: Status
     row: MetricRow | None
     traffic: dict[str, Any]
+    headline: Headline | None = None
 
     @property
     def ready(self) -> bool:

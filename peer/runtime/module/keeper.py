@@ -17,7 +17,7 @@ from peer.plan import Plan
 from peer.plan.catalog import CUSTOM
 from peer.runtime.module import new_code
 from peer.runtime.module.new_code import Fit
-from peer.runtime.module.probes import ProbeMaker
+from peer.runtime.module.probes import ProbeMaker, can_be_probed
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import CHECKPOINTS, Checkpoint, stored_tensors
 from peer.storage.generations import earlier_models, model_directory, stand_in, stored_plan
@@ -160,14 +160,14 @@ class ModuleKeeper:
         layout."""
         if card is None or card.factory is None:
             return
-        self.probes = ProbeMaker(card)
-        self._condition.code = self.probes.of_code
+        self.probes = ProbeMaker(card) if can_be_probed(card) else None
+        self._condition.code = code = None if self.probes is None else self.probes.of_code
         if not self._is_active:
             return
         personal = learner.manifest.personal
         self._condition.module = name = new_code.module_name(card, personal)
         new_code.check_module(self._plan, card, personal, name)
-        Layout(module=name, manifest=learner.manifest, code=self.probes.of_code).keep(self._state)
+        Layout(module=name, manifest=learner.manifest, code=code).keep(self._state)
 
     def resumed(self, checkpoint: Checkpoint) -> Checkpoint:
         """Return what the accepted module can go on from, of the state's checkpoint."""

@@ -26,6 +26,11 @@ _MOST_VALUES: Final = 1 << 24
 """[choice] A larger module is not built again at each renewal, so it has no `of_model`."""
 
 
+def can_be_probed(card: ModelCard) -> bool:
+    """Tell whether a card is that of a user's module which panmesh may call."""
+    return card.factory is not None and not card.is_opaque
+
+
 class ProbeMaker:
     """Makes the probes of the user's module that a `card` describes.
 

@@ -72,7 +72,8 @@ def _with_last_app(settings: PeerSettings) -> PeerSettings:
 def _with_last_code(settings: PeerSettings, plan: Plan | None) -> PeerSettings:
     """Return the settings with the last model and task, if the plan needs what they lack.
 
-    No plan needs a step, so that is recalled only by a start that leaves its model to the state.
+    No plan needs a step or a measure, so these are recalled only by a start that leaves its model
+    to the state.
     """
     if plan is None:
         with suppress(UserError):
@@ -87,8 +88,9 @@ def _with_last_code(settings: PeerSettings, plan: Plan | None) -> PeerSettings:
         recalled["task"] = last.task
     names_nothing = settings.model is None and settings.data is None
     takes_step = model_of(plan.model).library != "sklearn"
-    if settings.train is None and takes_step and (names_nothing or "model" in recalled):
-        recalled["train"] = last.train
+    if takes_step and (names_nothing or "model" in recalled):
+        recalled["train"] = settings.train or last.train
+        recalled["evaluate"] = settings.evaluate or last.evaluate
     return settings.model_copy(update=recalled)
 
 
@@ -114,7 +116,7 @@ def remember_data(settings: PeerSettings, plan: Plan) -> PeerSettings:
     warn_of_columns_let_in(used, plan)
     if used.data != settings.data:
         log.info("reading the data of the last start, %s", used.data)
-    for part in ("model", "task", "train", "flower", "run_config", "node_config"):
+    for part in ("model", "task", "train", "evaluate", "flower", "run_config", "node_config"):
         if getattr(used, part) != getattr(settings, part):
             log.info("%s is that of the last start, %s", flag(part), getattr(used, part))
     if used.data is not None or (used.state / REMEMBERED).exists():
@@ -132,6 +134,7 @@ def remember_sources(used: PeerSettings) -> None:
         model=_import_path(used.model or last.model),
         task=_import_path(used.task or last.task),
         train=_import_path(used.train),
+        evaluate=_import_path(used.evaluate),
         flower=used.sources.flower,
     )
     now.keep(used.state)

@@ -16,8 +16,8 @@ from peer.wording import flag
 AT_RESTART: Final = {
     AtRestart.KEPT: "daily_bytes relay_limit listen federation mqtt_ca",
     # The floors are in floors.json, and the data with their omitted columns in data.json.
-    AtRestart.KEPT_ELSEWHERE: "share epsilon members data dealt model task train flower "
-    "run_config node_config",
+    AtRestart.KEPT_ELSEWHERE: "share epsilon members data dealt model task train evaluate "
+    "flower run_config node_config",
     AtRestart.STRICT_DEFAULT: "relay insecure observable share_frozen metrics track imports "
     "threads device replicas",
     AtRestart.DEMANDED: "secret secret_file mqtt_password mqtt_password_file",

@@ -13,10 +13,10 @@ from pydantic import ValidationError
 from peer.base.flower_app import FlowerApp
 from peer.base.logs import warn_once
 from peer.base.names import printable, shown
-from peer.base.sources import Sources
+from peer.base.sources import Sources, is_object
 from peer.data.sources.spec import split_spec
 from peer.errors import UserError
-from peer.learning.task_check import task_kind
+from peer.learning.task_check import measure_keys, task_kind
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM, FLOWER, HUB, OWN
 from peer.plan.mistakes import describe, meant_key
@@ -55,10 +55,13 @@ def hosted_for(plan: Any, arguments: Mapping[str, Any]) -> Iterator[Hosted]:
     data = given.pop("data", None)
     model = given.pop("model", None)
     task = given.pop("task", None) or None
-    step = given.pop("train", None)
+    code = {"step": given.pop("train", None), "evaluate": given.pop("evaluate", None)}
+    metric, direction = given.pop("metric", None), given.pop("direction", None)
     if isinstance(given.get("bootstrap"), Path):
         given["bootstrap"] = str(given["bootstrap"])
-    with python_call({*PeerSettings.model_fields, *DATA_OPTIONS, "site"}):
+    with python_call({*PeerSettings.model_fields, *DATA_OPTIONS, "site", "metric", "direction"}):
+        if metric is not None or direction is not None:
+            plan = _with_metric(plan, metric, direction)
         is_whole = plan is not None and not given.keys() & _OF_SINGLE_PEERS
         if plan is not None and given.get("flower") is not None:
             plan = _for_app(_fitted(plan, None, None, None), given, is_whole=is_whole)
@@ -66,14 +69,14 @@ def hosted_for(plan: Any, arguments: Mapping[str, Any]) -> Iterator[Hosted]:
         plan = None if plan is None else _fitted(plan, data, model, task)
         if is_whole or callable(data):
             data = by_site(data, plan.n if is_whole else 0)
-        sites = sites_in(data)
+        sites = sites_in(data) or _sites_of_loaders(data, model)
         if sites is not None and not is_whole:
             raise UserError("data has several sites, and a device is one", "give that site's data")
         if sites is not None:
             plan = _with_sites(plan, list(sites))
             data = {name: sites[name] for name in plan.partition.names}
             given["dealt"] = True
-        given["sources"] = sources_of(data, options, model=model, task=task, step=step)
+        given["sources"] = sources_of(data, options, model=model, task=task, **code)
         settings = PeerSettings.gather(config=None, **given)
         if is_whole:
             plan = _with_site_column(plan, settings)
@@ -87,6 +90,32 @@ def hosted_for(plan: Any, arguments: Mapping[str, Any]) -> Iterator[Hosted]:
         else:
             warn_of_choice(plan)
         yield Hosted(plan, settings, is_whole)
+
+
+def _with_metric(plan: Any, metric: str | None, direction: str | None) -> Any:
+    """Return a plan, or the dict of one, in which a number of `evaluate` decides. Raises
+    UserError."""
+    if plan is None:
+        raise UserError(
+            "metric and direction are part of the federation's plan, and no plan is given",
+            "leave them out; the operator gives them to bootstrap init or bootstrap change",
+        )
+    keys = plan.model_dump(exclude_unset=True) if isinstance(plan, Plan) else plan
+    if not isinstance(keys, Mapping):
+        return plan  # `_fitted` refuses it
+    task = dict(keys.get("task", {}))
+    named = measure_keys(metric or task.get("metric"), direction)
+    task |= {key.removeprefix("task."): value for key, value in named.items()}
+    return {**keys, "task": task}
+
+
+def _sites_of_loaders(data: Any, model: Any) -> dict[str, Any] | None:
+    """Return the sites of a dict whose loaders are of any kind, which only a user's code reads."""
+    if model is None or not isinstance(data, Mapping):
+        return None
+    if not all(isinstance(site, tuple | list) and len(site) in (2, 3) for site in data.values()):
+        return None
+    return {str(name).strip(): site for name, site in data.items()}
 
 
 def _for_app(plan: Plan, given: Mapping[str, Any], *, is_whole: bool) -> Plan:
@@ -167,6 +196,10 @@ def _with_site_column(plan: Plan, settings: PeerSettings) -> Plan:
     is_decided = settings.dealt or plan.partition.kind != "none"
     if settings.data is None or not has_own_rows(settings) or is_decided:
         return plan
+    if settings.sources.is_opaque:
+        if is_object(settings.sources.data):  # a function's path may be of all sites, or the index
+            warn_once("every peer trains on the same loaders; give a dict of each site's own")
+        return plan
     column = split_spec(settings.data)[2].get("group", plan.table.group)
     # A run of an earlier release goes on with the plan that it began with.
     stored = map(stored_plan, replica_states(settings.state))
@@ -176,7 +209,8 @@ def _with_site_column(plan: Plan, settings: PeerSettings) -> Plan:
     remedy = "name the sites by site='COLUMN' or in a dict, or divide the rows by dealt=True"
     if column and goes_on:
         remedy = f"with a new state, each gets one site of {printable(column)!r}"
-    warn_once(f"every peer trains on all rows of data; {remedy}")
+    if "{index}" not in settings.data:
+        warn_once(f"every peer trains on all rows of data; {remedy}")
     return plan
 
 

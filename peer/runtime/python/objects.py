@@ -20,7 +20,7 @@ DATA_OPTIONS = (*OBJECT_OPTIONS, *IMAGE_OPTIONS, "test", "version")
 
 
 def sources_of(data: Any, options: Mapping[str, Any], **code: Any) -> Sources:
-    """Return the sources of a call's data, and of its `code`: model, task and step.
+    """Return the sources of a call's data, and of its `code`: model, task, step and evaluate.
 
     `data` is a spec, a path, or anything that a data function may return: a frame, arrays, loaders,
     or a dict of such by site. `options` are among `DATA_OPTIONS`. Raises UserError.

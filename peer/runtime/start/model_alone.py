@@ -24,7 +24,7 @@ from peer.rounds import rules
 from peer.rounds.blending import BLENDING
 from peer.rounds.live.hang_watch import HangWatch
 from peer.runtime.module.new_code import with_fitting
-from peer.runtime.module.probes import ProbeMaker
+from peer.runtime.module.probes import ProbeMaker, can_be_probed
 from peer.storage import made_alone
 from peer.storage.checkpoint import Checkpoint, newest_checkpoint
 from peer.storage.generations import has_federated_model
@@ -42,6 +42,8 @@ _OF_LEARNING: Final = {
     "task", "table", "encoding", "pretrained", "partition", "training",
 }  # fmt: skip
 """The keys of a plan that say what is learned, and not with whom or what is sent."""
+Rows = Callable[[], Dataset | None]
+"""Returns a device's samples; None where only the user's code reads them."""
 
 
 def plan_without_others(plan: Plan) -> Plan:
@@ -62,14 +64,14 @@ class ModelAlone:
         self,
         state: StateDirectory,
         index: int,
-        build: Callable[[Plan, Dataset], tuple[Learner, ModelCard]],
+        build: Callable[[Plan, Dataset | None], tuple[Learner, ModelCard]],
         in_worker: Callable[..., Any],
     ) -> None:
         self._state = state
         self._index = index
         self._build = build
         self._in_worker = in_worker
-        self._offer: tuple[Plan, Callable[[], Dataset]] | None = None
+        self._offer: tuple[Plan, Rows] | None = None
         self._is_needed = True
         self._is_offline = False
         self._round = 0  # the federation's last finished round, at the last look
@@ -80,7 +82,7 @@ class ModelAlone:
         """Whether there are rows of which a model may yet be made."""
         return self._offer is not None
 
-    def offer(self, plan: Plan, rows: Callable[[], Dataset]) -> None:
+    def offer(self, plan: Plan, rows: Rows) -> None:
         """Name the table for the next model, as a plan reads it. Any thread may call this."""
         if self._is_needed:
             self._offer = (plan, rows)
@@ -141,9 +143,7 @@ class ModelAlone:
         else:
             await self._make(plan, rows, tensors)
 
-    async def _make(
-        self, served: Plan, rows: Callable[[], Dataset], tensors: LocalState | None = None
-    ) -> None:
+    async def _make(self, served: Plan, rows: Rows, tensors: LocalState | None = None) -> None:
         """Train round by round. All but a stand-in give way when the federation's rounds move."""
         plan = plan_without_others(served)
         watch = HangWatch(served, self._state.condition, self._in_worker)
@@ -173,11 +173,13 @@ class ModelAlone:
             frozen=learner.manifest.frozen_digest,
             local=local_state(learner),
         )
-        if card.factory is not None:
+        if can_be_probed(card):
             probes = await self._in_worker(ProbeMaker, card)
             with_probes = partial(probes.with_probes, is_usable=True)
             checkpoint = await self._in_worker(with_probes, checkpoint)
-        _, sides = await self._in_worker(keep_sides, dataset, None)
+        sides = None
+        if dataset is not None:
+            _, sides = await self._in_worker(keep_sides, dataset, None)
         kind = made_alone.ALONE if tensors is None else made_alone.STAND_IN
         # Not in the worker, which might still write after a stop has given up the state.
         keep_model_alone(self._state.path, plan, card, checkpoint, sides, kind=kind)

@@ -16,9 +16,11 @@ from peer.learning.learner import Learner, LocalState
 from peer.learning.training.budget import Budget
 from peer.plan import Plan
 from peer.runtime.data.data_source import DataSource
+from peer.runtime.data.loader_source import kind_of_source
 from peer.runtime.module.keeper import ModuleKeeper
 from peer.runtime.owner.last_data import remember_data
 from peer.runtime.start.model_alone import ModelAlone
+from peer.runtime.start.own_measure import with_own_measure
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import Checkpoint
 from peer.storage.generations import has_federated_model, stored_plan
@@ -51,6 +53,7 @@ class OfflinePreparation:
         self._in_worker = in_worker
         self._start: StartModel | None = None
         self._learns_alone = False
+        self._has_measure = False
         self._alone = ModelAlone(state, index, self._learner_alone, in_worker)
         self.module = ModuleKeeper(plan, settings, state, in_worker)
 
@@ -61,10 +64,17 @@ class OfflinePreparation:
         # A model to start from serves better than one that is trained from nothing.
         has_model = await self._in_worker(has_federated_model, self._state.path)
         if not has_model and self._plan.start is None:
+            await self._in_worker(self._decide_measure)
             source = self._source(self._plan)
             await self._in_worker(source.read_alone, self._index)
             source.store_size()
             await self._alone.run(is_offline=True)
+
+    def _decide_measure(self) -> None:
+        """Settle, once, whose measure decides. That may read the data."""
+        if not self._has_measure:
+            self._settings = with_own_measure(self._settings, self._plan)
+            self._has_measure = True
 
     async def _check_code(self, checkpoint: Checkpoint | None) -> None:
         """Begin the start of a device that has data of its own."""
@@ -75,6 +85,7 @@ class OfflinePreparation:
     async def _stand_in(
         self, plan: Plan, card: ModelCard | None, tensors: LocalState | None
     ) -> None:
+        await self._in_worker(self._decide_measure)
         source = self._source(plan)
         if card is None:
             await self._in_worker(source.read_alone, self._index)
@@ -85,9 +96,10 @@ class OfflinePreparation:
     def _source(self, plan: Plan) -> DataSource:
         card = self._start and self._start.card
         offer = self._alone.offer if self._learns_alone else None
-        return DataSource(plan, self._settings, self._state, card, on_table=offer)
+        kind = kind_of_source(self._settings)
+        return kind(plan, self._settings, self._state, card, on_table=offer)
 
-    def _learner_alone(self, plan: Plan, dataset: Dataset) -> tuple[Learner, ModelCard]:
+    def _learner_alone(self, plan: Plan, dataset: Dataset | None) -> tuple[Learner, ModelCard]:
         learner, card = build_learner(
             plan, self._index, self._settings, dataset, budget=None, start=self._start
         )

@@ -67,6 +67,7 @@ class Preparation(OfflinePreparation):
         advice: see `DataSource`.
         is_answering: whether the others can ask this peer about the encoding yet.
         newer_learner: see `PeerContext`; set by `run` where the plan takes up changed data.
+        next_card: the learner's card, if the stored one must stay until its model is replaced.
     """
 
     def __init__(
@@ -101,6 +102,7 @@ class Preparation(OfflinePreparation):
         self.members = Floors.stored(state.path).members
         self._keeper: TableKeeper | None = None
         self._card: ModelCard | None = None
+        self.next_card: ModelCard | None = None
         self.advice: tuple[str, ...] = ()
         self.is_answering = False
         self.has_agreed_encoding = False  # and not one that the plan gives
@@ -118,12 +120,19 @@ class Preparation(OfflinePreparation):
             self._keeper = await self._in_worker(self._make_keeper, checkpoint)
             if self._keeper is not None:
                 await self._check_code(checkpoint)
+            if self._make_learner is None:
+                await self._settle_measure()
             prepared = await self._prepare(checkpoint, start)
         if self._runs_app or (self._settings.data is None and self._make_learner is None):
             remember_sources(self._settings)
         self._state.keep_notes(notes)
         await self.module.give_precedence()
         return prepared
+
+    async def _settle_measure(self) -> None:
+        await self._first_reading(self._decide_measure)
+        if self._keeper is not None:
+            await self._in_worker(self._keeper.follow, self._settings)
 
     async def _prepare(
         self, checkpoint: Checkpoint | None, start: Start
@@ -161,10 +170,7 @@ class Preparation(OfflinePreparation):
         await self._in_worker(fit_to_checkpoint, learner, card, checkpoint, plan, self._settings)
         await self._in_worker(self.module.accept, learner, card)
         if card is not None:
-            _warn_of_lost_step(state.card() if checkpoint else None, card)
-            card = self._in_known_order(card, checkpoint)
-            state.keep_card(card)
-            remember_code(card)
+            card = self._keep_card(card, checkpoint)
         self._card = card
         if sides is not None:
             source.store_sides(sides)
@@ -178,6 +184,18 @@ class Preparation(OfflinePreparation):
         if self._keeper is not None and takes_changes(plan) and card is not None:
             self.newer_learner = partial(self._keeper.learner_after, source, card, self._learner)
         return learner, card
+
+    def _keep_card(self, card: ModelCard, checkpoint: Checkpoint | None) -> ModelCard:
+        """Store the learner's card, or make it the `next_card`, and return it as it is stored."""
+        stored = self._state.card() if checkpoint else None
+        _warn_of_lost_step(stored, card)
+        card = self._in_known_order(card, checkpoint)
+        if stored is not None and stored.is_opaque != card.is_opaque:
+            self.next_card = card
+        else:
+            self._state.keep_card(card)
+        remember_code(card)
+        return card
 
     def _agreement_for(self, source: DataSource, summary: Summary | None) -> Agreement:
         """Return the agreement that the data need, with their summary on offer."""
@@ -313,8 +331,10 @@ class Preparation(OfflinePreparation):
             learner = self._make_learner(plan, index)
             if not isinstance(learner, Proxy):  # which stands for a built-in one, in a scenario
                 check_own_learner(plan)
-                if self._settings.train is not None:
-                    raise UserError("train and make_learner exclude each other", "leave one out")
+                for name in ("train", "evaluate"):
+                    if getattr(self._settings, name) is not None:
+                        message = f"{name} and make_learner exclude each other"
+                        raise UserError(message, "leave one out")
             try_learner(learner, plan)
             return with_personal(learner, plan), None
         own = budget if isinstance(budget, Budget) else None
@@ -341,5 +361,5 @@ def fit_to_checkpoint(
     """Give an unused learner the layout of its checkpoint. Raises UserError or StateError."""
     follow_layout(learner, checkpoint, asked=settings.share_frozen, model_digest=plan.model_digest)
     if checkpoint is not None:
-        schema = card.schema if card else None
+        schema = card.schema if card and not card.is_opaque else None
         check_learner(completed(checkpoint, learner), learner, schema, settings.state)

@@ -7,7 +7,7 @@ from pathlib import Path
 from pydantic import ValidationError
 
 from peer.base.condition import Condition
-from peer.data.dataset.card import read_card
+from peer.data.dataset.card import ModelCard, read_card
 from peer.data.dataset.dataset import Dataset
 from peer.data.dataset.schema import Schema, difference
 from peer.data.encoding.summary import merge
@@ -22,8 +22,11 @@ from peer.plan import Plan
 from peer.plan.history import continued, resumed
 from peer.plan.tables.data import Encoding
 from peer.runtime.data.data_source import DataSource
+from peer.runtime.data.loader_source import kind_of_source
 from peer.runtime.owner.guard import Guard
+from peer.runtime.start.first_round import FirstRound
 from peer.runtime.start.offline import build_learner
+from peer.runtime.start.own_measure import with_own_measure
 from peer.runtime.start.plan_check import check_plan
 from peer.runtime.start.preparation import fit_to_checkpoint
 from peer.runtime.start.start_checks import check_start, in_common
@@ -54,11 +57,16 @@ def _takes_classes(source: DataSource, theirs: Schema | None) -> bool:
 
 
 def rehearse(
-    settings: PeerSettings, plan: Plan, preview: Preview, guard: Guard
+    settings: PeerSettings,
+    plan: Plan,
+    preview: Preview,
+    guard: Guard,
+    first_round: FirstRound | None = None,
 ) -> tuple[Dataset | None, str]:
     """Return the peer's own data set, if it can be made, and in words what is still unchecked.
 
-    The `guard` is one for a trial. Raises the UserError or StateError that would end the peer.
+    The `guard` is one for a trial. A `first_round` is run with the learner. Raises the UserError or
+    StateError that would end the peer.
     """
     is_anew = settings.is_invited and is_behind(settings.state, plan)
     is_anew = is_anew or joins_again(settings.state, settings.given_ticket())
@@ -66,10 +74,11 @@ def rehearse(
     index = preview.index or settings.index or 0
     if checkpoint is not None:
         index = checkpoint.index if settings.index is None else settings.index
-        if (settings.state / PLAN).exists():
-            go_on = continued if settings.plan is None else resumed
-            plan = go_on(plan, Plan.load(settings.state / PLAN), checkpoint.t)
-    settings = settings.for_index(index)
+    if checkpoint is not None and (settings.state / PLAN).exists():
+        go_on = continued if settings.plan is None else resumed
+        plan = go_on(plan, Plan.load(settings.state / PLAN), checkpoint.t)
+    settings = with_own_measure(settings.for_index(index), plan)
+    settings = settings if first_round is None else first_round.watching(settings)
     if settings.is_invited and awaits_task(plan):
         plan = with_task(plan, decided_task([guess_task(settings.sources, plan)]))
         unchecked = "the task, columns and classes, on which the first devices have yet to agree"
@@ -77,14 +86,11 @@ def rehearse(
         check_plan(plan, data=settings.data)
     check_start(plan, index, settings, checkpoint)
     start = stored_start(settings.state, plan.start) if plan.start else None
-    try:
-        first = read_card(preview.card, Path(START)) if preview.card else start and start.card
-        agreed = Encoding.model_validate_json(preview.encoding) if preview.encoding else None
-        theirs = open_description([preview.description.encode()]) if preview.description else None
-    except (ValidationError, ProtocolError):
-        raise UserError("the federation's encoding cannot be read", "upgrade panmesh") from None
+    first, agreed, theirs = _shown_by(preview)
+    first = first or (start.card if start else None)
 
-    source = DataSource(plan, settings, _Unheld(settings.state), first, guard, is_trial=True)
+    kind = kind_of_source(settings)
+    source = kind(plan, settings, _Unheld(settings.state), first, guard, is_trial=True)
     if (summary := source.read(index, checkpoint)) is not None:
         if agreed is None and preview.stage is not Stage.AS_BEFORE:
             agreed, unchecked = merge({index: summary}, plan), unchecked or _NOT_SHOWN
@@ -99,14 +105,30 @@ def rehearse(
         SharedBudget(plan, index)  # it needs Opacus
     learner, card = build_learner(plan, index, settings, dataset, budget=budget, start=start)
     fit_to_checkpoint(learner, card, checkpoint, plan, settings)
+    if first_round is not None:
+        first_round.run(learner)
 
-    ours = in_common(card.schema, learner)
     if theirs is None:
-        is_settled = checkpoint or first or (card.encoding and not card.base)
+        is_settled = checkpoint or first or card.is_opaque or (card.encoding and not card.base)
         return dataset, unchecked or ("" if is_settled else _NOT_SHOWN)
     # Where the members have no tables, nobody has an encoding to show.
-    is_comparable = not unchecked or not theirs.features
-    if ours is not None and is_comparable and (parted := difference(theirs, ours)):
+    if not unchecked or not theirs.features:
+        _check_same(theirs, in_common(card.schema, learner))
+    return dataset, unchecked
+
+
+def _check_same(theirs: Schema, ours: Schema | None) -> None:
+    if ours is not None and (parted := difference(theirs, ours)):
         message = f"the federation has {parted.theirs}; this peer has {parted.ours}"
         raise UserError(message, parted.hint)
-    return dataset, unchecked
+
+
+def _shown_by(preview: Preview) -> tuple[ModelCard | None, Encoding | None, Schema | None]:
+    """Return the card to start from, the encoding and the schema, as far as they were shown."""
+    try:
+        card = read_card(preview.card, Path(START)) if preview.card else None
+        agreed = Encoding.model_validate_json(preview.encoding) if preview.encoding else None
+        theirs = open_description([preview.description.encode()]) if preview.description else None
+    except (ValidationError, ProtocolError):
+        raise UserError("the federation's encoding cannot be read", "upgrade panmesh") from None
+    return card, agreed, theirs

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
-from peer.data.dataset.schema import Schema
+from peer.data.dataset.schema import NO_SCHEMA, Schema
 from peer.errors import StateError, UserError
 from peer.learning.learner import FINAL, MAKING, STEP, Learner, local_state
 from peer.learning.personal import PartlyPersonal
@@ -88,6 +88,8 @@ def in_common(schema: Schema | None, learner: Learner) -> Schema | None:
 
     Those of a text are its words, which the inputs are made of, too.
     """
+    if schema == NO_SCHEMA:
+        return None
     if schema and schema.is_ragged:
         schema = replace(schema, shape=())
     if schema and not schema.text and isinstance(learner, PartlyPersonal) and learner.has_own_head:

@@ -19,6 +19,7 @@ import numpy as np
 
 from peer.base.logs import collected_warnings, warn_once
 from peer.base.names import printable
+from peer.data.dataset.calling import is_uncertain
 from peer.data.dataset.dataset import Array
 from peer.errors import UserError
 from peer.export.answers.printing import class_labels
@@ -33,7 +34,7 @@ from peer.plan import Plan
 from peer.storage.checkpoint import usable_checkpoint
 from peer.storage.generations import directory_in_use, stored_plan
 from peer.storage.kept_models import KEPT
-from peer.storage.state import NOTES
+from peer.storage.state import NOTES, stored_card
 from peer.text.templates import Environment
 from peer.views.report import quality, records
 from peer.views.report.digits import number, odds, points
@@ -70,7 +71,10 @@ def site_report(
     with suppress(OSError):
         page["notes"] = (folder / NOTES).read_text("utf-8", "replace").splitlines()
     model = None
-    if threshold is not None or usable_checkpoint(folder) is not None:
+    card = stored_card(folder)
+    if card is not None and card.is_opaque and data is None and threshold is None:
+        page["why_not"] = "only your own code knows how to call it"
+    elif threshold is not None or usable_checkpoint(folder) is not None:
         try:
             model = load_model(folder, threshold=threshold, device=device)
             warn_once.cache_clear()
@@ -90,7 +94,7 @@ def site_report(
     return _template().render(
         plan=plan, seen=seen, name=records.name_of(state),
         opening=replace(result_of(seen), who="this site").sentence,
-        gain=records.gain(seen, federation),
+        gain=records.gain(seen, federation), measured=records.measured(seen, folder, card),
         is_earlier=folder != state, sent=records.departures(state, stored_plan(state) or plan),
         is_alone=folder.parent == state / "alone", groups=records.likeness(seen, model),
         pinned=folder.name if folder.parent == state / KEPT else None,
@@ -115,6 +119,8 @@ def _of_model(sections: Sections) -> dict[str, Any]:
     page: dict[str, Any] = {"rows": len(rows), "round": model.checkpoint.t, "card": card}
     if card.task not in ("classification", "regression") or card.is_tallied:
         return page | {"why_not": "its task is neither a class nor a number"}
+    if is_uncertain(card.calling):
+        return page | {"why_not": "panmesh is not sure what its outputs mean"}
     y, positive = dataset.test_y[rows], None
     with _silenced():
         inputs = sections.inputs(rows)

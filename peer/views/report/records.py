@@ -7,15 +7,19 @@ from pathlib import Path
 from typing import Any
 
 from peer.base.audit import FILE, read_audit
+from peer.data.dataset.card import ModelCard
 from peer.export.model import LearnedModel
 from peer.learning.blend.blend import groups_in
 from peer.metrics import verdict_text
 from peer.metrics.found_groups import FoundGroups
+from peer.metrics.headline import headline_named
 from peer.network.wire.contents import contents_of
 from peer.observing.federation_log import FederationLog
 from peer.plan import Plan
 from peer.runtime.owner.floors import Floors
 from peer.storage.admission import Admission
+from peer.storage.checkpoint import usable_checkpoint
+from peer.storage.runs.rows import read_metrics
 from peer.views.web import groups, intervals
 
 
@@ -48,6 +52,28 @@ def _over_all_sites(log: FederationLog, federation: FederationLog | None) -> lis
         return []
     verdicts = federation.verdicts()
     return verdict_text.overall_lines(verdicts) if len(verdicts) > 1 else []
+
+
+def measured(log: FederationLog, folder: Path, card: ModelCard | None) -> Any:
+    """Return the numbers that the user's `evaluate` has given the model in a folder; None if it has
+    given none."""
+    checkpoint = usable_checkpoint(folder)
+    rows = [row for row in read_metrics(folder) if checkpoint and row.t == checkpoint.t]
+    if not rows or card is None:
+        return None
+    row = rows[-1]
+    if not (card.is_opaque or (row.verdict and row.verdict.measured_by == "evaluate")):
+        return None
+    values = {"accuracy": row.accuracy, "loss": row.loss} | row.metrics
+    headline = log.headline
+    numbers = [
+        headline_named(name).text(value)
+        for name, value in values.items()
+        if value is not None and name != headline.name
+    ]
+    if (score := headline.of(row)) is None:
+        return None
+    return {"score": headline.text(score), "maximise": headline.maximise, "others": numbers}
 
 
 def likeness(log: FederationLog, model: LearnedModel | None) -> str:

@@ -19,6 +19,7 @@ from peer.metrics.rows import MetricRow
 from peer.network.wire.address import HostPort
 from peer.network.wire.fields import Status
 from peer.plan import Plan
+from peer.plan.tables.data import TaskPlan
 from peer.runtime.health.vitals import Health
 from peer.runtime.node import Peer
 from peer.runtime.runner import host
@@ -126,6 +127,7 @@ async def test_where_metrics_are_not_served(
 def test_nobody_is_told_how_well_private_samples_are_learned(tmp_path: Path, private: bool) -> None:
     row = MetricRow(t=1, index=0, accuracy=0.5, loss=1.0, epsilon=2.0)
     plan = SimpleNamespace(horizon=3, hides_scores=private, by_sums=False)
+    plan.task, plan.model = TaskPlan(), "mlp"
     swarm = SimpleNamespace(known=lambda t: [1], left_out=list)
     peer = Peer(settings(tmp_path, free_port()))
     assert peer.health() is None

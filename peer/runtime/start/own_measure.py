@@ -1,0 +1,46 @@
+"""Whose measure decides at a live peer, and what to do if the plan names another."""
+
+from __future__ import annotations
+
+import copy
+
+from peer.errors import MetricError
+from peer.plan import Plan
+from peer.runtime.data.data_source import blaming_data
+from peer.settings import PeerSettings
+from peer.storage.checkpoint import CHECKPOINTS
+from peer.storage.state import stored_card
+from peer.wording import either
+
+
+def with_own_measure(settings: PeerSettings, plan: Plan) -> PeerSettings:
+    """Return the settings with the `evaluate` and the step that the user's code implies.
+
+    Raises UserError.
+    """
+    from peer.learning.measured.deciding import with_measure
+
+    if settings.data is None:  # the plan's data come without loaders
+        return settings
+    card = stored_card(settings.state) if any(settings.state.glob(CHECKPOINTS)) else None
+    with blaming_data():
+        sources = with_measure(
+            settings.sources, metric=plan.task.metric, device=settings.device, card=card
+        )
+    if sources.is_opaque and settings.replicas > 1 and not settings.dealt:
+        sources = copy.copy(sources)  # without scans, so that each replica watches its own loaders
+    return settings.with_sources(sources)
+
+
+def word_for_device(error: MetricError, settings: PeerSettings) -> None:
+    """Give an error the hint that works at a peer, whose plan alone names the metric."""
+    if settings.is_invited:
+        error.hint = (
+            "the operator names the number that decides, and whether it is better high or low: "
+            "bootstrap change --metric NAME --direction max"
+        )
+    else:
+        error.hint = (
+            "name the number that decides, and whether it is better high or low, in the plan's "
+            '[task]: metric = "NAME" and direction = "max"'
+        ) + either("", python="; beside a plan, run takes both as arguments")
