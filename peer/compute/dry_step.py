@@ -11,10 +11,11 @@ import torch
 from torch import Tensor, nn
 from torch.overrides import TorchFunctionMode
 
-from peer.compute.lightning_step import lightning_step
+from peer.compute.lightning.trainers import for_one_batch
+from peer.compute.module_step import is_by_module
 from peer.compute.seeding import next_draws, reseed, seeded
 from peer.compute.step_copy import with_own_variables
-from peer.compute.steps import Batches, Step, StepStopped, training_loss, without_trainer
+from peer.compute.steps import Batches, Step, StepStopped, training_loss
 
 OF_CLASSES: Final = ("cross_entropy", "nll_loss", "multi_margin_loss")
 DISTANCES: Final = ("mse_loss", "l1_loss", "smooth_l1_loss", "huber_loss")
@@ -125,13 +126,11 @@ def begin_step(
             if not isinstance(part, torch.jit.ScriptModule):
                 stack.enter_context(part.register_forward_pre_hook(note, with_kwargs=True))
         with torch.inference_mode(False), torch.enable_grad(), _UntilBackward(seen, on_use):
-            if step is not None:
+            if step is not None and not is_by_module(step):
                 with_own_variables(step)(module, loader, 1)
-            elif getattr(module, "automatic_optimization", True):
-                with without_trainer(module):
-                    seen.loss = training_loss(module, next(iter(loader)), 0)
             else:
-                lightning_step(module, loader, 1, rounds=2)
+                with for_one_batch(module, loader):
+                    seen.loss = training_loss(module, next(iter(loader)), 0)
 
 
 @contextmanager

@@ -28,7 +28,12 @@ def setting_for(plan: Plan, train: Any, validation: Any = None, datamodule: Any 
     # A schedule must also last for the model alone, which keeps the founding values.
     fine_tune = max(plan.training.fine_tune, plan.founding.training.fine_tune)
     rounds = (plan.rounds if plan.rolls else plan.last) + fine_tune
-    return Setting(rounds, train if is_trainer(train) else None, validation, datamodule)
+    return Setting(rounds, trainer_in(train), validation, datamodule)
+
+
+def trainer_in(train: Any) -> Any:
+    """Return the user's `train` if it is a Trainer of Lightning, and otherwise None."""
+    return train if is_trainer(train) else None
 
 
 def is_by_module(train: Any) -> bool:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
-from types import SimpleNamespace
 from typing import Any
 
 from torch import nn
@@ -64,29 +63,6 @@ def only_making() -> Iterator[None]:
         yield
     finally:
         ONLY_MAKES.reset(token)
-
-
-@contextmanager
-def without_trainer(module: nn.Module, **members: Any) -> Iterator[SimpleNamespace]:
-    """Give a LightningModule what it asks of its Trainer, and these `members`, during a block.
-
-    Yields what stands for the Trainer. Whatever the module logs is dropped.
-    """
-    trainer = SimpleNamespace(
-        current_epoch=0, global_step=0, global_rank=0, local_rank=0, world_size=1, logger=None
-    )
-    members |= {"_trainer": trainer, "print": print}
-    members |= dict.fromkeys(("log", "log_dict"), lambda *_, **__: None)
-    attributes = vars(module)
-    before = {name: attributes[name] for name in members if name in attributes}
-    lent = members if "_trainer" in attributes else {}
-    attributes.update(lent)
-    try:
-        yield trainer
-    finally:
-        for name in lent:
-            del attributes[name]
-        attributes.update(before)
 
 
 def training_loss(module: Any, batch: Any, number: int) -> Any:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from contextlib import suppress
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
 from peer.compute.lightning.library import library_of
 from peer.compute.lightning.trainers import (
@@ -15,10 +15,7 @@ from peer.compute.lightning.trainers import (
     new_trainer,
     set_up,
 )
-from peer.compute.steps import Batches, is_users
-
-_STEPS_IN_AN_EPOCH: Final = 100
-"""Of the schedules that are made for an evaluation, and that train nothing."""
+from peer.compute.steps import is_users
 
 
 class Evaluation(NamedTuple):
@@ -70,7 +67,7 @@ def evaluation(module: Any, loader: Any, setting: Setting) -> Evaluation:
         callbacks = set_up(trainer, stage, setting.datamodule, **{side: as_one_loader(loader)})
         # Hooks that were written for `fit` may ask for the optimisers. Training reports a failure.
         with suppress(Exception):
-            give_optimisers(trainer, Batches(list, _STEPS_IN_AN_EPOCH, (), 1))
+            give_optimisers(trainer, getattr(loader, "dataset", ()))
         loop = trainer.validate_loop if stage == "validate" else trainer.test_loop
         loop.verbose = False
         loop.inference_mode = False  # as within `fit`

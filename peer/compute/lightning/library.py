@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import re
 import sys
+import warnings
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any, Final
 
 from peer.base.rng import GLOBAL_RNG
 
 _PACKAGES: Final = ("lightning.pytorch", "pytorch_lightning")
+_OWN_DEPRECATION: Final = ("ignore", None, FutureWarning, re.compile(r".*lightning.*\._pytree"), 0)
+"""A filter for what torch says of Lightning's own code, which no user can mend."""
 
 
 def library_of(given: object, kind: str = "LightningModule") -> Any:
@@ -43,7 +47,7 @@ def lent(owner: object, **members: object) -> Iterator[None]:
 def quiet() -> Iterator[None]:
     """Drop Lightning's banners, and its advice on a Trainer that the user may not have made.
 
-    Python's filters of warnings would serve as well, but changing them disturbs other threads.
+    `warnings.catch_warnings` would undo the filters that other threads set meanwhile.
     """
     with GLOBAL_RNG:
         messages = sys.modules["lightning_utilities.core.rank_zero"]
@@ -53,5 +57,11 @@ def quiet() -> Iterator[None]:
             if getattr(options.get("category"), "__name__", "") != "PossibleUserWarning":
                 warn(message, stacklevel=stacklevel + 1, **options)
 
-        with lent(messages, _info=nothing, _warn=warn_unless_advice):
-            yield
+        filters: Any = warnings.filters
+        filters.insert(0, _OWN_DEPRECATION)
+        try:
+            with lent(messages, _info=nothing, _warn=warn_unless_advice):
+                yield
+        finally:
+            with suppress(ValueError):  # the user's code has reset the filters
+                filters.remove(_OWN_DEPRECATION)

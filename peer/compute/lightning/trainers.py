@@ -24,6 +24,7 @@ from peer.wording import flag
 
 _WRITERS: Final = ("Checkpoint", "ProgressBar", "ModelSummary", "LearningRateMonitor")
 """Callbacks that only write. The networks of all sites would write to the same place."""
+_STEPS_OF_UNUSED_SCHEDULES: Final = 100
 
 
 class Setting(NamedTuple):
@@ -191,7 +192,7 @@ def _are_loaders(given: Any) -> bool:
 
 
 @contextmanager
-def for_one_batch(module: Any, batches: Batches) -> Iterator[None]:
+def for_one_batch(module: Any, loader: Any) -> Iterator[None]:
     """Let a module's `training_step` be called outside of any loop. What it logs is dropped."""
     if library_of(module) is None:
         yield
@@ -200,12 +201,13 @@ def for_one_batch(module: Any, batches: Batches) -> Iterator[None]:
     trainer.training = True
     with attached(trainer, module), lent(module, log=nothing, log_dict=nothing):
         if not module.automatic_optimization:
-            give_optimisers(trainer, batches)
+            give_optimisers(trainer, getattr(loader, "dataset", ()))
         yield
 
 
-def give_optimisers(trainer: Any, batches: Batches) -> None:
+def give_optimisers(trainer: Any, dataset: Any) -> None:
     """Give an attached Trainer that will not train the optimisers which a hook may ask for."""
+    batches = Batches(list, _STEPS_OF_UNUSED_SCHEDULES, dataset, 1)
     trainer.fit_loop._data_source.instance = batches
     count_steps(trainer, batches)
     trainer.strategy.setup_optimizers(trainer)

@@ -64,6 +64,13 @@ def why_opaque(sources: Sources, device: str = "cpu") -> str:
 
 def _loaders_in(sources: Sources, device: str) -> tuple[Request, dict[str, Loaders]]:
     """Return a request for the sources, and each site's loaders. Raises UserError."""
+    request, sites = given_sites(sources, device)
+    return request, {name: loaders_of(site) for name, site in sites.items()}
+
+
+def given_sites(sources: Sources, device: str) -> tuple[Request, Mapping[str, Any]]:
+    """Return a request for the sources, and what each site has. Raises UserError for data that
+    cannot be loaders."""
     read, request = reader_of(sources)
     if not (is_object(sources.data) or read is read_import):
         raise UserError("these data are files")
@@ -71,7 +78,7 @@ def _loaders_in(sources: Sources, device: str) -> tuple[Request, dict[str, Loade
     sites = sites_of(request)
     if not sites or any(form_of(site) not in (Form.LOADERS, None) for site in sites.values()):
         raise UserError("these data are no loaders")
-    return request, {name: loaders_of(site) for name, site in sites.items()}
+    return request, sites
 
 
 def _guess(request: Request, sites: Mapping[str, Loaders]) -> Guess:

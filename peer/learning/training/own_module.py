@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from functools import partial
 from typing import Any
 
 from torch import nn
 
 from peer.base.logs import warn_once
-from peer.compute.lightning_step import lightning_step
+from peer.compute.module_step import setting_for, step_of
 from peer.compute.steps import Step
 from peer.data.dataset.calling import Calling, asking_for_evaluate
 from peer.data.dataset.partition import PeerData
@@ -54,14 +53,10 @@ def own_step_for(
 
     panmesh also scores the module, so the step gets it in training mode, but for `resting` parts.
     """
-    if step is None:
-        # The schedule must also last for the model alone, which keeps the founding values.
-        fine_tune = max(plan.training.fine_tune, plan.founding.training.fine_tune)
-        rounds = (plan.rounds if plan.rolls else plan.last) + fine_tune
-        step = partial(lightning_step, rounds=rounds)
+    of_user = step_of(step, setting_for(plan, step))
 
     def training(own: nn.Module, batches: Any, t: int) -> None:
-        step(in_training(own, resting), batches, t)
+        of_user(in_training(own, resting), batches, t)
 
     return OwnStep(module, training, plan.rounds)
 

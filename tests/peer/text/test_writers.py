@@ -36,7 +36,6 @@ TAG = re.compile(r"</[a-z]+>|<[a-z]+ [a-z-]+=")
 EXCEPTIONS = {
     "peer/cli/command_classes.py": {"typer.echo"},  # our own help, with bold headings
     "simulations/cli/programs.py": {"typer.echo"},  # the same
-    "peer/compute/steps.py": {"print"},  # for the user's own LightningModule
     "peer/views/web/status.py": {"nicegui.ui.html"},  # drawings whose files use the guard
     "simulations/experiments/bench/table_speed.py": {"numpy.savetxt"},  # random numbers
     "simulations/scenarios/real/peer_process.py": {"sys.stdout.fileno"},  # JSON for its parent

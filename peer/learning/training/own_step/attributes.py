@@ -83,7 +83,8 @@ class Attributes:
         found = _Changes()
         arrays: dict[str, Array] = {}
         room = MOST_BYTES
-        for number, (path, place) in enumerate(self._changed_places()):
+        changed = [pair for pair in self._changed_places() if not pair[1].is_of_trainer]
+        for number, (path, place) in enumerate(changed):
             writer = TreeWriter(f"{number}.", self._names)
             try:
                 room -= self._note(found, path, place, writer, room)
@@ -231,6 +232,8 @@ class Attributes:
         """Return what differs once a value has changed, also in place."""
         if type(value) in PLAIN:
             return type(value), repr(value)  # a NaN does not equal itself
+        if isinstance(value, torch.device):  # each move of a LightningModule makes a new one
+            return value
         if id(value) in self._names:
             return self._names[id(value)]
         if isinstance(value, np.ndarray | np.generic | Tensor):

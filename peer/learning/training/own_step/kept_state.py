@@ -23,7 +23,8 @@ _TREE = f"{STEP}tree"
 
 
 def kept_by(module: nn.Module) -> dict[str, Any]:
-    """Return the module's optimisers, schedules and the like, also those in lists and dicts.
+    """Return the module's optimisers, schedules and the like, also those in lists and dicts, and
+    those of a Trainer of transformers.
 
     A name begins with the attribute and ends with the class: `optimisers/0/Adam`. What else such a
     list or dict has is one more object, as `optimisers/others`.
@@ -31,7 +32,7 @@ def kept_by(module: nn.Module) -> dict[str, Any]:
     found: dict[str, Any] = {}
     for attribute, value in vars(module).items():
         of_attribute = dict(_kept_in(attribute, value))
-        if of_attribute and not _is_kept(value):
+        if of_attribute and isinstance(value, dict | list | tuple) and not _is_kept(value):
             of_attribute[f"{attribute}/others"] = _Others(module, attribute)
         found |= of_attribute
     return found
@@ -44,6 +45,8 @@ def _is_kept(value: Any) -> bool:
 def _kept_in(name: str, value: Any) -> Iterator[tuple[str, Any]]:
     if _is_kept(value):
         yield f"{name}/{type(value).__name__}", value
+    elif any(kind.__module__ == "transformers.trainer" for kind in type(value).__mro__):
+        yield from _kept_in(name, {"optimizer": value.optimizer, "schedule": value.lr_scheduler})
     elif isinstance(value, dict | list | tuple) and name.count("/") < 3 and len(value) < 100:
         for key, member in _members(value).items():
             yield from _kept_in(f"{name}/{key}", member)

@@ -24,6 +24,10 @@ _NO_PLACES: Final = (_OF_EVERY_MODULE - HOOKS) | {
     "_flat_weight_refs",
     "_output_capturing_hooks_installed",  # transformers would believe it of a new module, too
 }
+_OF_TRAINERS: Final = frozenset(
+    {"_trainer", "_current_fx_name", "_metric_attributes"}  # Lightning's
+    | {"_is_accelerate_prepared", "_original_forward"}
+)
 _DEEPEST_OBJECT: Final = 3
 """[choice] Of objects within objects, such as a part's config within that of the whole."""
 
@@ -45,6 +49,13 @@ class Place(NamedTuple):
         if self.key in vars(self.owner) or self._is_compiled:
             return False
         return not (self.is_buffer or self._is_layer_or_parameter)
+
+    @property
+    def is_of_trainer(self) -> bool:
+        """Whether a library's Trainer sets it for its own use, so that it is no part of a model."""
+        is_wrapped = self.key == "forward" and "_original_forward" in vars(self.owner)
+        is_placeholder = self.key == "_hparams" and vars(self.owner).get(self.key) == {}
+        return self.key in _OF_TRAINERS or is_wrapped or is_placeholder
 
     @property
     def may_be_set(self) -> bool:
