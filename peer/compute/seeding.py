@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import Any
 
 import numpy as np
 import torch
@@ -66,3 +67,20 @@ def _can_draw_on_gpus() -> bool:
     except RuntimeError:  # this is a fork of a process that has used CUDA
         return False
     return True
+
+
+@contextmanager
+def generators_left(loader: Any) -> Iterator[list[torch.Generator]]:
+    """Yield the generators of a loader and its samplers, and give them their states back after the
+    block. Otherwise a network's batches would depend on who else has used the loader."""
+    batcher = getattr(loader, "batch_sampler", None)
+    owners = (loader, getattr(loader, "sampler", None), batcher, getattr(batcher, "sampler", None))
+    found = (getattr(owner, "generator", None) for owner in owners)
+    generators = {id(own): own for own in found if isinstance(own, torch.Generator)}
+    generators.pop(id(torch.default_generator), None)
+    before = [generator.get_state() for generator in generators.values()]
+    try:
+        yield [*generators.values()]
+    finally:
+        for generator, state in zip(generators.values(), before, strict=True):
+            generator.set_state(state)

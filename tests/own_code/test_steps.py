@@ -66,6 +66,8 @@ def test_local_is_the_users_loop_over_the_loader():
 @pytest.mark.parametrize("tailored", [False, True])
 def test_the_step_is_called_once_a_round_and_never_sees_a_held_out_sample(tailored):
     def recording(module, batches, t):
+        if not isinstance(batches, DataLoader):  # the start tries the step on one batch
+            step(module, batches, t)
         epochs = [torch.cat([x for x, _ in batches]) for _ in range(2)]
         samples = {tuple(x.flatten().tolist()) for x in epochs[0]}
         assert len(batches.dataset) == len(samples) and not torch.equal(*epochs)
@@ -228,10 +230,13 @@ def test_a_module_that_only_its_training_step_can_score_is_scored_by_that():
         def configure_optimizers(self):
             return torch.optim.Adam(self.parameters(), 0.05)
 
-    sites = loaders(clouds)
+    sites = {
+        name: (train, DataLoader(TensorDataset(*clouds(24)), 24), test)
+        for name, (train, test) in loaders(clouds).items()
+    }
     with pytest.warns(PanmeshWarning, match="scored by its own loss"):
         result = federated(sites, Autoencoder, "auto", rounds=8)
-    loss = result.models["north"].network().training_step(sites["north"][1].dataset.tensors, 0)
+    loss = result.models["north"].network().training_step(sites["north"][2].dataset.tensors, 0)
     assert result.scores[0]["loss"] == pytest.approx(loss.item(), rel=1e-4)
     assert loss < 0.1
 

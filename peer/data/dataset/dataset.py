@@ -31,7 +31,8 @@ class Dataset(Preprocessing):
     table's columns that are no features. Byte inputs may be mapped from the disk; what panmesh
     reads itself may be `LazyRows`. `drawn`: the test set was drawn by the seed. Labels that are
     numbers, the units and the cells are as `PeerData` has them. `in_time`, `own` and
-    `site_tables` have an entry for each site.
+    `site_tables` have an entry for each site. The samples of `validation_x` are those of the user's
+    validation loaders, if there are any.
     """
 
     train_x: Array
@@ -56,6 +57,9 @@ class Dataset(Preprocessing):
     test_cells: Array | None = field(default=None, kw_only=True)
     own: tuple[OwnEncoding | None, ...] = field(default=(), kw_only=True)
     site_tables: tuple[SiteTable, ...] = field(default=(), kw_only=True)
+    validation_x: Array | None = field(default=None, kw_only=True)
+    validation_y: Array | None = field(default=None, kw_only=True)
+    validation_group: Labels | None = field(default=None, kw_only=True)
     batch_size: int = field(default=1, kw_only=True)
     """That of the median site's DataLoader, for a user's module."""
 
@@ -102,11 +106,12 @@ class Dataset(Preprocessing):
 
 
 class SampleSites(NamedTuple):
-    """The `names` of sites, and the site [m] of each training and each test sample."""
+    """The `names` of sites, and the site [m] of each training, test and validation sample."""
 
     names: tuple[str, ...]
     train: Labels
     test: Labels | None = None
+    validation: Labels | None = None
 
 
 class Samples(NamedTuple):
@@ -144,6 +149,8 @@ class Samples(NamedTuple):
     """Returns how many classes a user's module tells apart, if it is built for so many."""
     advice: tuple[str, ...] = ()
     """Warnings on a user's module, which are wrong in a federation with the rules of 0.5.0."""
+    validation: tuple[Array, Array] | None = None
+    """The inputs and labels of the user's validation loaders, of the same source as `train`."""
 
 
 def is_text(x: Array) -> bool:

@@ -50,6 +50,8 @@ class RowSource(ABC):
     draws = costly = compact = pictures = False
     makes_batches = False
     """Whether a user's module must get them in batches that a user's loader has made."""
+    scores_in_batches = False
+    """Whether a sample's outputs may depend on the others of its `batch_numbers`."""
     is_portable = False
     """Whether another process is sent the source, and not its values."""
 
@@ -65,6 +67,11 @@ class RowSource(ABC):
     def batch_numbers(self, rows: Indices) -> Indices | None:  # noqa: ARG002
         """Return the batch [m] in which a user's loader scores each of these rows, if any does."""
         return None
+
+    def must_stay_whole(self, rows: Indices) -> bool:  # noqa: ARG002
+        """Tell whether a user's step gets these rows in the batches of the user's own loader, so
+        that none of them can be taken out to validate."""
+        return False
 
     def hashes(self, rows: Indices) -> Array | None:  # noqa: ARG002
         """Return a hash [m] of each sample, if that is known without reading them."""

@@ -18,8 +18,8 @@ from peer.base.rng import Purpose, generator
 from peer.data.dataset.calling import Calling
 from peer.data.dataset.dataset import Array, Dataset, Labels, is_text
 from peer.data.dataset.fields import Field
-from peer.data.dataset.lazy_rows import Indices, as_rows, unread
-from peer.data.dataset.splits import stratified
+from peer.data.dataset.lazy_rows import Indices, as_rows, concatenated, unread
+from peer.data.dataset.splits import mixed, stratified
 from peer.data.encoding.own import OwnEncoding
 from peer.errors import UserError
 from peer.plan import Plan
@@ -33,6 +33,7 @@ class Ties(NamedTuple):
 
     unit: Labels | None = None
     in_time: bool = False
+    validation: Indices | None = None
 
 
 UNTIED = Ties()
@@ -76,11 +77,27 @@ class PeerData:
     """Whether the samples are made up, for a model that is only applied."""
     batch_size: int = 1
     """That of the user's DataLoader; 1 without one."""
+    validation: Indices | None = None
+    """The samples of the user's validation loader, in a random order. They are the last ones of
+    `train_x`, and are never trained on. Empty where a step gets a loader of which nothing can be
+    taken out; None where the plan draws validation samples from the others."""
 
     @property
     def ties(self) -> Ties:
         """The units and the order of the training samples."""
-        return Ties(self.train_unit, self.in_time)
+        return Ties(self.train_unit, self.in_time, self.validation)
+
+    @property
+    def can_validate(self) -> bool:
+        """Whether a blend can have validation samples."""
+        return self.validation is None or len(self.validation) > 0
+
+    def without_validation(self) -> PeerData:
+        """Return the data without the samples of a validation loader. `ties` stay as they are."""
+        if self.validation is None or not len(self.validation):
+            return self
+        count = len(self.train_y) - len(self.validation)
+        return replace(self, train_x=self.train_x[:count], train_y=self.train_y[:count])
 
 
 Poison = Callable[[Array, Labels, int], tuple[Array, Labels]]
@@ -113,7 +130,8 @@ def deal(
     kind = Cluster.of(plan, number, dataset.classes)
     train = thinned(train, part)
 
-    train_x, train_y = transform(dataset.train_x[train], dataset.train_y[train], kind)
+    train_x, train_y, validation = _with_validation(dataset, train, plan.seed)
+    train_x, train_y = transform(train_x, train_y, kind)
     if poison is not None:
         train_x, train_y = poison(np.asarray(train_x), train_y, dataset.classes)
     test_x, test_y = transform(dataset.test_x[test], dataset.test_y[test], kind)
@@ -145,7 +163,31 @@ def deal(
         dataset.fields,
         dataset.calling,
         batch_size=dataset.batch_size,
+        validation=validation,
     )
+
+
+def _with_validation(
+    dataset: Dataset, train: Indices, seed: int
+) -> tuple[Array, Array, Indices | None]:
+    """Return the inputs and labels of some training samples and of their site's validation loader,
+    and `PeerData.validation`."""
+    x, y = dataset.train_x[train], dataset.train_y[train]
+    if (rows := unread(x)) is None:
+        return x, y, None
+    if dataset.validation_x is None or dataset.validation_y is None:
+        return x, y, np.empty(0, np.int64) if rows.source.must_stay_whole(rows.rows) else None
+    chosen = np.arange(len(dataset.validation_y))
+    if dataset.train_group is not None:
+        chosen = np.flatnonzero(dataset.validation_group == dataset.train_group[train[0]])
+    given = unread(dataset.validation_x[chosen])
+    assert given is not None
+    batches = given.source.batch_numbers(given.rows) if given.source.scores_in_batches else None
+    # Some choices take only the last samples, and the loader may be sorted by class.
+    keys = mixed(chosen - chosen[:1] if batches is None else batches, seed)
+    order = len(y) + np.argsort(keys, kind="stable")
+    labels = np.concatenate([y, dataset.validation_y[chosen]])
+    return concatenated([x, as_rows(given)]), labels, order
 
 
 def thinned(dealt: Indices, part: float) -> Indices:

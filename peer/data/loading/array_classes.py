@@ -183,11 +183,11 @@ def _labels_of(classes: Classes) -> tuple[str, ...]:
 def _renumbered(data: Dataset, numbers: Array) -> Dataset:
     """Return a data set whose class i is `numbers[i]`, and is left out where that is -1."""
     parts: dict[str, Any] = {}
-    for side in ("train", "test"):
+    for side in ("train", "test") + ("validation",) * (data.validation_y is not None):
         y = numbers[getattr(data, f"{side}_y")]
         kept = np.flatnonzero(y >= 0)
         parts[f"{side}_y"] = y[kept]
         for key in (f"{side}_x", f"{side}_group", f"{side}_unit"):
-            if len(kept) < len(y) and (values := getattr(data, key)) is not None:
+            if len(kept) < len(y) and (values := getattr(data, key, None)) is not None:
                 parts[key] = values[kept]
     return replace(data, **parts)

@@ -174,6 +174,9 @@ class ArrayData(LocalData):
         train_y, test_y = (
             scaled_target(y, self.targets, encoding, self.name) for y in (data.train_y, data.test_y)
         )
+        if data.validation_y is not None:
+            validation_y = scaled_target(data.validation_y, self.targets, encoding, self.name)
+            data = replace(data, validation_y=validation_y)
         if self._decide_unit is not None and encoding is not None:
             calling = self._decide_unit(encoding.target, is_private=self.plan.has_noise)
             data = replace(data, calling=calling)
@@ -245,7 +248,7 @@ def _parted(samples: Samples, reading: Reading, share: float | None) -> Dataset:
     name, targets = request.text, request.targets
     train = _checked(*samples.train, f"{name}, training data", targets, text=samples.text)
     content = Content()
-    groups, train_group, test_group = _sites_of(samples) or ((), None, None)
+    groups, train_group, test_group, validation_group = _sites_of(samples) or ((), None, None, None)
     if samples.test is None:
         group = np.zeros(len(train[1]), np.int64) if train_group is None else train_group
         share = share or DEFAULT_TEST
@@ -271,8 +274,11 @@ def _parted(samples: Samples, reading: Reading, share: float | None) -> Dataset:
     if content.key is not None and (is_needed or count_of(content.key) < len(content.key)):
         units = [content.key.view(np.int64)[side] for side in (kept, held)]
         warn_of_copies(name, [Evidence(np.isin(np.arange(len(content.key)), held), content.whole)])
+    validation: tuple[Array | None, Array | None] = None, None
+    if samples.validation is not None:
+        validation = _checked(*samples.validation, f"{name}, validation data", targets)
     if targets == "classes":
-        largest = max(int(train[1].max()), int(test[1].max(initial=0)))
+        largest = max(int(y.max(initial=0)) for _, y in (train, test, validation) if y is not None)
         count = _class_count(largest, samples, reading)
     elif (count := train[1].shape[1]) != test[1].shape[1]:
         raise UserError(f"{name}: {count} labels in training, {test[1].shape[1]} in the test data")
@@ -298,6 +304,9 @@ def _parted(samples: Samples, reading: Reading, share: float | None) -> Dataset:
         batch_size=samples.batch_size,
         train_unit=units[0],
         test_unit=units[1],
+        validation_x=validation[0],
+        validation_y=validation[1],
+        validation_group=validation_group,
     )
 
 

@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 import numpy as np
 
+from peer.base.logs import warn_once
 from peer.base.user_code import import_data_function, user_code_errors
 from peer.data.dataset.classes import renumbered
 from peer.data.dataset.dataset import Array, Dataset, Samples, is_text
 from peer.data.dataset.dialect import DIALECT
 from peer.data.sources.arrays import as_array, from_arrays
 from peer.data.sources.growth import note_glance
+from peer.data.sources.loader_forms import loaders_in
 from peer.data.sources.spec import ROLES, Request
 from peer.data.sources.tabular import Tabular, is_frame
 from peer.errors import UserError
@@ -38,7 +39,7 @@ def called(function: Callable[[], Any], request: Request, failure: str) -> Any:
     with user_code_errors(failure):
         result = function()
     note_glance(request.sources, result)
-    if all(map(is_torch_data, result if isinstance(result, tuple | list) else [result])):
+    if loaders_in(result):
         scans[key] = result
     return result
 
@@ -46,13 +47,12 @@ def called(function: Callable[[], Any], request: Request, failure: str) -> Any:
 def from_result(result: Any, request: Request) -> Samples | Tabular:
     """Return the data in what the request's function has returned. Raises UserError."""
     path = request.argument
-    given = result if isinstance(result, tuple | list) and len(result) == 2 else [result]
-    if all(map(is_torch_data, given)):
+    if given := loaders_in(result):
         if request.as_written:
             return for_own_module({"": given}, request)
         from peer.data.sources.torch_data.reader import read_torch
 
-        return read_torch(given, request)
+        return read_torch(for_other_model(given), request)
     if is_frame(result) and not isinstance(result, dict):
         return Tabular("frame", result)
     if isinstance(result, tuple) and len(result) in (2, 4) and all(map(is_named, result[::2])):
@@ -91,15 +91,19 @@ def for_own_module(sites: Mapping[str, Sequence[Any]], request: Request) -> Samp
     return read_for_module(sites, request)
 
 
-def is_torch_data(given: Any) -> bool:
-    """Tell whether it is a DataLoader, or has samples by number as a Dataset does, and is no
-    array."""
-    module = sys.modules.get("torch.utils.data")
-    if module is not None and isinstance(given, module.Dataset | module.DataLoader):
-        return True
-    plain = isinstance(given, Sequence | Mapping) or is_frame(given)
-    plain = plain or hasattr(given, "__array__") or hasattr(given, "toarray")
-    return hasattr(given, "__getitem__") and hasattr(given, "__len__") and not plain
+def for_other_model(loaders: Sequence[Any]) -> list[Any]:
+    """Return the training and the test data of a site as a model that is not the user's takes them.
+    Raises UserError."""
+    from peer.data.sources.own_module.passes import as_plain_loader
+
+    if len(loaders) == 3:
+        loaders = loaders[::2]
+        warn_once(
+            "the validation loader is used only for a module of your own; this model's choices "
+            "hold out some of the training samples"
+        )
+    with user_code_errors("data: cannot read a sample"):
+        return [*map(as_plain_loader, loaders)]
 
 
 def is_named(x: Any) -> bool:

@@ -107,7 +107,7 @@ def _digest(part: Any, length: int) -> int | None:
                 str(rows.tolist()).encode() if rows.dtype == object else rows.tobytes()
             )
         from peer.compute.seeding import seeded
-        from peer.data.sources.own_module.scan import digest_of
+        from peer.data.sources.own_module.digests import digest_of
 
         with seeded(0):
             return zlib.crc32(digest_of([part[place] for place in spread(_ITEMS)]))

@@ -18,20 +18,21 @@ from peer.data.sources.arrays import from_arrays
 from peer.data.sources.functions import (
     as_arrays,
     called,
+    for_other_model,
     for_own_module,
     from_result,
     is_named,
-    is_torch_data,
 )
 from peer.data.sources.growth import note_glance
+from peer.data.sources.loader_forms import loaders_in
 from peer.data.sources.spec import Request
 from peer.data.sources.tabular import Tabular, is_frame
 from peer.errors import UserError
 
 IMAGE_OPTIONS = ("size", "colour")
 _FORMS = (
-    "give a data frame, a DataLoader, a folder of images, a pair (train, test) of these, or "
-    "arrays (x, y)"
+    "give a data frame, a DataLoader, a folder of images, a pair (train, test) of these, "
+    "loaders (train, validation, test), or arrays (x, y)"
 )
 
 
@@ -65,10 +66,10 @@ def _site_name(key: Any) -> str:
 
 
 def form_of(site: Any) -> Form | None:
-    """Return the form of one site's data; None if they have none of these."""
-    parts = _parts(site)
-    if len(parts) in (1, 2) and all(map(is_torch_data, parts)):
+    """Return the form of one site's data; None if they have none of these. Raises UserError."""
+    if loaders_in(site):
         return Form.LOADERS
+    parts = _parts(site)
     if len(parts) in (1, 2) and all(isinstance(part, str | os.PathLike) for part in parts):
         return Form.FOLDERS
     # A second frame of one column holds the labels.
@@ -89,7 +90,7 @@ def has_folders(data: Any) -> bool:
 
 
 def _parts(site: Any) -> tuple[Any, ...]:
-    return tuple(site) if isinstance(site, tuple | list) else (site,)
+    return loaders_in(site) or (tuple(site) if isinstance(site, tuple | list) else (site,))
 
 
 def read_object(request: Request) -> Samples | Tabular:
@@ -118,11 +119,7 @@ def read_object(request: Request) -> Samples | Tabular:
         return Tabular("sites" if form is Form.FRAMES else "labelled sites", parts)
     if sites is None:
         return from_result(_parts(data) if form is Form.ARRAYS else data, request)
-    if form is Form.LOADERS:
-        from peer.data.sources.torch_data.reader import read_torch_sites
-
-        return (for_own_module if request.as_written else read_torch_sites)(parts, request)
-    return _arrays(parts, request)
+    return (_loaders if form is Form.LOADERS else _arrays)(parts, request)
 
 
 def common_form(data: Any) -> Form:
@@ -141,6 +138,15 @@ def common_form(data: Any) -> Form:
             "give all sites the same kind of data, and test data to all or to none",
         )
     return next(iter(forms))[0]
+
+
+def _loaders(sites: Mapping[str, tuple[Any, ...]], request: Request) -> Samples:
+    """Return the samples of each site's loaders or Datasets."""
+    if request.as_written:
+        return for_own_module(sites, request)
+    from peer.data.sources.torch_data.reader import read_torch_sites
+
+    return read_torch_sites({name: for_other_model(site) for name, site in sites.items()}, request)
 
 
 def _arrays(sites: Mapping[str, tuple[Any, ...]], request: Request) -> Samples:

@@ -11,7 +11,7 @@ from peer.learning.blend.finishing import Finishing
 from peer.learning.blend.progress import CommonModels
 from peer.learning.blend.summary import ErrorSummary
 from peer.learning.blend.weighing.weights import Advice
-from peer.learning.learner import Learner, Vector, has_own_measure
+from peer.learning.learner import Learner, Vector, has_own_measure, has_own_step
 from peer.learning.personal import PartlyPersonal
 from peer.metrics.verdict import Verdict
 from peer.plan import Plan
@@ -71,8 +71,9 @@ def can_finish(learner: Learner) -> bool:
 
 def validates(learner: Learner) -> bool:
     """Tell whether a learner has the validation samples that a plan with a blend asks for."""
-    if isinstance(learner, Proxy):  # only with the user's measure can a site lack them
-        return not has_own_measure(learner) or learner.at_learner(validates)
+    if isinstance(learner, Proxy):  # only with the user's step or measure can a site lack them
+        has_users_code = has_own_measure(learner) or has_own_step(learner)
+        return not has_users_code or learner.at_learner(validates)
     concluding = concluding_in(learner)
     return concluding is not None and concluding.validates
 

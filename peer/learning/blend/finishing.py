@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
+from peer.base.logs import warn_once
 from peer.base.rng import Purpose, generator
 from peer.data.dataset.calling import is_uncertain
 from peer.data.dataset.dataset import Array, is_text
@@ -129,6 +130,12 @@ class Finishing(Wrapper):
         # In such a blend the own network is seldom used, so it waits until that is known.
         waits = (plan.has_sums or plan.tailors_blend) and not plan.has_verdict
         self._tracks = [TRIAL] if waits else [*self.alone.tracks]
+        if plan.blends and not (data.can_validate or self._is_uncertain):
+            warn_once(
+                "the training step gets the whole loader, so nothing stops early, and the final "
+                "model is the federated network; to let a site choose, give "
+                "(train, validation, test)"
+            )
         if plan.epsilon and plan.has_sums and not self.candidates.gives_rows:
             raise UserError(
                 f"epsilon is for tables and pretrained features of up to {WIDEST:,} inputs, and "
@@ -208,16 +215,15 @@ class Finishing(Wrapper):
             # A copy: it may become a part, and an engine writes the result over `model`.
             federated = self._federated(model.copy())
             made = cache(partial(self.candidates.make, federated=federated, track=OWN))
-            shares = self.candidates.shares(made, advice)
+            default = NETWORK if advice.own_only else FEDERATED
+            shares = self.candidates.shares(made, advice) if self.validates else {default: 1.0}
             if NETWORK in shares and (self._skips_blend or NETWORK in self.alone.shares):
                 self.alone.train(t + plan.founding.training.fine_tune)
             blend = self.candidates.blend(made, shares)
             if self._choice is None:
                 name, network = _heaviest_network(blend) or (None, federated)
             else:
-                assert progress.summary is not None
-                allowed = self.candidates.allowed(made, advice, progress.summary)
-                name = self._choice.best(allowed, advice.pooled)
+                name = self._best_network(made, advice) if self.validates else default
                 network = self._network(name, made, t)
                 single = self._choice.record(name, network, blend, shares)
                 if plan.final.single_network:
@@ -270,8 +276,8 @@ class Finishing(Wrapper):
 
     @property
     def validates(self) -> bool:
-        """Whether it holds out the validation samples that the plan asks for."""
-        return not self._is_uncertain
+        """Whether it judges by validation samples: a loader's, or those that the plan holds out."""
+        return self._data.can_validate and not self._is_uncertain
 
     @property
     def verdict(self) -> Verdict | None:
@@ -282,6 +288,12 @@ class Finishing(Wrapper):
         """Evaluate the federated model again."""
         self.progress.blend = self.progress.verdict = None
         self._turns.give_back()
+
+    def _best_network(self, made: Made, advice: weights.Advice) -> str:
+        """Return the name of the single network that the validation rows choose."""
+        assert self._choice is not None and self.progress.summary is not None
+        allowed = self.candidates.allowed(made, advice, self.progress.summary)
+        return self._choice.best(allowed, advice.pooled)
 
     def _network(self, name: str, made: Made, t: int) -> Network:
         """Return the network of a candidate of round t, without the site's other own models."""

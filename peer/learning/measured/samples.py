@@ -31,7 +31,7 @@ def divided(
     If the data are `is_as_given` by a site, and have a test loader, `evaluate` gets the site's own
     loaders. Otherwise the samples are held out for good by which the plan compares networks.
     """
-    train = np.arange(len(data.train_y))
+    train = np.arange(len(data.without_validation().train_y))
     if is_as_given and (given := _given_loaders(data, device)):
         return train, given
     held = validation(plan, index, len(train), data.ties)
@@ -48,6 +48,7 @@ def divided(
 
 def only_training(data: PeerData, rows: Indices) -> PeerData:
     """Return the data with only some of their training samples."""
+    data = replace(data.without_validation(), validation=None)
     if len(rows) == len(data.train_y):
         return data
     unit = None if data.train_unit is None else data.train_unit[rows]
@@ -56,11 +57,11 @@ def only_training(data: PeerData, rows: Indices) -> PeerData:
 
 def _given_loaders(data: PeerData, device: torch.device) -> Loaders | None:
     """Return the DataLoaders that a site has given, if they are what its model is trained for."""
-    train, test = (_batches(data, *side, device) for side in _sides(data))
+    train, validating, test = (_batches(data, *side, device) for side in _sides(data))
     if train is None or test is None or train.scan is test.scan:
         return None
-    loaders = Loaders(_users(train.scan), None, _users(test.scan))
-    if loaders.train is None or loaders.test is None:
+    loaders = Loaders(_users(train.scan), validating and _users(validating.scan), _users(test.scan))
+    if loaders.train is None or loaders.test is None or (validating and loaders.validation is None):
         return None
     if data.train_y.dtype.kind == "i" and any(
         own._new_classes and own._classes_differ_by_site for own in (train, test)
@@ -74,11 +75,13 @@ def _given_loaders(data: PeerData, device: torch.device) -> Loaders | None:
 
 
 def _sides(data: PeerData) -> list[tuple[Array, Array]]:
-    return [(data.train_x, data.train_y), (data.test_x, data.test_y)]
+    x, y = data.train_x, data.train_y
+    count = len(data.without_validation().train_y)
+    return [(x[:count], y[:count]), (x[count:], y[count:]), (data.test_x, data.test_y)]
 
 
 def _users(scan: Scan) -> Any:
-    return scan.loader._loader
+    return scan.loader.given if scan.loader.is_loader else None
 
 
 def _batches(data: PeerData, x: Array, y: Array, device: torch.device) -> TrainingBatches | None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from itertools import count
 from typing import Any
 
@@ -11,20 +12,23 @@ import torch
 from torch import Tensor
 from torch.utils.data import Subset, TensorDataset
 
-from peer.compute.steps import Batches
+from peer.base.logs import warn_once
 from peer.data.dataset.partition import PeerData
+from peer.data.sources.own_module.passes import has_own_iter
 from peer.learning.modules.calling import Given, unpacked
 from peer.learning.training.loader_inputs import LoaderInputs, TrainingBatches
 from peer.learning.training.schedule import Indices, batches, epoch_orders, trained_rows
-from peer.learning.training.streamed import Inputs, Streamed
-from peer.plan import Plan
+from peer.learning.training.step_loaders import Changed, Counted, PlannedLoader, Repeated, skipping
+from peer.learning.training.streamed import Inputs, Streamed, on_device
+from peer.plan import Plan, TrainingPlan
 
 STEPS = 1 << 24
 """More than the steps of any round."""
 
 
 class Feed:
-    """The training samples `train` of peer `index`, which has the `data`.
+    """The training samples `train` of peer `index`, which has the `data`. These may end with the
+    samples of a validation loader, which `train` lacks.
 
     A batch has at least `fewest` samples, and a forward pass takes at most `at_once`.
     """
@@ -39,6 +43,7 @@ class Feed:
         at_once: int | None,
     ) -> None:
         self._x, self._y = train
+        self._with_validation = train
         self._index = index
         self._ties = data.ties
         self._fields = data.fields
@@ -47,7 +52,12 @@ class Feed:
         self._at_once = at_once
         self.loader: TrainingBatches | None = None
         if isinstance(self._x, LoaderInputs):
-            self.loader = TrainingBatches(self._x, data.train_y, data.target)
+            self.loader = TrainingBatches(self._x, data.train_y[: len(self._y)], data.target)
+            device = self._y.device
+            self._with_validation = (
+                on_device(data.train_x, device, self._x.calling),
+                torch.from_numpy(data.train_y).to(device),
+            )
 
     def rows(self, plan: Plan, t: int) -> Iterator[Indices]:
         """Yield the samples of each batch of panmesh's own step in round t."""
@@ -92,15 +102,58 @@ class Feed:
         inputs = x.read(chosen, draw) if isinstance(x, Streamed) else _rows(x, chosen)
         return inputs, _rows(self._y, chosen)
 
-    def for_step(self, plan: Plan, t: int) -> Batches:
-        """Return what a user's step gets in round t. A DataLoader decides on size and order."""
+    def scored(self, rows: Indices) -> tuple[Inputs, Tensor]:
+        """Return the inputs and labels of some training or validation samples, in any order."""
+        if self.loader is not None and self.loader.scan.loader.has_own_batches:
+            rows = np.sort(rows)  # so that no batch is computed twice
+        x, y = self._with_validation
+        chosen = torch.from_numpy(rows).to(y.device)
+        return x[chosen] if isinstance(x, Tensor) else x.subset(chosen), y[chosen]
+
+    def for_step(self, plan: Plan, t: int) -> Any:
+        """Return what a user's step gets in round t: wherever that can be, the user's loader."""
+        if self.loader is None or not self.loader.scan.loader.is_loader:
+            return self._planned(plan, t)
+        loader = self._one_pass(self.loader, plan, t)
+        if (steps := plan.training.steps) is not None:
+            _tell_of_wrapper(f"training.steps asks for {steps} batches a round")
+            # A loader that does not shuffle goes on where the round before has stopped.
+            start = 0 if self.loader.scan.loader.shuffles else (t - 1) * steps % _length(loader)
+            return Counted(loader, start, steps)
+        if (passes := _passes(plan)) > 1:
+            _tell_of_wrapper(f"training.epochs asks for {passes} passes a round")
+            return Repeated(loader, passes)
+        return loader
+
+    def _one_pass(self, source: TrainingBatches, plan: Plan, t: int) -> Any:
+        """Return the user's loader, or one like it without the samples that round t leaves out."""
+        own = source.scan.loader
+        loader = own.given
+        trained = trained_rows(plan, self._index, t, len(self._y), self._ties)
+        if not source.are_all(trained):
+            _tell_of_skipping(source, trained)
+            if not own.has_order or has_own_iter(loader):
+                training = plan.training.model_copy(update={"steps": None, "epochs": 1})
+                return self._planned(plan.model_copy(update={"training": training}), t)
+            # Rounds keep their length when the validation samples come to be trained on.
+            last = t if plan.rolls else plan.validated_until + 1
+            count = len(trained_rows(plan, self._index, last, len(self._y), self._ties))
+            share = count / len(own.numbers)
+            loader = skipping(loader, source.numbers(trained), share=share, fewest=self._fewest)
+        if source.change_for_step is None:
+            return loader
+        _tell_of_wrapper("its batches must be changed: " + source.change_for_step)
+        return Changed(loader, source.changed)
+
+    def _planned(self, plan: Plan, t: int) -> PlannedLoader:
+        """Return a loader of round t, for samples that no loader of the user's can give."""
         loader = self.loader
         trained = trained_rows(plan, self._index, t, len(self._y), self._ties)
         size = self._step_batch(plan)
         draws = count(t * STEPS)
 
         # A schedule counts on rounds of one length, also while a blend holds samples out.
-        is_validated = t <= plan.validated_until
+        is_validated = t <= plan.validated_until and self._ties.validation is None
         length = is_validated and len(self._order_for_step(plan, plan.validated_until + 1, size))
 
         def order() -> list[Indices]:
@@ -120,12 +173,15 @@ class Feed:
         dataset: Any = trained
         if loader is not None:
             loader.begin_round()
-            dataset = loader.dataset(trained)
+            dataset = Subset(loader.scan.loader.samples, loader.numbers(trained))
         elif isinstance(self._x, Tensor):
             dataset = Subset(TensorDataset(self._x, self._y), trained.tolist())
-        return Batches(draw, len(first[0]), dataset, size)
+        return PlannedLoader(dataset, size, draw, len(first[0]))
 
     def _order_for_step(self, plan: Plan, t: int, size: int) -> list[Indices]:
+        if self.loader is not None and self.loader.scan.loader.has_own_batches:
+            rows = trained_rows(plan, self._index, t, len(self._y), self._ties)
+            return self.loader.in_own_batches(rows)
         if self.loader is not None and self.loader.scan.loader.has_batch_sampler:
             return self._sampled(plan, t, size)
         orders = epoch_orders(plan, self._index, t, len(self._y), self._ties)
@@ -144,6 +200,48 @@ class Feed:
         x, y = self._tensors(rows, draw)
         inputs = unpacked(x, self._fields).values() if self._fields else [x]
         return [*inputs, y[:, None] if y.is_floating_point() and y.ndim == 1 else y]
+
+
+def _passes(plan: Plan) -> int:
+    """Return how often a step passes over the user's loader in a round.
+
+    The default of training.epochs is for panmesh's own step, and a plan that was stored or sent
+    does not tell whether somebody chose it. Those that panmesh writes for a module have it only if
+    somebody did.
+    """
+    is_written_for_module = plan.tailored and plan.adaptive
+    if plan.training.epochs != TrainingPlan().epochs or is_written_for_module:
+        return plan.training.epochs
+    if "epochs" in plan.training.model_fields_set:
+        warn_once(
+            f"training.epochs = {plan.training.epochs} is the default, under which a step gets its "
+            "loader for one pass a round; for two, loop twice in the step"
+        )
+    return 1
+
+
+def _length(loader: Any) -> int:
+    """Return the number of a loader's batches; 1 if it does not tell."""
+    with suppress(TypeError):
+        return len(loader) or 1
+    return 1
+
+
+def _tell_of_wrapper(reason: str) -> None:
+    warn_once(f"the training step gets its loader in a wrapper, since {reason}")
+
+
+def _tell_of_skipping(source: TrainingBatches, trained: Indices) -> None:
+    loader = source.scan.loader
+    has_gaps = loader.has_order and loader.batch_size is None
+    if loader.has_own_batches:
+        batches = {*map(loader.batch_of, source.numbers(trained))}
+        has_gaps = sum(len(loader.numbers_in(batch)) for batch in batches) > len(trained)
+    what = "batches with gaps" if has_gaps else "a copy of its loader"
+    warn_once(
+        f"the training step gets {what}, since samples are held out or dealt to others; it gets "
+        "the loader itself where each site has a test loader, and under a gate a validation loader"
+    )
 
 
 def _rows(values: Tensor, rows: Tensor) -> Tensor:

@@ -11,7 +11,6 @@ from typing import Any
 import numpy as np
 import torch
 from torch import Tensor
-from torch.utils.data import Subset
 
 from peer.data.dataset.calling import Calling
 from peer.data.dataset.lazy_rows import Array, Indices, LazyRows
@@ -68,12 +67,26 @@ class LoaderInputs:
                 yield Batch(inputs, len(rows) if self.calling.is_batch_first else 0)
             return
         for scan, places in self.runs():
+            if scan.loader.has_own_batches:
+                yield from self._in_own_batches(scan, places)
+                continue
             if scan.loader.collate_fn or scan.is_apart or self.calling.label_kind == "loss":
                 batch_of = scan.batches_of(places)
             else:
                 batch_of = [at // most for at in range(len(places))]
             for _, group in groupby(zip(batch_of, places, strict=True), key=lambda pair: pair[0]):
                 yield from self._fixed(scan, [place for _, place in group])
+
+    def _in_own_batches(self, scan: Scan, places: list[int]) -> Iterator[Batch]:
+        """Yield the whole batches that these samples were cut from, with their places there."""
+        for number, group in groupby(places, key=scan.loader.batch_of):
+            members = scan.loader.numbers_in(number)
+            batch = self.batch_of(scan.fixed_batch(members), len(members))
+            yield replace(batch, order=[place - members.start for place in group])
+
+    def are_all(self, rows: Indices) -> bool:
+        """Tell whether some rows are all that their loader has."""
+        return self._source.are_all(self.rows.rows[rows])
 
     def _fixed(self, scan: Scan, places: list[int]) -> list[Batch]:
         """Return the batches that give the outputs of these samples in their order."""
@@ -138,9 +151,49 @@ class TrainingBatches:
         self._stream: Any = None
         self._unseen = 0
 
-    def dataset(self, rows: Indices) -> Any:
-        """Return some rows as a Dataset."""
-        return Subset(self.scan.loader.samples, self._numbers[rows].tolist())
+    def numbers(self, rows: Indices) -> list[int]:
+        """Return the numbers that some rows have in the loader."""
+        numbers: list[int] = self._numbers[rows].tolist()
+        return numbers
+
+    def are_all(self, rows: Indices) -> bool:
+        """Tell whether some rows are all that the loader has."""
+        return self._inputs.are_all(rows)
+
+    def in_own_batches(self, rows: Indices) -> list[Indices]:
+        """Return some rows by the batches that they were cut from."""
+        loader = self.scan.loader
+        ordered = rows[np.argsort(self._numbers[rows], kind="stable")]
+        batch_of = [*map(loader.batch_of, self.numbers(ordered))]
+        found = np.split(ordered, np.flatnonzero(np.diff(batch_of)) + 1)
+        if loader.shuffles or self.scan.is_shuffled_stream:
+            return [found[at] for at in np.random.permutation(len(found))]
+        return found
+
+    @cached_property
+    def change_for_step(self) -> str | None:
+        """In words, why a step needs `changed` batches; None if it takes the loader's own."""
+        calling = self._inputs.calling
+        if self._renumbers_for_step:
+            return "the classes have other numbers in the federation"
+        if self._inputs.rows.turns:
+            return "the partition turns the images"
+        if calling.conversions and calling.converts_for_step:
+            return "the model needs converted inputs"
+        return None if self._inputs.device.type == "cpu" else "they are moved to the device"
+
+    def changed(self, whole: Any) -> Any:
+        """Return a batch of the user's loader as the step needs it."""
+        batch = self._inputs.batch_of(whole, 0)
+        if not self._renumbers_for_step:
+            return batch.whole
+        label = {str(self._inputs.calling.label): self._renumbered(batch.label)}
+        return batches.with_parts(batch.whole, label)
+
+    @cached_property
+    def _renumbers_for_step(self) -> bool:
+        has_classes = not self._inputs.calling.is_tallied and self._labels.dtype.kind != "f"
+        return has_classes and bool(self._new_classes) and self._classes_differ_by_site
 
     def sampled(
         self, rows: Indices, training: TrainingPlan, t: int, *, size: int, fewest: int
@@ -234,7 +287,7 @@ class TrainingBatches:
         classes = self._new_classes
         if not isinstance(label, Tensor):
             return torch.tensor([classes[name] for name in label], device=self._inputs.device)
-        if label.numel() == len(label):
+        if not label.ndim or label.numel() == len(label):
             numbers = [classes.get(own, own) for own in label.reshape(-1).tolist()]
             return label.new_tensor(numbers).reshape(label.shape)
         columns = [classes.get(column, column) for column in range(label.shape[1])]

@@ -113,7 +113,7 @@ def epoch_orders(
     trained[held_out(plan, index, samples, ties)] = False
     each = int(trained.sum())
     total = samples_per_round(plan, each)
-    if t <= plan.validated_until:
+    if t <= plan.validated_until and ties.validation is None:
         trained[validation(plan, index, samples, ties)] = False
         each = int(trained.sum())
         # A blend must not slow the training down: the other samples come up more often.
@@ -130,7 +130,7 @@ def epoch_orders(
 def trained_rows(plan: Plan, index: int, t: int, samples: int, ties: Ties = UNTIED) -> Indices:
     """Return the samples, in their order, of which `epoch_orders` draws those of round t."""
     rows = np.setdiff1d(np.arange(samples), held_out(plan, index, samples, ties))
-    is_validated = t <= plan.validated_until
+    is_validated = t <= plan.validated_until and ties.validation is None
     return np.setdiff1d(rows, validation(plan, index, samples, ties)) if is_validated else rows
 
 
@@ -150,7 +150,7 @@ def held_out(plan: Plan, index: int, samples: int, ties: Ties = UNTIED) -> Indic
     by, and refuses everybody for ever. Held out for good, they tell it when it falls behind.
     """
     count = plan.held_out(samples)
-    if not count:
+    if not count or _has_validation_loader(ties):
         return np.empty(0, dtype=np.int64)
     if units := units_of(plan, Purpose.HELD_OUT, Ties(ties.unit)):
         return _last_units(*units, count)
@@ -162,8 +162,10 @@ def validation(plan: Plan, index: int, samples: int, ties: Ties = UNTIED) -> Ind
 
     They are trained on after round `plan.validated_until`. Neighbours in time are alike, so of
     samples in time they are the last ones. Units stay whole, so their number may differ from the
-    plan's.
+    plan's. Those of a validation loader are no training samples, and are never trained on.
     """
+    if ties.validation is not None:
+        return ties.validation
     count = plan.validation(samples)
     if count and (units := units_of(plan, Purpose.VALIDATION, ties)):
         return _last_units(*units, count)
@@ -180,9 +182,13 @@ def validation(plan: Plan, index: int, samples: int, ties: Ties = UNTIED) -> Ind
 
 def judging(plan: Plan, index: int, samples: int, ties: Ties = UNTIED) -> Indices:
     """Return the samples of a peer's held-out losses: the gate's, else those of `validation`."""
-    if count := plan.held_out(samples):
+    if (count := plan.held_out(samples)) and not _has_validation_loader(ties):
         return held_out(plan, index, samples, ties)[-count:]
     return validation(plan, index, samples, ties)[-plan.matching.loss_samples :]
+
+
+def _has_validation_loader(ties: Ties) -> bool:
+    return ties.validation is not None and len(ties.validation) > 0
 
 
 def units_of(plan: Plan, purpose: Purpose, ties: Ties) -> tuple[Indices, Indices] | None:

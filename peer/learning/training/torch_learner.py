@@ -108,6 +108,7 @@ class TorchLearner:
         Raises UserError when `device` is not there or the module does not fit the data or the
         plan's privacy.
         """
+        given, data = data, data.without_validation()
         self._device = find_device(device)
         self.was_double = any(own.dtype == torch.float64 for own in module.parameters())
         self._module = to_device(module, self._device)
@@ -153,7 +154,7 @@ class TorchLearner:
         self._sizes = Sizes(self.manifest.trainable, self.samples, data.batch_size, has_step)
         self._plan = self.plan_in_use(plan)
         warn_of_idle_adjustments(plan, self._sizes)
-        self._feed = Feed(self._train, data, index, fewest=self._fewest, at_once=self._at_once)
+        self._feed = Feed(self._train, given, index, fewest=self._fewest, at_once=self._at_once)
         self._step = own_step_for(plan, self._module, step, self._resting) if has_step else None
         self._beside = BesideVector(self._module, self._step)
         # The round of the last `fit`, and the local state that it began with.
@@ -381,7 +382,7 @@ class TorchLearner:
     def _losses(self, models: list[Vector], samples: npt.NDArray[np.int64]) -> list[float]:
         if is_uncertain(self._calling):
             return [1.0] * len(models)
-        x, y = self._samples(samples)
+        x, y = self._feed.scored(samples)
         losses = []
         for model in models:
             with measuring(self._norms(model) if self._plan.groups_by_gain else ()):
@@ -393,7 +394,7 @@ class TorchLearner:
         lowers their loss. No label is fitted, so the same samples can judge."""
         if not (norms := self._norms(model)):
             return model
-        x, y = self._samples(samples)
+        x, y = self._feed.scored(samples)
         with measuring(norms):
             self._mean_loss(model, x, y)
         own = self._flat.vector()
@@ -402,11 +403,6 @@ class TorchLearner:
     def _norms(self, model: Vector) -> list[Any]:
         norms = learning_norms(self._module, self.manifest, self._initial, model)
         return [norm for norm in norms if norm not in self._resting]
-
-    def _samples(self, samples: npt.NDArray[np.int64]) -> tuple[Inputs, torch.Tensor]:
-        chosen = torch.from_numpy(samples).to(self._device)
-        x, y = self._train
-        return x[chosen] if isinstance(x, torch.Tensor) else x.subset(chosen), y[chosen]
 
     def evaluate(self, model: Vector) -> Scores:
         """Return the scores of `model` [e] on the peer's own test set."""

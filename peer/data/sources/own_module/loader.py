@@ -1,7 +1,7 @@
 """One DataLoader, Dataset or pair of arrays, which makes batches of the samples that are asked for.
 
-The user's loader is not iterated, because it would also give the samples that are held out. Its
-Dataset, its sampler and its `collate_fn` do all the work.
+A plain DataLoader is not iterated here, because it would also give the samples that are held out.
+Its Dataset, its sampler and its `collate_fn` do all the work. Of any other loader, a pass is kept.
 """
 
 from __future__ import annotations
@@ -10,8 +10,9 @@ import copy
 import math
 import os
 import weakref
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import AbstractContextManager
+from bisect import bisect_right
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
@@ -25,18 +26,23 @@ from torch import Tensor
 from torch.nn.utils.rnn import pad_sequence
 from torch.utils import data as torch_data
 
+from peer.base.logs import warn_once
 from peer.base.progress import counted
 from peer.base.user_code import user_code_errors
-from peer.compute.seeding import seeded
+from peer.compute.seeding import generators_left, seeded
 from peer.data.dataset.lazy_rows import Array, unnamed_file
 from peer.data.sources.arrays import as_array
 from peer.data.sources.own_module.batches import as_tensor, mapped, parts_of, with_parts
-from peer.data.sources.torch_data.loaders import MOST_SAMPLES, iterated, sample_at
+from peer.data.sources.own_module.digests import digest_of
+from peer.data.sources.own_module.passes import has_getitems, must_be_iterated, one_pass
+from peer.data.sources.torch_data.loaders import LABELS, MOST_SAMPLES, iterated, sample_at
 from peer.data.sources.unreadable import sample_errors
 from peer.errors import UserError
 
 _IDLE_EPOCHS: Final = 20
 """[choice] A random sampler has shown all its samples when so many epochs bring no new one."""
+_FIRST_ITEMS: Final = 8
+"""[choice] Items of a loader that tell whether its batches can be divided into samples."""
 _ORDERING: Final = (
     torch_data.SequentialSampler,
     torch_data.RandomSampler,
@@ -108,23 +114,50 @@ class KeptSamples:
         return value.clone() if isinstance(value, Tensor) else copy.copy(value)
 
 
-def _streamed(dataset: Any, loader: Any, name: str) -> Iterator[Any]:
-    """Yield the samples of an IterableDataset, or of a `loader` whose batch_size is None."""
-    if isinstance(dataset, torch_data.IterableDataset):
-        items = iterated(dataset, loader, name)
-    else:
-        items = (dataset[index] for index in loader.sampler)
-    if loader is None or loader.batch_sampler is not None:
-        yield from items
-        return
-    for item in map(loader.collate_fn, items):
-        tensors = [x for x in map(as_tensor, parts_of(item).values()) if x is not None]
-        sizes = {x.shape[:1] for x in tensors}
-        # [choice] Eight numbers with eight labels are one sample, not eight of one number.
-        if len(sizes) == 1 and any(x.ndim > 1 for x in tensors):
-            yield from (sample_at(item, row) for row in range(len(tensors[0])))
-        else:
-            yield item
+class _Fetched:
+    """The samples of a `dataset` as torch fetches them, by its `__getitems__`."""
+
+    def __init__(self, dataset: Any) -> None:
+        self._dataset = dataset
+
+    def __len__(self) -> int:
+        return len(self._dataset)
+
+    def __getitem__(self, number: int) -> Any:
+        return self._dataset.__getitems__([number])[0]
+
+
+def _rows_of(item: Any, *, is_batch: bool) -> list[Any] | None:
+    """Return the samples along axis 0 of a loader's item; None if its parts differ in that axis.
+
+    [choice] Unless it surely `is_batch`, eight numbers with eight labels are one sample, and not
+    eight of one number.
+    """
+    tensors = [x for x in map(as_tensor, parts_of(item).values()) if x is not None]
+    sizes = {x.shape[:1] for x in tensors}
+    if len(sizes) != 1 or not any(x.ndim > (0 if is_batch else 1) for x in tensors):
+        return None
+    rows = [sample_at(item, row) for row in range(len(tensors[0]))]
+    return [*map(item._make, rows)] if hasattr(item, "_make") else rows
+
+
+def _has_one_label(item: Any) -> bool:
+    """Tell whether a loader's item is a single sample, since its label is one number or name."""
+    parts = parts_of(item)
+    label = next((parts[key] for key in LABELS if key in parts), [*parts.values()][-1])
+    return np.isscalar(label) or getattr(label, "ndim", None) == 0
+
+
+def _can_be_divided(item: Any, *, is_batch: bool) -> bool:
+    """Tell whether an item is a sample, or has samples of which torch makes the very same item."""
+    if not isinstance(item, Mapping | tuple | list | Tensor):
+        return False
+    if _has_one_label(item):
+        return True
+    with suppress(Exception):  # a part has no rows, or torch cannot join them
+        rows = _rows_of(item, is_batch=is_batch)
+        return rows is not None and digest_of(torch_data.default_collate(rows)) == digest_of(item)
+    return False
 
 
 class Arrays(NamedTuple):
@@ -138,6 +171,11 @@ class UserLoader:
     """The samples that a user has `given`. `name` begins messages.
 
     Attributes:
+        given: what the user has given.
+        is_loader: whether that gives batches, and is no Dataset or pair of arrays.
+        is_iterated: whether its batches can only be had by iterating it.
+        has_own_batches: whether the samples were cut from its batches, and are scored in these.
+        has_whole_items: whether its batches cannot be cut, so that each counts as one sample.
         dataset: the user's Dataset.
         samples: what gives a sample by its number: that Dataset, or one pass over a stream.
         numbers: the numbers of the samples that the loader can give.
@@ -146,16 +184,21 @@ class UserLoader:
         has_sampler: whether a sampler does more than to order or shuffle the samples.
     """
 
-    def __init__(self, given: Any, name: str, most_bytes: int) -> None:
-        """A stream is read here, and held in memory up to `most_bytes`. Raises UserError."""
+    def __init__(self, given: Any, name: str, most_bytes: int, *, has_step: bool) -> None:
+        """A stream is read here, and held in memory up to `most_bytes`. If the site `has_step`, the
+        items of a loader with batch_size=None stay whole. Raises UserError."""
         self.name = name
+        self.given = given
         self._most_bytes = most_bytes
         self._loader: Any = given if isinstance(given, torch_data.DataLoader) else None
-        self.dataset: Any = given if self._loader is None else given.dataset
+        with self.errors():
+            self.is_iterated = must_be_iterated(given)
+        self.is_loader = self.is_iterated or self._loader is not None
+        self.dataset: Any = getattr(given, "dataset", given) if self.is_loader else given
         if isinstance(given, Arrays):
             self.dataset = _dataset_of(given, name)
         self._batcher: Any = None
-        if self._loader is not None:
+        if self._loader is not None and not self.is_iterated:
             self._batcher = given.batch_sampler
         is_usual = type(self._batcher) is torch_data.BatchSampler
         self._sampler: Any = given.batch_sampler.sampler if is_usual else None
@@ -164,29 +207,96 @@ class UserLoader:
         self.collate_fn: Any = None
         if self._batcher is not None and given.collate_fn is not torch_data.default_collate:
             self.collate_fn = given.collate_fn
-        is_unbatched = self._loader is not None and self._batcher is None
-        self.is_stream = is_unbatched or isinstance(self.dataset, torch_data.IterableDataset)
+        self._is_unbatched = self.is_loader and self._batcher is None
+        self.is_stream = self._is_unbatched or isinstance(self.dataset, torch_data.IterableDataset)
         self.has_batch_sampler = self._batcher is not None
         self.has_order = self.has_batch_sampler and not self.is_stream
+        self._keeps_batches = self.is_iterated or (self._is_unbatched and has_step)
+        self.has_whole_items = self._keeps_batches and not self._can_divide_items()
+        self._ends: list[int] = []
         with self.errors(), seeded(0):
-            self.samples: Any = self.read_stream(shows=True) if self.is_stream else self.dataset
+            self.samples: Any = self._all_samples()
             self.numbers = self._all_numbers()
         self.has_sampler = self.has_order and not self._only_orders()
+        self.has_own_batches = self._is_unbatched and len(self._ends) < len(self.numbers)
+        self.has_own_batches &= self._keeps_batches
+        if self.is_iterated and self.has_own_batches:
+            self.batch_size = self._ends[0]
+        self._tell_of_workers()
+
+    def _can_divide_items(self) -> bool:
+        with self.errors(), seeded(0):
+            items = [*islice(self._items(), _FIRST_ITEMS)]
+            return all(_can_be_divided(item, is_batch=self.is_iterated) for item in items)
+
+    def _all_samples(self) -> Any:
+        if not self.is_stream:
+            return _Fetched(self.dataset) if has_getitems(self.dataset) else self.dataset
+        samples = counted(self._noting_ends(), None, "reading the stream")
+        return KeptSamples(samples, self.name, self._most_bytes)
+
+    def _noting_ends(self) -> Iterator[Any]:
+        """Yield the samples of a stream, and note where each of the loader's batches ends."""
+        count = 0
+        for samples in map(self._samples_in, self._items()):
+            count += len(samples)
+            if self._keeps_batches:
+                self._ends.append(count)
+            yield from samples
+
+    def _tell_of_workers(self) -> None:
+        """Warn of a `worker_init_fn` that is passed over. `iterated` does so for a stream."""
+        if self.is_iterated or isinstance(self.dataset, torch_data.IterableDataset):
+            return
+        if self._loader is not None and self._loader.num_workers and self._loader.worker_init_fn:
+            warn_once(
+                "scores and panmesh's own step read a Dataset without workers, so worker_init_fn "
+                "runs only in a step of your own; see to it that the samples do not depend on it"
+            )
 
     def errors(self) -> AbstractContextManager[None]:
         """Return a context in which whatever the user's code raises becomes one line."""
         return sample_errors(self.name)
 
-    def read_stream(self, *, shows: bool = False) -> KeptSamples:
-        """Return a new pass over a stream; if it `shows`, with its progress."""
-        samples = self.stream()
-        if shows:
-            samples = counted(samples, None, "reading the stream")
-        return KeptSamples(samples, self.name, self._most_bytes)
+    def read_stream(self) -> KeptSamples:
+        """Return a new pass over a stream."""
+        return KeptSamples(self.stream(), self.name, self._most_bytes)
 
     def stream(self) -> Iterator[Any]:
         """Yield the samples of a stream."""
-        return _streamed(self.dataset, self._loader, self.name)
+        for item in self._items():
+            yield from self._samples_in(item)
+
+    def _items(self) -> Iterator[Any]:
+        """Yield the samples of an IterableDataset, or the items of a loader that makes no batches
+        of single samples."""
+        if self.is_iterated:
+            return one_pass(self.given)
+        if isinstance(self.dataset, torch_data.IterableDataset):
+            items = iterated(self.dataset, self._loader, self.name)
+        else:
+            items = self._sampled_items()
+        return map(self._loader.collate_fn, items) if self._is_unbatched else items
+
+    def _sampled_items(self) -> Iterator[Any]:
+        # Only a step draws from the loader's own generator again, and must find it as it was.
+        with generators_left(self._loader if self._keeps_batches else None):
+            for index in self._loader.sampler:
+                yield self.dataset[index]
+
+    def _samples_in(self, item: Any) -> list[Any]:
+        if not self._is_unbatched or self.has_whole_items:
+            return [item]
+        rows = _rows_of(item, is_batch=self.is_iterated)
+        return [item] if rows is None else rows
+
+    def batch_of(self, number: int) -> int:
+        """Return the batch that a sample was cut from, if the loader `has_own_batches`."""
+        return bisect_right(self._ends, number)
+
+    def numbers_in(self, batch: int) -> range:
+        """Return the samples that were cut from a batch."""
+        return range(self._ends[batch - 1] if batch else 0, self._ends[batch])
 
     @property
     def tensors(self) -> tuple[torch.Tensor, ...]:
@@ -197,7 +307,10 @@ class UserLoader:
     @property
     def shuffles(self) -> bool:
         """Whether one of torch's samplers gives the samples in a random order."""
-        return isinstance(self._sampler, (*_ORDERING[1:], torch_data.WeightedRandomSampler))
+        sampler = (
+            self._sampler if self.has_batch_sampler else getattr(self._loader, "sampler", None)
+        )
+        return isinstance(sampler, (*_ORDERING[1:], torch_data.WeightedRandomSampler))
 
     def batch(self, numbers: Sequence[int], samples: Any = None) -> Any:
         """Return the batch of some samples; of another pass over a stream, if that is given."""
@@ -206,10 +319,14 @@ class UserLoader:
             return [tensor.detach()[rows] for tensor in self.tensors]
         if samples is not None:
             return self.collated([samples[number % len(samples)] for number in numbers])
+        if isinstance(self.samples, _Fetched):
+            return self.collated(self.dataset.__getitems__([*numbers]))
         return self.collated([self.samples[number] for number in numbers])
 
     def collated(self, samples: list[Any]) -> Any:
-        """Return the batch of these samples."""
+        """Return the batch of these samples; of whole items, the first one."""
+        if self.has_whole_items:
+            return samples[0]
         if self.collate_fn is not None:
             return self.collate_fn(samples)
         try:

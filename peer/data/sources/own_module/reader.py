@@ -6,6 +6,7 @@ The user is told wherever the module does not get exactly what the user's own lo
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -14,6 +15,9 @@ import numpy as np
 
 from peer.base.logs import warn_once
 from peer.base.names import printable, shown
+from peer.base.sources import asking_for_step
+from peer.compute.factories import instantiate, load_factory
+from peer.compute.steps import has_training_step
 from peer.data.dataset import lazy_rows
 from peer.data.dataset.calling import Calling
 from peer.data.dataset.classes import ClassPlan, with_spare_outputs
@@ -40,18 +44,20 @@ _CONVERSIONS = {
     "channels": "the model cannot take the inputs' axes, so it gets them as [samples, channels, "
     "height, width]",
 }
+_FEWEST_BATCHES = 3
+"""[choice] Of a loader with fewer batches, single samples are held out for testing."""
 
 
 def read_for_module(sites: Mapping[str, Sequence[Any]], request: Request) -> Samples:
     """Return the samples of some sites by name, or of one whose name is empty. Raises UserError.
 
-    A site has [training data] or [training data, test data], or the arrays (x, y) of each.
+    A site has [train], [train, test] or [train, validation, test], or the arrays (x, y) of each.
     """
     scans = _scans(sites, request)
     sides = len(scans) // len(sites)
     runs = TrialRuns(scans, request)
-    found = Probe(scans, runs, request).run()
-    calling = _as_stored(found.calling, request.calling)
+    found = _probed(scans, runs, request)
+    calling = _as_stored(found.calling, request.calling, scans)
     _tell_of_calling(found, scans[0], request)
     is_of_arrays = any(isinstance(parts[0], np.ndarray) for parts in sites.values())
     advice = advice_on_inputs(runs, found, is_of_arrays=is_of_arrays)
@@ -60,11 +66,13 @@ def read_for_module(sites: Mapping[str, Sequence[Any]], request: Request) -> Sam
     for scan in scans:
         runs.check_finite(found, scan)
     for scan in scans[::sides]:
-        _decide_on_stream(scan, calling, has_test_loader=sides == 2)
-    makes_batches = _needs_loaders(scans, sides, found)
+        _decide_on_stream(scan, calling, sides)
+    # The estimators of flat inputs would be fitted on validation samples, if those were in memory.
+    is_measured = request.sources.evaluate is not None
+    makes_batches = sides == 3 or is_measured or _needs_loaders(scans, sides, found)
     if flag(request.options, "standardise"):
         makes_batches = False
-        _check_standardised(scans, calling)
+        _check_standardised(scans, calling, sides)
 
     labels = [_labels_of(scan, calling) for scan in scans]
     usable = [_has_label(y, found.reading) for y in labels]
@@ -78,15 +86,23 @@ def read_for_module(sites: Mapping[str, Sequence[Any]], request: Request) -> Sam
     inputs = []
     targets = []
     owners = []
-    for side in range(sides):
-        source = LoaderRows(scans[side::sides], calling, step, makes_batches=makes_batches)
-        rows = np.flatnonzero(np.concatenate(usable[side::sides]))
+    # Validation samples follow the training samples in one source, so that a peer can hold both.
+    *learning, testing = (range(side, len(scans), sides) for side in range(sides))
+    for chosen in filter(None, ([at for side in learning for at in side], testing)):
+        has_label = np.concatenate([usable[at] for at in chosen])
+        own = [scans[at] for at in chosen]
+        source = LoaderRows(own, calling, step, has_label, makes_batches=makes_batches)
+        rows = np.flatnonzero(has_label)
         inputs.append(lazy(source, len(source))[rows])
-        targets.append(np.concatenate(labels[side::sides])[rows])
-        owners.append(np.repeat(np.arange(len(sites)), [*map(len, labels[side::sides])])[rows])
+        targets.append(np.concatenate([labels[at] for at in chosen])[rows])
+        owners.append(
+            np.repeat(np.array(chosen) // sides, [len(labels[at]) for at in chosen])[rows]
+        )
     samples = _with_all_outputs(
         labelled(inputs, targets, request.text, request), found.reading.classes, planned
     )
+    samples = samples._replace(sites=None if "" in sites else SampleSites(tuple(sites), *owners))
+    samples = _divided(samples, scans, usable, has_step=calling.has_step)
 
     is_regression = request.targets == "number" and request.calling is None
     decide_unit = None
@@ -99,7 +115,6 @@ def read_for_module(sites: Mapping[str, Sequence[Any]], request: Request) -> Sam
     sizes = [scan.loader.batch_size or 1 for scan in scans[::sides]]
     return samples._replace(
         fields=() if is_plain and not calling.is_ragged else calling.inputs,
-        sites=None if "" in sites else SampleSites(tuple(sites), *owners),
         calling=calling,
         decide_unit=decide_unit,
         advice=advice,
@@ -112,7 +127,57 @@ def read_for_module(sites: Mapping[str, Sequence[Any]], request: Request) -> Sam
     )
 
 
-def _as_stored(calling: Calling, stored: Calling | None) -> Calling:
+def _probed(scans: Sequence[Scan], runs: TrialRuns, request: Request) -> Found:
+    """Return how the module takes the batches. Raises UserError."""
+    try:
+        with asking_for_step(request.sources):
+            return Probe(scans, runs, request).run()
+    except UserError as error:
+        if runs.step is not None or not scans[0].loader.has_whole_items:
+            raise
+        raise UserError(
+            f"{scans[0].loader.name}: the loader's batches cannot be divided into samples",
+            "let axis 0 of all parts count the samples, or give a training step and evaluate",
+        ) from error
+
+
+def _divided(
+    samples: Samples, scans: Sequence[Scan], usable: Sequence[Array], *, has_step: bool
+) -> Samples:
+    """Return the samples with those of validation loaders apart, or with the batches that must stay
+    whole when test samples are held out. Each scan's `usable` [m] ones are among them."""
+    trained = [own for scan, own in zip(scans, usable, strict=True) if not scan.is_test]
+    if len(scans) == 3 * len(trained):
+        return _with_validation(samples, sum(int(own.sum()) for own in trained))
+    if samples.test is None and has_step and (items := _items_of(scans)) is not None:
+        return samples._replace(item=items[np.concatenate(usable)])
+    return samples
+
+
+def _with_validation(samples: Samples, count: int) -> Samples:
+    """Return the samples with only the first `count` to train on, and the others to validate."""
+    x, y = samples.train
+    if (sites := samples.sites) is not None:
+        sites = sites._replace(train=sites.train[:count], validation=sites.train[count:])
+    return samples._replace(
+        train=(x[:count], y[:count]), validation=(x[count:], y[count:]), sites=sites
+    )
+
+
+def _items_of(scans: Sequence[Scan]) -> Array | None:
+    """Return the batch [m] that each sample was cut from, if whole batches can be held out."""
+    items = []
+    count = 0
+    for scan in scans:
+        batches = np.array(scan.batches_of(range(len(scan.numbers))))
+        if not scan.loader.has_own_batches or batches[-1] + 1 < _FEWEST_BATCHES:
+            return None
+        items.append(count + batches)
+        count += batches[-1] + 1
+    return np.concatenate(items)
+
+
+def _as_stored(calling: Calling, stored: Calling | None, scans: Sequence[Scan]) -> Calling:
     """Return the calling with what a stored model has fixed, and new samples must not change."""
     calling = calling if calling.is_tallied else replace(calling, outputs=None)
     if stored is None:
@@ -124,7 +189,13 @@ def _as_stored(calling: Calling, stored: Calling | None) -> Calling:
         )
     if stored.is_ragged:
         calling = replace(calling, inputs=stored.inputs, is_ragged=True)
+    elif not any(_has_several_shapes(scans, field.name) for field in calling.inputs):
+        calling = replace(calling, is_ragged=False)  # earlier releases told padding in another way
     return replace(calling, unit=stored.unit, last_layers=stored.last_layers)
+
+
+def _has_several_shapes(scans: Sequence[Scan], name: str) -> bool:
+    return len({shape for scan in scans for shape in scan.columns[name].shapes}) > 1
 
 
 def _scans(sites: Mapping[str, Sequence[Any]], request: Request) -> list[Scan]:
@@ -137,13 +208,15 @@ def _scans(sites: Mapping[str, Sequence[Any]], request: Request) -> list[Scan]:
         is_of_arrays = isinstance(parts[0], np.ndarray)
         given = [*map(Arrays, parts[::2], parts[1::2])] if is_of_arrays else parts
         most_values = lazy_rows.HELD // len(sites)
-        for is_test, data in enumerate(given):
+        for side, data in enumerate(given):
             # The entry holds a loader, so that no other object gets its id. Arrays are new objects
             # at every reading, and a device's own may have changed.
-            key = ("scan", (request.argument, site) if is_of_arrays else id(data), is_test)
+            key = ("scan", (request.argument, site) if is_of_arrays else id(data), side > 0)
             if key not in kept:
-                loader = UserLoader(data, name, most_bytes=4 * most_values)
-                kept[key] = data, Scan(loader, most_values, is_test=bool(is_test))
+                is_unbatched = getattr(data, "batch_sampler", ()) is None
+                has_step = is_unbatched and _has_step(request)
+                loader = UserLoader(data, name, most_bytes=4 * most_values, has_step=has_step)
+                kept[key] = data, Scan(loader, most_values, is_test=side > 0)
             scans.append((kept.pop(key) if is_of_arrays and not site else kept[key])[1])
     for scan in scans[1:]:
         if scan.form != scans[0].form:
@@ -153,6 +226,15 @@ def _scans(sites: Mapping[str, Sequence[Any]], request: Request) -> list[Scan]:
                 "all training and test data need samples of one form and type",
             )
     return scans
+
+
+def _has_step(request: Request) -> bool:
+    """Tell whether the user's code trains the module, as far as that shows before any probe."""
+    if request.sources.step is not None:
+        return True
+    with suppress(UserError):  # the factory needs the shape of the inputs
+        return has_training_step(instantiate(load_factory(request.sources.model), (), 0, 0))
+    return False
 
 
 def _needs_loaders(scans: Sequence[Scan], sides: int, found: Found) -> bool:
@@ -224,11 +306,13 @@ def _tell_of_calling(found: Found, scan: Scan, request: Request) -> None:
         )
         warn_once("the model is scored by its own loss" + why)
         return
-    if calling.output is not None:
+    if calling.output is not None and not calling.doubt:
         warn_once(f"output {calling.output} of the model is scored, since it fits the label best")
     for conversion in calling.conversions if calling.converts_for_step else ():
         if conversion in _CONVERSIONS:
             warn_once(f"{_CONVERSIONS[conversion]}; give network() the same")
+    if calling.doubt:  # nothing is scored by the label that was guessed
+        return
     used = [field.name for field in calling.inputs]
     parameters = parameters_of(found.module)
     takes_all = any(own.kind is own.VAR_KEYWORD for own in parameters.values())
@@ -259,7 +343,7 @@ def _tell_of_calling(found: Found, scan: Scan, request: Request) -> None:
         )
 
 
-def _decide_on_stream(scan: Scan, calling: Calling, *, has_test_loader: bool) -> None:
+def _decide_on_stream(scan: Scan, calling: Calling, sides: int) -> None:
     """Let a stream whose samples change at random be read anew in each epoch, where that is safe.
 
     Its held-out samples are known by their places, which is only right if it keeps its order.
@@ -276,25 +360,27 @@ def _decide_on_stream(scan: Scan, calling: Calling, *, has_test_loader: bool) ->
             for place, (before,) in enumerate(first)
         )
     scan.second_pass = None
-    scan.renews_stream = is_in_order or has_test_loader
+    scan.renews_stream = is_in_order or sides > 1
+    holds_out = sides < 3 and not (calling.has_step and scan.loader.is_loader)
     if not scan.renews_stream:
         warn_once(
             f"{name}: the stream gives other samples in each pass, so one pass is frozen, of which "
             "the test samples are held out; with a test loader, every epoch reads it anew"
         )
-    elif not is_in_order:
+    elif holds_out and not is_in_order:
         warn_once(
             f"{name}: the stream gives other samples in each pass, so those that a blend or a gate "
             "holds out may be trained on; a Dataset with an index avoids that"
         )
 
 
-def _check_standardised(scans: Sequence[Scan], calling: Calling) -> None:
+def _check_standardised(scans: Sequence[Scan], calling: Calling, sides: int) -> None:
     """Raise UserError, or warn, where standardised inputs cannot come from the user's loader."""
     wish = option("standardise", True)
-    if calling.is_tallied or calling.has_step or calling.returns_loss:
+    if calling.is_tallied or calling.has_step or calling.returns_loss or sides == 3:
+        whose = "a validation loader" if sides == 3 else "your own step, loss or array of labels"
         raise UserError(
-            wish + " cannot change the batches of your own step, loss or array of labels",
+            f"{wish} cannot change the batches of {whose}",
             "standardise the inputs in the Dataset or in forward",
         )
     if any(scan.draws or scan.renews_stream or scan.loader.has_sampler for scan in scans):

@@ -23,14 +23,24 @@ class LoaderRows(RowSource):
 
     If it `makes_batches`, a learner gets each batch from the user's loader. Otherwise these are
     known to be the very rows of one array, and `each` gives them. `step` is the user's, where only
-    its loss can score a module on these samples.
+    its loss can score a module on these samples. Only the rows that are `labelled` [m] are used.
     """
 
     is_portable = True
 
     def __init__(
-        self, scans: Sequence[Scan], calling: Calling, step: Step | None, *, makes_batches: bool
+        self,
+        scans: Sequence[Scan],
+        calling: Calling,
+        step: Step | None,
+        labelled: Array,
+        *,
+        makes_batches: bool,
     ) -> None:
+        self._labelled = labelled
+        self.scores_in_batches = calling.label_kind == "loss" or any(
+            scan.loader.collate_fn is not None or scan.loader.has_own_batches for scan in scans
+        )
         self.scans = scans
         self.step = step
         self.makes_batches = makes_batches
@@ -73,6 +83,22 @@ class LoaderRows(RowSource):
         """See `RowSource`."""
         found = [number for scan, places in self.runs(rows) for number in scan.batches_of(places)]
         return np.array(found, np.int64)
+
+    def are_all(self, rows: Indices) -> bool:
+        """Tell whether these are all the rows of one loader, each of them once."""
+        owner = int(np.searchsorted(self._starts, rows[0], side="right")) - 1
+        start, stop = self._starts[owner : owner + 2]
+        return np.array_equal(np.sort(rows), start + np.flatnonzero(self._labelled[start:stop]))
+
+    def must_stay_whole(self, rows: Indices) -> bool:
+        """See `RowSource`."""
+        if not (self._calling.has_step and len(rows)):
+            return False
+        loader = next(self.runs(rows[:1]))[0].loader
+        chooses_batches = loader.has_order and loader.batch_size is None
+        return loader.is_loader and (
+            self.are_all(rows) or chooses_batches or loader.has_own_batches
+        )
 
     def hashes(self, rows: Indices) -> Array:
         """See `RowSource`."""

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from itertools import islice
 from typing import Any, Final
 
 import numpy as np
+from torch.overrides import TorchFunctionMode
 
 from peer.base.names import shown
 from peer.base.progress import counted
@@ -18,7 +18,8 @@ from peer.base.rng import Purpose, integer_seed
 from peer.compute.seeding import next_draws, reseed, seeded
 from peer.data.dataset.lazy_rows import Array
 from peer.data.sources.arrays import as_array
-from peer.data.sources.own_module.batches import as_tensor, mapped, parts_of, with_parts
+from peer.data.sources.own_module.batches import as_tensor, parts_of
+from peer.data.sources.own_module.digests import digest_of
 from peer.data.sources.own_module.loader import UserLoader
 from peer.data.sources.torch_data.loaders import copied_sample
 from peer.errors import UserError
@@ -70,10 +71,26 @@ class Column:
         return all(dtype.kind in "biufc" for dtype in self.dtypes)
 
 
+class _PaddingWatch(TorchFunctionMode):
+    """Notices that sequences are padded to the longest one, while all are equally long."""
+
+    has_padded = False
+
+    def __torch_function__(
+        self, function: Callable[..., Any], types: Any, args: Any = (), kwargs: Any = None
+    ) -> Any:
+        result = function(*args, **(kwargs or {}))
+        name = getattr(function, "__name__", "")
+        adds_nothing = name == "pad" and bool(args) and result.shape == args[0].shape
+        self.has_padded |= name == "pad_sequence" or adds_nothing
+        return result
+
+
 class Scan:
     """What is known of a loader's samples. A *place* counts them from 0.
 
     Attributes:
+        is_test: whether the loader tests or validates.
         numbers: each place's number in the Dataset.
         columns: the parts of a batch by name.
         draws: whether a sample is another one each time that it is read.
@@ -110,6 +127,8 @@ class Scan:
     @property
     def is_apart(self) -> bool:
         """Whether the samples differ in shape, and nothing pads them. Each is a batch then."""
+        if self.loader.has_whole_items:
+            return True
         is_padded = self.loader.collate_fn is not None or "attention_mask" in self.columns
         return not is_padded and any(len(column.shapes) > 1 for column in self.columns.values())
 
@@ -118,17 +137,16 @@ class Scan:
         """Whether `collate_fn` pads a batch to its longest sample, even if all are equal here."""
         if self.loader.collate_fn is None or "attention_mask" in self.columns:
             return self.loader.collate_fn is not None
-        with suppress(Exception), seeded(0):  # it cannot take samples of two lengths
-            (sample,) = self.fixed_samples([0])
-            name, first = next(iter(parts_of(sample).items()))
-            shorter = with_parts(copied_sample(sample), {name: first[:-1]})
-            self.loader.collated([copied_sample(sample), copied_sample(shorter)])
-            arrays = self.arrays_of(shorter).items()
-            return any(own.shape not in self.columns[key].shapes for key, own in arrays)
-        return False
+        with self.loader.errors(), seeded(0):
+            samples = [*map(copied_sample, self.fixed_samples([0, 0]))]
+            with _PaddingWatch() as watch:  # type: ignore[no-untyped-call]
+                self.loader.collated(samples)
+        return bool(watch.has_padded)
 
     def batches_of(self, places: Sequence[int]) -> list[int]:
         """Return the number of the batch in which each of these samples is scored."""
+        if self.loader.has_own_batches:
+            return [self.loader.batch_of(self.numbers[place]) for place in places]
         if self.batch_numbers and not self.is_apart:
             return [self.batch_numbers[self.numbers[place]] for place in places]
         size = 1 if self.is_apart else self.loader.batch_size or _USUAL_BATCH
@@ -271,23 +289,3 @@ class Scan:
 
 def _seed_of(number: int, draw: int = 0) -> int:
     return integer_seed(0, Purpose.AUGMENTATION, index=number, t=draw)
-
-
-def digest_of(sample: Any) -> bytes:
-    """Return 8 bytes that identify the content of a sample, whatever it consists of."""
-    digest = hashlib.blake2b(digest_size=8)
-    seen: set[int] = set()
-
-    def add(value: Any) -> None:
-        if hasattr(value, "__array__"):
-            digest.update(as_array(value).tobytes())
-        elif hasattr(value, "tobytes"):
-            digest.update(value.tobytes())
-        elif not getattr(value, "__dict__", None):
-            digest.update(repr(value).encode(errors="replace"))
-        elif id(value) not in seen and not callable(value):
-            seen.add(id(value))
-            mapped(add, [*vars(value).values()])
-
-    mapped(add, sample)
-    return digest.digest()

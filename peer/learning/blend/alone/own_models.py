@@ -186,7 +186,9 @@ class OwnModels:
         several rounds to train."""
         progress = self._progress
         names = names or tuple(self.tracks)
-        if self._plan.tailored:
+        if not self._data.can_validate:
+            names = tuple(name for name in names if name != TRIAL)
+        elif self._plan.tailored:
             self._try_out(t)
             names = tuple(name for name in names if name != TRIAL)
         for name in names:
