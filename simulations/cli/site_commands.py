@@ -139,6 +139,7 @@ def sites(
             from simulations.experiments.sites.measured.experiment import MeasuredExperiment
 
             sources = with_measure(sources, metric=changes["task.metric"], device=device.resolved)
+            kind: type[Experiment | MeasuredExperiment]
             kind = Experiment if sources.evaluate is None else MeasuredExperiment
             experiment = kind(
                 sources,

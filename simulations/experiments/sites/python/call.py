@@ -158,6 +158,7 @@ def simulate_sites(
                 check_out(folder, overwrite=given.overwrite)
         stack.enter_context(_one_thread())
         show = stack.enter_context(call_progress("training"))
+        kind: type[Experiment | MeasuredExperiment]
         kind = Experiment if sources.evaluate is None else MeasuredExperiment
         with arguments.blaming_plan_only_for(given.plan):
             experiment = kind(
