@@ -148,7 +148,50 @@ def both_heads(module, x, y):
     return functional.cross_entropy(first, y) + functional.cross_entropy(second, y)
 
 
+class LanguageModel(nn.Embedding):
+    def forward(self, input_ids, labels=None):
+        logits = super().forward(input_ids)
+        if labels is None:
+            return {"logits": logits}
+        loss = functional.cross_entropy(logits[:, :-1].mT, labels[:, 1:])
+        return {"loss": loss, "logits": logits}
+
+
+def in_half_precision(module, x, y):
+    with torch.autocast("cpu"):
+        return 1024 * focal(module, x, y)
+
+
+def named(count):
+    x, y = clouds(count)
+    return [(own, "abc"[number]) for own, number in zip(x, y, strict=True)]
+
+
+def by_name(module, x, names):
+    return plain(module, x, torch.tensor(["abc".index(name) for name in names]))
+
+
+def pixels(count):
+    x, y = clouds(count)
+    return (50 * x + 128).clamp(0, 255).byte(), y
+
+
+def signs(count):
+    x, y = answers(count)
+    return x, 2 * y - 1
+
+
 CERTAIN = {
+    "language model": (
+        tags,
+        lambda: LanguageModel(4, 4),
+        lambda net, x, y: net(x, labels=y)["loss"] / 2,
+    ),
+    "half precision": (clouds, classifier, in_half_precision),
+    "scripted": (clouds, lambda: torch.jit.script(network(6, 3)), plain),
+    "names": (named, classifier, by_name),
+    "bytes": (pixels, classifier, lambda net, x, y: plain(net, x.float() / 255, y)),
+    "signs": (signs, regressor, lambda net, x, y: functional.soft_margin_loss(net(x), y)),
     "cross-entropy": (clouds, classifier, plain),
     "focal": (clouds, classifier, focal),
     "smoothed by hand": (clouds, trained_classifier, smoothed),
@@ -249,6 +292,14 @@ def test_an_uncertain_guess_decides_nothing():
     assert sum("evaluate" in note for note in notes) == 1
 
 
+def test_a_method_that_only_chooses_by_losses_says_that_it_has_none():
+    sources = Sources(site(clouds), classifier, step=stepping(UNCERTAIN["other inputs"][2]))
+    with collected_warnings() as notes:
+        prepare(plan_of(method="panm-loss"), 0, sources=sources)
+    assert "panm-loss chooses by losses" in notes[-1]
+    assert sum("evaluate" in note for note in notes) == 1
+
+
 def test_a_risk_score_is_exported_as_the_federation_has_trained_it():
     sites = loaders(patients, 48, 48)
     result = federated(sites, lambda: nn.Linear(6, 1), "auto", rounds=10, train=stepping(cox))
@@ -257,6 +308,7 @@ def test_a_risk_score_is_exported_as_the_federation_has_trained_it():
     risk = model.network()(x).detach().flatten()
     assert np.corrcoef(risk, x[:, :3].sum(1))[0, 1] > 0.9
     np.testing.assert_allclose(model.predict(x), risk, atol=1e-4)
+    assert not any("rmse" in row for row in result.scores)
     assert {verdict["outcome"] for verdict in result.verdicts.values()} == {"unclear"}
 
 

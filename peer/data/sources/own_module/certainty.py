@@ -167,7 +167,9 @@ class Certainty:
         """
         assert seen.loss is not None
         if self._calling.returns_loss:
-            return returned is not None and self._gradient_at(batch, returned, returned).sum() > 0
+            if returned is None:
+                return False
+            return bool(self._gradient_at(batch, returned, returned).sum() > 0)
         parts = batches.tensors_in(batches.parts_of(batch))
         return any(
             _are_equal(known.result.mean(), seen.loss.mean())
@@ -177,22 +179,27 @@ class Certainty:
 
     def _leads_to_label(self, batch: Any, outputs: Tensor | None) -> bool:
         """Tell whether the step's gradient moves the outputs towards the label."""
-        if outputs is None:
-            return False
+        with suppress(RuntimeError, IndexError):  # this sample's label has another shape
+            return outputs is not None and all(
+                push.clamp(min=0).nansum() > _AGREEING * push.abs().nansum()
+                for push in self._pushes(batch, outputs.float())
+            )
+        return False
+
+    def _pushes(self, batch: Any, outputs: Tensor) -> list[Tensor]:
+        """Return how strongly the step pushes each output towards its label, in each trial."""
         label = self._label_of(batch).to(outputs.device)
-        outputs = outputs.float()
         gradient_at = partial(self._gradient_at, batch, outputs)
-        if self._found.reading.is_quantity:
-            pushes = _around_numbers(gradient_at, label.float().reshape(outputs.shape))
-        elif label.numel() == outputs.numel() and self._found.reading.classes in (None, 2):
+        reading = self._found.reading
+        if reading.is_quantity:
+            return _around_numbers(gradient_at, label.float().reshape(outputs.shape))
+        if label.numel() == outputs.numel() and reading.classes in (None, 2):
             undecided = torch.full_like(outputs, 0.5 * self._calling.gives_probabilities)
-            pushes = [gradient_at(undecided) * torch.where(label > 0.5, -1, 1).reshape_as(outputs)]
-        else:
-            gradient = gradient_at(torch.full_like(outputs, float(outputs.mean())))
-            is_array = self._calling.label_kind == "classes"
-            by_class = gradient.movedim(self._calling.class_axis, -1) if is_array else gradient
-            pushes = [_for_classes(by_class, label, self._found.reading.classes)]
-        return all(own.clamp(min=0).nansum() > _AGREEING * own.abs().nansum() for own in pushes)
+            return [gradient_at(undecided) * torch.where(label > 0.5, -1, 1).reshape_as(outputs)]
+        gradient = gradient_at(torch.full_like(outputs, float(outputs.mean())))
+        if self._calling.label_kind == "classes":
+            gradient = gradient.movedim(self._calling.class_axis, -1)
+        return [_for_classes(gradient, label, reading.classes)]
 
     def _gradient_at(self, batch: Any, outputs: Tensor, values: Tensor) -> Tensor:
         """Return the gradient of the step's loss where it gets `values` in place of the `outputs`.

@@ -56,7 +56,11 @@ def guess_for(sites: Mapping[str, Sequence[Any]], request: Request) -> Guess:
     try:
         doubt = probe.run().calling.doubt
     except UserError as error:
-        return Guess(error.message, is_usable=False)
+        return _unusable(error.message)
     if doubt and probe.call_failure:
-        return Guess(probe.call_failure, is_usable=False)
+        return _unusable(probe.call_failure)
     return Guess(doubt)
+
+
+def _unusable(failure: str) -> Guess:
+    return Guess(f"it finds no way to call and score the module ({failure})", is_usable=False)

@@ -99,6 +99,9 @@ class TrialRuns:
             for weights in module.parameters()
         ):
             warn_once("the model's weights become float32, in which all peers keep them")
+        for weights in module.parameters():
+            if not weights.is_leaf:  # as in a copy of a scripted module; no optimiser takes these
+                weights.detach_().requires_grad_()
         with user_code_errors("the model cannot be moved to its device"):
             return module.to(self._device, torch.float32).eval()
 
