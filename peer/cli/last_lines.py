@@ -15,6 +15,7 @@ from peer.metrics import verdict_text
 from peer.metrics.headline import headline_of
 from peer.metrics.remedy import remedy_lines
 from peer.metrics.rows import MetricRow
+from peer.metrics.verdict import Verdict
 from peer.metrics.verdict_figures import PeerVerdict, partners_in, verdict_in, with_partners
 from peer.plan import Plan
 from peer.storage.run_directory import read_plan
@@ -57,6 +58,10 @@ def _facts(plan: Plan, told: PeerVerdict) -> dict[str, object]:
     return {"index": told.index, "metric": headline_of(plan).name, "verdict": told.to_json()}
 
 
+def _counts_for_all(verdict: Verdict) -> bool:
+    return verdict.error is not None or verdict.measured_by == "evaluate"
+
+
 def tell_verdicts(results: Sequence[Result], form: LogFormat) -> None:
     """Tell the verdicts, if there are any: on a terminal as plain lines, elsewhere in the log."""
     judged = [(own, own.scores.verdict) for own in results if own.scores.verdict is not None]
@@ -75,7 +80,7 @@ def tell_verdicts(results: Sequence[Result], form: LogFormat) -> None:
     rows = final_rows(read_metrics(judged[0][0].state)) if plan.by_sums else []
     if len(verdicts) == 1 and rows and rows[0].overall is not None:
         lines.append(verdict_text.summed_line(rows[0].overall))
-    elif len(verdicts) == 1 and verdicts[0].verdict.error is not None and not plan.hides_scores:
+    elif len(verdicts) == 1 and _counts_for_all(verdicts[0].verdict) and not plan.hides_scores:
         lines.append(_ELSEWHERE)
     if form == "json":
         for told in verdicts:

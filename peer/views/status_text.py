@@ -68,7 +68,8 @@ def _status(log: FederationLog) -> list[RenderableType]:
     parts = problems(log)
     if log.trouble and log.is_over:
         parts.insert(0, Text(log.trouble))
-    parts += [Text(f"{log.name}: {overview.state_line(log)}"), *learning(log), *_gain(log), Text()]
+    parts += [Text(f"{log.name}: {overview.state_line(log)}"), *_direction(log.plan)]
+    parts += [*learning(log), *_gain(log), Text()]
     rows = []
     for index in log.peers:
         cells = overview.health_cells(log, index)
@@ -79,6 +80,15 @@ def _status(log: FederationLog) -> list[RenderableType]:
         rows.append(row)
     titles = overview.titles(log) | {"balanced": "balanced\naccuracy"}
     return [*parts, *peer_table(rows, titles, overview.OPTIONAL), *_partners(log)]
+
+
+def _direction(plan: Plan) -> list[RenderableType]:
+    """Return which way a metric is better, if only the plan can tell that."""
+    if plan.task.direction is None:
+        return []
+    headline = headline_of(plan)
+    better = "higher" if headline.maximise else "lower"
+    return [Text(f"The metric is {headline.title}, and {better} is better")]
 
 
 def problems(log: FederationLog) -> list[RenderableType]:

@@ -14,6 +14,14 @@ _WAITING: Final = f"{MAKING}federated.attributes"
 _NONE: Final = np.empty(0, np.uint8)
 
 
+def with_federated_attributes(state: LocalState) -> LocalState:
+    """Return a learner's state as it is once a `TakingTurns` has given the learner back."""
+    if (waiting := state.get(_WAITING)) is None:
+        return state
+    others = {name: own for name, own in state.items() if name not in (_WAITING, ATTRIBUTES)}
+    return others | {ATTRIBUTES: waiting} if waiting.size else others
+
+
 class TakingTurns:
     """Keeps the attributes of a `learner`'s federated network while it has those of another."""
 
@@ -32,10 +40,8 @@ class TakingTurns:
         """Give the learner the attributes of its federated network again."""
         if self._waiting is None:
             return
-        state = local_state(self._learner) | {ATTRIBUTES: self._waiting}
-        if not self._waiting.size:
-            del state[ATTRIBUTES]
-        restore(self._learner, state)
+        state = local_state(self._learner) | self.tensors()
+        restore(self._learner, with_federated_attributes(state))
         self._waiting = None
 
     def tensors(self) -> LocalState:

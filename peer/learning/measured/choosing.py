@@ -16,6 +16,7 @@ from peer.learning.blend.blend import under, within
 from peer.learning.blend.candidates import FEDERATED, NETWORK, TUNED_HEAVILY
 from peer.learning.blend.networks import Network
 from peer.learning.blend.renewals import renewal_warnings
+from peer.learning.blend.taking_turns import with_federated_attributes
 from peer.learning.learner import (
     MAKING,
     THAWED,
@@ -204,6 +205,7 @@ class Choosing(Wrapper):
 
     def restore(self, state: LocalState) -> None:
         """Take over a `local_state`. Raises ValueError for that of another model."""
+        state = with_federated_attributes(state)  # a blend may have written it, before `evaluate`
         making = within(MAKING, state)
         self._chosen = model_part(state, self.manifest) if "chosen" in making else None
         if self._chosen is not None:

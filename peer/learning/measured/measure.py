@@ -50,7 +50,7 @@ class Measure:
     """The user's `evaluate`, of whose numbers the plan's headline metric decides."""
 
     def __init__(self, evaluate: Callable[[nn.Module, Any], Any], plan: Plan) -> None:
-        self._evaluate = evaluate
+        self.evaluate = evaluate
         self._is_named = plan.task.metric is not None
         self.headline = headline_of(plan)
         self._in_percent: set[str] = set()
@@ -67,7 +67,7 @@ class Measure:
             generators_left(loader),
             torch.enable_grad(),
         ):
-            returned = self._evaluate(module, loader)
+            returned = self.evaluate(module, loader)
         arrays = self._named(returned)
         with np.errstate(all="ignore"):
             arrays = {name: self._as_share(name, values) for name, values in arrays.items()}

@@ -10,17 +10,22 @@ from contextlib import suppress
 from typing import Final
 
 from peer.base.rng import GLOBAL_RNG
-from peer.base.sources import Sources
+from peer.base.sources import Sources, is_object
 from peer.data.dataset.card import ModelCard
 from peer.errors import UserError
-from peer.learning.opaque.loaders import Loaders, length_of, samples_in, site_loaders
+from peer.learning.opaque.loaders import (
+    Loaders,
+    check_all_sites,
+    length_of,
+    samples_in,
+    site_loaders,
+)
 from peer.learning.task_check import check_measured_plan
 from peer.plan import Plan
 from peer.runtime.data.data_source import DataSource, blaming_data
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import Checkpoint
 from peer.storage.owner.known_table import Size
-from peer.wording import flag
 
 _LENGTHS: Final = "lengths of loaders"
 """The key in `Sources.scans` of the lengths that the loaders had at their last reading."""
@@ -47,7 +52,7 @@ class LoaderSource(DataSource):
         with blaming_data():
             loaders = site_loaders(sources, plan, index)
         if not self.is_own:
-            _check_dealt(sources, plan, index)
+            check_all_sites(sources, plan)
             return
         lengths = sources.scans[_LENGTHS] = _lengths_of(loaders)
         self._check_size("data", Size(rows=sum(length or 0 for length in lengths)))
@@ -80,22 +85,13 @@ def has_other_lengths(sources: Sources, plan: Plan, index: int) -> bool:
 
 
 def _lengths_now(sources: Sources, plan: Plan, index: int) -> tuple[int | None, ...] | None:
+    if callable(sources.data) or not is_object(sources.data):
+        sources = copy.copy(sources)  # it has no scans, which hold the function's last result
     # The function may seed a global generator, by which another peer of this process trains.
     with GLOBAL_RNG, suppress(UserError):
-        return _lengths_of(site_loaders(copy.copy(sources), plan, index))  # a copy has no scans
+        return _lengths_of(site_loaders(sources, plan, index))
     return None
 
 
 def _lengths_of(loaders: Loaders) -> tuple[int | None, ...]:
     return tuple(samples_in(loader) or length_of(loader) for loader in loaders)
-
-
-def _check_dealt(sources: Sources, plan: Plan, index: int) -> None:
-    """Raise UserError if data that are to be dealt are those of one site."""
-    if index == 0 or plan.partition.names:
-        return
-    if site_loaders(sources, plan, index).train is site_loaders(sources, plan, 0).train:
-        raise UserError(
-            flag("dealt", True) + " cannot divide loaders that only your own code reads",
-            "give a dict of each site's loaders, or a function of the peer's index",
-        )

@@ -11,7 +11,6 @@ from typing import Any
 
 import numpy as np
 
-from peer.base.sources import UNMEASURED
 from peer.learning.learner import ATTRIBUTES, Learner, Vector, Wrapper, has_own_step, local_state
 from peer.learning.task_check import metric_name
 from peer.settings import PeerSettings
@@ -57,14 +56,15 @@ class FirstRound:
     _returned: dict[str, dict[str, float]] = field(default_factory=dict)
 
     def watching(self, settings: PeerSettings) -> PeerSettings:
-        """Return the settings with functions that note what the user's return. Raises UserError."""
+        """Return the settings with a step that notes what the user's returns. Raises UserError."""
+        from peer.compute.module_step import is_by_module
+
         sources = settings.sources
         self.is_opaque = sources.is_opaque
-        functions = {"step": sources.load_step()}
-        if sources.texts.evaluate != UNMEASURED:
-            functions["evaluate"] = sources.load_evaluate()
-        watched = {part: self._noting(part, own) for part, own in functions.items() if own}
-        return settings.with_sources(sources.changed(**watched))
+        step = sources.load_step()
+        if step is None or is_by_module(step):
+            return settings
+        return settings.with_sources(sources.changed(step=self._noting("step", step)))
 
     def _noting(self, part: str, function: Callable[..., Any]) -> Callable[..., Any]:
         @functools.wraps(function)
@@ -96,8 +96,10 @@ class FirstRound:
                 seconds = time.monotonic() - began
                 self.evaluated = Evaluated(seconds, "test", numbers, is_guessed=True)
             return
+        if (measure := measured.measure) is None:
+            return
+        measure.evaluate = self._noting("evaluate", measure.evaluate)
         side = "validation" if measured.validates else "test"
-        self._returned.pop("evaluate", None)
         try:
             measured.scores_of(measured.network(model), getattr(measured.loaders, side))
         finally:  # the numbers matter most if the plan's metric is not among them

@@ -36,6 +36,7 @@ def gain(log: FederationLog, federation: FederationLog | None) -> Any:
         return None
     return {
         "verdict": told.verdict,
+        "untold": verdict_text.why_untold(told.verdict),
         "round": log.sighting(told.index).verdict_round,
         "metric": log.headline.name,
         "own": intervals.comparison(log.plan, [told]),
@@ -51,7 +52,7 @@ def _over_all_sites(log: FederationLog, federation: FederationLog | None) -> lis
     if federation is None or federation.plan.digest != log.plan.digest:
         return []
     verdicts = federation.verdicts()
-    return verdict_text.overall_lines(verdicts) if len(verdicts) > 1 else []
+    return verdict_text.overall_lines(verdicts, log.headline) if len(verdicts) > 1 else []
 
 
 def measured(log: FederationLog, folder: Path, card: ModelCard | None) -> Any:

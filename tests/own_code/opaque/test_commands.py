@@ -7,6 +7,8 @@ import sys
 from pathlib import Path
 
 import pytest
+import torch
+from torch.nn import functional
 from typer.testing import CliRunner
 
 from bootstrap.cli.change import change
@@ -14,8 +16,9 @@ from bootstrap.cli.tickets import init
 from peer.cli.main import app
 from peer.errors import UserError
 from peer.plan import Plan
-from tests.own_code.opaque.devices import CODE, HERE
-from tests.own_code.opaque.programs import plan_for
+from tests.own_code.opaque.devices import CODE, HERE, validated
+from tests.own_code.opaque.programs import hits, network, plan_for
+from tests.support.hosted import run
 
 pytestmark = pytest.mark.long
 
@@ -97,3 +100,48 @@ def test_real_replicas_log_the_metric_with_its_direction(tmp_path):
     last = [line for line in lines if line.get("t") == 2 and "score" in line]
     assert [(line["metric"], line["direction"]) for line in last] == [("surprise", "min")] * 2
     assert all(line["score"] < 1 for line in last)
+
+
+def test_the_doctor_runs_a_lightning_module_under_its_trainer(tmp_path):
+    pytest.importorskip("lightning")
+    plan = plan_for(2, task={"metric": "val_hits", "direction": "max"})
+    code = {"model": f"{__name__}:lit", "train": None, "evaluate": None}
+    status, said = doctor(tmp_path, plan, data=f"{HERE}:validated(0)", **code)
+    assert status == 0, said
+    assert re.search("ok step: one round took .* moved 195 weights", said)
+    assert re.search(r"ok evaluation: on the validation data, in .*: val_hits 0.\d+\n", said)
+    assert "ok measure: val_hits decides, and higher is better" in said
+
+
+@pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")
+def test_run_takes_a_dict_of_datamodules():
+    lightning = pytest.importorskip("lightning")
+
+    def datamodule(index):
+        train, validation, test = (own.dataset for own in validated(index))
+        return lightning.LightningDataModule.from_datasets(train, validation, test, batch_size=16)
+
+    data = {"north": datamodule(0), "south": datamodule(1)}
+    plan = {"rounds": 1, "method": "random"}
+    results = run(plan, data=data, model=lit, metric="val_hits", direction="max")
+    assert [(own.site, own.score > 0.4) for own in results] == [("north", True), ("south", True)]
+
+
+def lit():
+    import lightning
+
+    class Lit(lightning.LightningModule):
+        def __init__(self):
+            super().__init__()
+            self.layers = network()
+
+        def training_step(self, batch, number):
+            return functional.cross_entropy(self.layers(batch[0]), batch[1])
+
+        def validation_step(self, batch, number):
+            self.log("val_hits", hits(self.layers, [batch]))
+
+        def configure_optimizers(self):
+            return torch.optim.Adam(self.parameters(), 0.02)
+
+    return Lit()

@@ -44,7 +44,9 @@ async def test_a_device_waits_with_a_model_alone_and_another_joins_late(tmp_path
         b = join(world, "b")
         await world.until(lambda: a.verdict and b.verdict)
         assert a.verdict.federated == score_of(a)
-        summary = (await world.status()).summary
+        said = await world.status()
+        assert "The metric is hits, and higher is better" in said.text
+        summary = said.summary
         assert (summary["metric"], summary["direction"]) == ("hits", "max")
         health = a.peer.health()
         (served,) = _headlines([health]).samples

@@ -103,6 +103,7 @@ def test_evaluate_can_be_added_to_a_state_and_taken_away(tmp_path):
 
     result = learn(4, evaluate=f"{HERE}:accuracy")[0]
     module = load_model(state).network()
+    assert module.rounds == 4
     assert result.score == float(hits(module, site(0)[1]))
     assert result.scores.verdict.measured_by == "evaluate"
     with pytest.warns(PanmeshWarning, match="only your own code has called this state's module"):
@@ -160,7 +161,7 @@ def test_the_report_has_the_numbers_of_evaluate():
         ({}, {}, 'evaluate returns .*metric = "NAME".*run takes both as arguments'),
         ({}, {"metric": "hits"}, "add direction='max' or direction='min'"),
         ({"task": {"metric": "hits"}}, {}, "nothing says whether more hits is better"),
-        ({}, {"data": site(0), "dealt": True}, "cannot divide loaders"),
+        ({}, {"data": site(0), "dealt": True}, "cannot divide what only your code reads"),
         ({}, {"data": "mine.npz"}, "data can be no file"),
         ({}, {"share": "sums"}, "this device shares only sums"),
         ({"privacy": {"noise": 1.0}, "method": "random"}, {}, "acts inside panmesh's training"),
