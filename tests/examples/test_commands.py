@@ -43,3 +43,18 @@ def test_the_flower_app_learns(tmp_path):
     run_example("a Flower app", tmp_path)
     (summary,) = tmp_path.glob("runs/*/summary.json")
     assert json.loads(summary.read_bytes())["score_mean"] > 0.8
+
+
+def test_dice_decides_the_segmentation_without_a_warning(tmp_path):
+    printed = run_example("your own measure", tmp_path)
+    assert float(re.search(r"reached a mean dice of ([\d.]+\d)", printed)[1]) > 0.7
+    assert "Warning" not in printed
+
+
+def test_a_trainer_of_transformers_learns_without_a_warning_or_a_file(tmp_path, monkeypatch):
+    monkeypatch.setenv("HF_HUB_OFFLINE", "1")
+    monkeypatch.setenv("HF_HUB_DISABLE_TELEMETRY", "1")
+    printed = run_example("a Trainer of transformers", tmp_path)
+    assert float(re.search(r"^fedavg +([\d.]+)", printed, flags=re.M)[1]) > 80
+    assert "Warning" not in printed
+    assert not any(path.is_file() for path in (tmp_path / "runs").rglob("*"))
