@@ -138,7 +138,9 @@ def sites(
             from simulations.experiments.sites.experiment import Experiment
             from simulations.experiments.sites.measured.experiment import MeasuredExperiment
 
-            sources = with_measure(sources, metric=changes["task.metric"], device=device.resolved)
+            sources = with_measure(
+                sources, metric=changes["task.metric"], device=device.resolved, names_metric=True
+            )
             kind: type[Experiment | MeasuredExperiment]
             kind = Experiment if sources.evaluate is None else MeasuredExperiment
             experiment = kind(
@@ -146,7 +148,7 @@ def sites(
                 roles,
                 methods=None if methods == _METHODS else names,
                 seeds=numbers,
-                changes=planning.measure_changes(sources, direction, changes),
+                changes=planning.measure_changes(sources, direction, changes, device.resolved),
                 device=device.resolved,
             )
             _run_and_print(experiment, out, workers, notes)

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 from peer.base.logs import warn_once
 from peer.base.names import printable, shown
-from peer.base.sources import UNMEASURED, Sources, as_sources
+from peer.base.sources import LOGGED, UNMEASURED, Sources, as_sources
 from peer.data.encoding.summary import merge
 from peer.data.loading.array_data import ArrayData
 from peer.data.loading.loading import infer_task, read_data
@@ -65,12 +65,16 @@ def with_public_ranges(plan: Plan, sources: Sources, task: str, device: str) -> 
 
 
 def measure_changes(
-    sources: Sources, direction: str | None, changes: Mapping[str, Any]
+    sources: Sources, direction: str | None, changes: Mapping[str, Any], device: str
 ) -> dict[str, Any]:
     """Return the user's `changes` of the plan, with the metric that decides and its direction.
     Raises UserError."""
     metric = changes.get("task.metric")
     direction = direction or changes.get("task.direction")
+    if sources.texts.evaluate == LOGGED:
+        from peer.learning.measured.own_methods import deciding_number  # it imports torch
+
+        metric, direction = deciding_number(sources, metric, direction, device)
     if sources.texts.evaluate not in (None, UNMEASURED):
         return {**changes, **measure_keys(metric, direction)}
     return {**changes, "task.direction": direction} if direction else {**changes}

@@ -142,10 +142,12 @@ def simulate_sites(
             data, options, model=own_model, task=task, step=train, evaluate=evaluate
         )
         device = checked_device(device)
-        sources = with_measure(sources, metric=given.changes.get("task.metric"), device=device)
+        sources = with_measure(
+            sources, metric=given.changes.get("task.metric"), device=device, names_metric=True
+        )
         if roles is None:
             roles = TablePlan() if sources.is_opaque else _roles_of(data, options)
-        changes = measure_changes(sources, given.direction, given.changes)
+        changes = measure_changes(sources, given.direction, given.changes, device)
         if model is not None:
             changes["model"] = (
                 model if is_built_in else planned_model(sources.texts.model) or CUSTOM
