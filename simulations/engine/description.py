@@ -15,6 +15,7 @@ from peer.data.dataset.partition import deal
 from peer.errors import UserError
 from peer.learning.build import check_inputs, module_of, tell_of_batch
 from peer.learning.learner import Manifest, Vector, digest
+from peer.learning.modules.modes import resting_parts
 from peer.learning.personal import with_personal
 from peer.learning.training import sklearn_learner
 from peer.learning.training.tasks import task_for
@@ -61,6 +62,7 @@ def describe(
         learner = with_personal(estimator, plan)
         return Described(learner.manifest, learner.initial(), digest(learner), None)
     module = module_of(card)
+    rests = card.calling is not None and bool(resting_parts(module))
     task = task_for(plan, sources.task)
     step = sources.load_step()
     torch_learner = TorchLearner(module, data, plan, 0, device=device, task=task, step=step)
@@ -75,20 +77,28 @@ def describe(
         if mixed:
             raise UserError("these inputs or outputs have no bfloat16", "leave out --precision")
     elif plan.task.kind in TASKS and plan.adapter is None:
-        stack = stackable(module, manifest, dataset.shape, mixed=mixed)
+        stack = stackable(module, manifest, dataset.shape, mixed=mixed, rests=rests)
     elif mixed:
         raise UserError("bfloat16 is for classification and regression", "leave out --precision")
     return Described(manifest, learner.initial(), digest(learner), stack)
 
 
 def stackable(
-    module: nn.Module, manifest: Manifest, shape: tuple[int, ...], *, mixed: bool
+    module: nn.Module,
+    manifest: Manifest,
+    shape: tuple[int, ...],
+    *,
+    mixed: bool,
+    rests: bool = False,
 ) -> Stack | None:
     """Return the module's stack; None, and one line of the log, when it takes the other path.
 
-    Raises UserError when that path is not for it: it has no mixed precision.
+    If it `rests`, some of its parts stay in evaluation mode. Raises UserError when the other path
+    is not for it: that has no mixed precision.
     """
     try:
+        if rests:
+            raise NotStackableError("some parts stay in evaluation mode")
         return compose(module, manifest, shape, mixed=mixed)
     except NotStackableError as reason:
         if mixed:

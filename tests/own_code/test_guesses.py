@@ -9,6 +9,7 @@ from torch import nn
 from torch.nn import functional
 from torch.utils.data import DataLoader, TensorDataset
 
+import panmesh
 from panmesh import Plan, UserError
 from peer.base.logs import collected_warnings
 from peer.base.sources import UNMEASURED, Sources
@@ -17,6 +18,7 @@ from peer.learning.blend.weighing.weights import Advice
 from peer.learning.build import prepare
 from peer.learning.measured.deciding import with_measure
 from peer.learning.measured.fall_back import guess_of, is_certain
+from simulations.running.maker import ComputeOptions, PopulationMaker
 from tests.own_code.made_up import Calls, clouds, federated, loaders, network, pretrained
 
 pytestmark = pytest.mark.long
@@ -312,6 +314,17 @@ def test_a_risk_score_is_exported_as_the_federation_has_trained_it():
     assert {verdict["outcome"] for verdict in result.verdicts.values()} == {"unclear"}
 
 
+def test_live_peers_finish_with_an_uncertain_guess(tmp_path):
+    plan = {"rounds": 2, "method": "auto", "task": {"kind": "regression"}}
+    peers = panmesh.run(
+        plan, data=loaders(patients, 40, 40), model=regressor, train=stepping(cox), state=tmp_path
+    )
+    model = panmesh.load_model(peers[0].state, model=regressor)
+    assert peers[0].score is None
+    assert model.card.calling.doubt
+    assert model.predict(patients(5)[0]).shape == (5,)
+
+
 class Detector(nn.Linear):
     def forward(self, images, targets=None):
         boxes = super().forward(torch.stack(images))
@@ -432,6 +445,31 @@ def test_a_state_keeps_its_path_and_no_step_costs_nothing():
     assert with_measure(sources, card=opaque).is_opaque
     without_step = Sources(site(clouds), classifier)
     assert with_measure(without_step) is without_step and not without_step.scans
+
+
+def test_the_reading_after_the_guess_scans_nothing_again():
+    def data():
+        calls.append(1)
+        return {name: site(clouds) for name in ("north", "south")}
+
+    calls = []
+    sources = with_measure(Sources(data, classifier, step=stepping(plain)))
+    scans = {key for key in sources.scans if key[0] == "scan"}
+    plan = plan_of(partition={"kind": "sites", "names": ["north", "south"]})
+    prepare(plan, 0, sources=sources, dealt=True)
+    assert len(scans) == 4 and scans == {key for key in sources.scans if key[0] == "scan"}
+    assert calls == [1]
+
+
+def with_resting_norm():
+    return nn.Sequential(nn.Flatten(), nn.Linear(64, 8), nn.BatchNorm1d(8).eval(), nn.Linear(8, 10))
+
+
+def test_the_engine_stacks_no_module_with_a_part_in_evaluation_mode():
+    options = ComputeOptions(model=f"{__name__}:with_resting_norm")
+    with collected_warnings() as notes, PopulationMaker(options, workers=0) as maker:
+        [*maker.make(Plan(n=2, rounds=1, model="custom", method="fedavg")).run()]
+    assert any("stay in evaluation mode" in note for note in notes)
 
 
 def own_loop(module, batches, t):

@@ -39,7 +39,8 @@ def called(function: Callable[[], Any], request: Request, failure: str) -> Any:
     with user_code_errors(failure):
         result = function()
     note_glance(request.sources, result)
-    if loaders_in(result):
+    sites = result.values() if isinstance(result, Mapping) else [result]
+    if sites and all(map(loaders_in, sites)):
         scans[key] = result
     return result
 

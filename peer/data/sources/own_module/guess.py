@@ -10,7 +10,7 @@ from peer.base.user_code import import_data_function
 from peer.data.sources.functions import called
 from peer.data.sources.objects import Form, common_form
 from peer.data.sources.own_module.probing import Probe
-from peer.data.sources.own_module.reader import _scans
+from peer.data.sources.own_module.reader import scans_of
 from peer.data.sources.own_module.trial_runs import TrialRuns
 from peer.data.sources.spec import Request
 from peer.errors import UserError
@@ -48,7 +48,7 @@ def guess_for(sites: Mapping[str, Sequence[Any]], request: Request) -> Guess:
     """
     if common_form(sites.get("", sites)) is not Form.LOADERS:
         raise UserError("these are no loaders of samples")
-    scans = _scans(sites, request)
+    scans = scans_of(sites, request)
     if any(len(scan.numbers) == 1 for scan in scans if not scan.is_test):
         return Guess("a training loader has a single sample", is_usable=False)
     request = replace(request, infers_task=True, targets="number")

@@ -53,7 +53,7 @@ def read_for_module(sites: Mapping[str, Sequence[Any]], request: Request) -> Sam
 
     A site has [train], [train, test] or [train, validation, test], or the arrays (x, y) of each.
     """
-    scans = _scans(sites, request)
+    scans = scans_of(sites, request)
     sides = len(scans) // len(sites)
     runs = TrialRuns(scans, request)
     found = _probed(scans, runs, request)
@@ -198,7 +198,7 @@ def _has_several_shapes(scans: Sequence[Scan], name: str) -> bool:
     return len({shape for scan in scans for shape in scan.columns[name].shapes}) > 1
 
 
-def _scans(sites: Mapping[str, Sequence[Any]], request: Request) -> list[Scan]:
+def scans_of(sites: Mapping[str, Sequence[Any]], request: Request) -> list[Scan]:
     """Return the scans of all sites' loaders in their order. A call scans each loader once."""
     kept = request.sources.scans
     scans = []

@@ -49,7 +49,7 @@ class _Repeating:
 
     def __init__(self, batch: Any, scan: Scan) -> None:
         self._batch = batch
-        self._loader = scan.loader._loader
+        self._loader = scan.loader.given
         self._count = -(-len(scan.numbers) // (scan.loader.batch_size or _SIZES[0]))
         self.batch_size = scan.loader.batch_size or _SIZES[0]
         self.dataset = scan.loader.dataset
