@@ -257,6 +257,8 @@ def check_measure(plan: Plan, sources: Sources) -> None:
     """Raise UserError for an `evaluate` that cannot be loaded, or cannot decide under a plan."""
     sources.load_evaluate()
     check_measured_plan(plan, sources)
+    if sources.is_opaque:
+        return
     if model_of(plan.model).library == "sklearn":
         raise UserError(
             f"evaluate: the model {plan.model} is no torch module",

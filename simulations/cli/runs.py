@@ -38,7 +38,7 @@ from simulations.running.jobs import on_ctrl_c, progress_bar
 from simulations.running.launcher import ProcessInputs
 from simulations.running.maker import ComputeOptions, PopulationMaker
 from simulations.running.ray_cluster import RayCluster, RayOptions
-from simulations.running.run import kept_in, run_population, run_processes
+from simulations.running.run import changed, kept_in, run_population, run_processes
 from simulations.scenarios.run_scenario import Isolation, refuse_threat, run_real, run_scenario
 from simulations.scenarios.spec.scenario import Scenario
 from simulations.scenarios.spec.topology import describe_topology
@@ -97,6 +97,7 @@ def run_plan(
     out = request.out or Path("runs") / f"{plan.name}-{plan.method}"
     request = replace(request, compute=request.compute.with_measure(plan))
     backend, compute = request.backend, request.compute
+    plan = with_logged_metric(plan, compute)
     if backend is None:
         usual = compute == ComputeOptions() and not request.modules and evaluate_every == 1
         live = usual and not plan.traits.is_central and cluster is None
@@ -143,6 +144,17 @@ def run_plan(
     _conclude(summary, headline_of(plan), out)
 
 
+def with_logged_metric(plan: Plan, compute: ComputeOptions) -> Plan:
+    """Return the plan with the `measure_changes` of some options. Raises UserError."""
+    changes = compute.measure_changes(plan)
+    return changed(plan, changes) if changes else plan
+
+
+def _with_logged_metric(scenario: Scenario, compute: ComputeOptions) -> Scenario:
+    changes = {f"plan.{key}": own for key, own in compute.measure_changes(scenario.plan).items()}
+    return scenario.changed(changes) if changes else scenario
+
+
 def isolation_of(request: RunRequest, *, netns: bool) -> Isolation | None:
     """Return the kind of real peers that run a scenario, None for the virtual network.
 
@@ -170,6 +182,7 @@ def run_one_scenario(
     """Run a scenario as `isolation_of` has chosen, print its summary, and write its report."""
     out = request.out or Path("runs") / f"{scenario.name}-{scenario.plan.method}"
     request = replace(request, compute=request.compute.with_measure(scenario.plan))
+    scenario = _with_logged_metric(scenario, request.compute)
     console = Console(highlight=False)
     console.print(f"{scenario.name}: {describe_topology(scenario.graphs)}", markup=False)
     rows = scenario.plan.rounds * scenario.plan.n
@@ -252,6 +265,8 @@ def sweep(
     `home` is the folder of the scenario's file. With `baseline`, the grid has the method `local`.
     """
     out = out or Path("runs") / f"{scenario.name}-sweep"
+    options = replace(options, compute=options.compute.with_measure(scenario.plan))
+    scenario = _with_logged_metric(scenario, options.compute)
     console = make_console()
     results = run_sweep(
         scenario, parse_grid(grid), out, options=options, home=home,

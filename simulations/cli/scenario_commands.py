@@ -139,7 +139,6 @@ def sweep(
     compute, changes = flags.resolve(AttackFlags())
     changes["rounds"] = rounds
     chosen = _load(scenario).changed({f"plan.{key}": value for key, value in changes.items()})
-    compute = compute.with_measure(chosen.plan)
     runs.sweep(
         chosen,
         grid,

@@ -95,7 +95,6 @@ def compare(
         changes |= fixed_keys(variations, compute, "plan.")
         changes = with_app(scenario.plan, changes, compute, "each method")
         scenario = scenario.changed({f"plan.{key}": value for key, value in changes.items()})
-        compute = compute.with_measure(scenario.plan)
         names = parse_list(methods) if methods else usual_methods(scenario.plan)
         check_methods(names)
         if baseline and ALONE not in names:
@@ -115,6 +114,7 @@ def compare(
     changes |= fixed_keys(variations, compute)
     chosen = changed(chosen, with_app(chosen, changes, compute, "each method"))
     compute = compute.with_measure(chosen)
+    chosen = runs.with_logged_metric(chosen, compute)
     run_comparison(
         chosen,
         usual_methods(chosen) if methods is None else parse_list(methods),

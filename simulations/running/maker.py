@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Any, Self
 
 from peer.base.flower_app import FlowerApp
 from peer.base.logs import warn_once
-from peer.base.sources import Sources
+from peer.base.sources import LOGGED, Sources
 from peer.data.dataset.dataset import Dataset
 from peer.errors import StreamedDataError, UserError
-from peer.learning.task_check import TASK_METRICS, check_app_plan, check_metric
+from peer.learning.task_check import TASK_METRICS, check_app_plan, check_metric, measure_keys
 from peer.learning.training.tasks import task_for
 from peer.plan import CentralPlan, CflPlan, DefencePlan, FinalPlan, MatchingPlan, Plan
 from peer.plan.catalog import OWN
@@ -82,6 +82,18 @@ class ComputeOptions:
             return self
         found = with_measure(given, metric=plan.task.metric, device=self.device)
         return replace(self, **found.texts._asdict(), objects=found if found.has_objects else None)
+
+    def measure_changes(self, plan: Plan) -> dict[str, Any]:
+        """Return the dotted keys by which a number that a `validation_step` logs decides, where a
+        plan leaves that open. Raises UserError."""
+        if self.evaluate != LOGGED:
+            return {}
+        from peer.learning.measured.own_methods import deciding_number  # it imports torch
+
+        task = plan.task
+        return measure_keys(
+            *deciding_number(self.sources, task.metric, task.direction, self.device)
+        )
 
     def check(self, plan: Plan) -> None:
         """Raise UserError when `plan` cannot be run with it, before anything is."""

@@ -63,9 +63,7 @@ def _given_loaders(data: PeerData, device: torch.device) -> Loaders | None:
     loaders = Loaders(_users(train.scan), validating and _users(validating.scan), _users(test.scan))
     if loaders.train is None or loaders.test is None or (validating and loaders.validation is None):
         return None
-    if data.train_y.dtype.kind == "i" and any(
-        own._new_classes and own._classes_differ_by_site for own in (train, test)
-    ):
+    if any(own and own.renumbers for own in (train, validating, test)):
         warn_once(
             "the federation numbers the classes differently than this site's loaders do, so "
             "evaluate gets their samples in another loader, with the federation's numbers"

@@ -174,7 +174,7 @@ class TrainingBatches:
     def change_for_step(self) -> str | None:
         """In words, why a step needs `changed` batches; None if it takes the loader's own."""
         calling = self._inputs.calling
-        if self._renumbers_for_step:
+        if self.renumbers:
             return "the classes have other numbers in the federation"
         if self._inputs.rows.turns:
             return "the partition turns the images"
@@ -185,13 +185,14 @@ class TrainingBatches:
     def changed(self, whole: Any) -> Any:
         """Return a batch of the user's loader as the step needs it."""
         batch = self._inputs.batch_of(whole, 0)
-        if not self._renumbers_for_step:
+        if not self.renumbers:
             return batch.whole
         label = {str(self._inputs.calling.label): self._renumbered(batch.label)}
         return batches.with_parts(batch.whole, label)
 
     @cached_property
-    def _renumbers_for_step(self) -> bool:
+    def renumbers(self) -> bool:
+        """Whether the federation numbers the classes differently than the loader does."""
         has_classes = not self._inputs.calling.is_tallied and self._labels.dtype.kind != "f"
         return has_classes and bool(self._new_classes) and self._classes_differ_by_site
 

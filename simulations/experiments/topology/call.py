@@ -153,6 +153,7 @@ def simulate_topology(
             stated |= {"n": len(named[0].nodes), "rounds": rounds}
             changes |= app_changes(app, stated, method="each method")
         compute = ComputeOptions.of(sources, device=device if app else checked_device(device))
+        compute, changes = _measuring(compute, plan, named[0], changes, variants[0])
         root = _root(out, stack)
         runs = []
         for (graph, stem), variant in itertools.product(
@@ -163,8 +164,6 @@ def simulate_topology(
                 chosen = changed(chosen, {"task.kind": task_kind(task)})
             tables = {"events": scripts[graph.name], "churn": churn, "links": links, "peers": peers}
             scenario = arguments.scenario_of(graph, chosen, tables)
-            if not runs:
-                compute = compute.with_measure(chosen)
             folder = root / f"{stem}-{chosen.method}-seed{chosen.seed}"
             check_virtual(scenario, compute)
             check_out(folder, overwrite=overwrite)
@@ -173,6 +172,19 @@ def simulate_topology(
         if out is not None:
             _write(result, root)
         return result
+
+
+def _measuring(
+    compute: ComputeOptions,
+    plan: Any,
+    graph: arguments.NamedGraph,
+    changes: dict[str, Any],
+    variant: dict[str, Any],
+) -> tuple[ComputeOptions, dict[str, Any]]:
+    """Return the options and the plan's `changes` with the measure that the user's code implies."""
+    first = arguments.plan_of(plan, graph, changes | variant)
+    compute = compute.with_measure(first)
+    return compute, changes | compute.measure_changes(first)
 
 
 def _variants(methods: Any, seeds: Any, graphs: int) -> list[dict[str, Any]]:

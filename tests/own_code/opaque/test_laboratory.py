@@ -2,6 +2,7 @@
 
 import networkx as nx
 import pytest
+import torch
 from safetensors.numpy import load_file
 from typer.testing import CliRunner
 
@@ -134,8 +135,32 @@ def test_every_command_takes_evaluate(tmp_path, monkeypatch, command):
     (tmp_path / "scenario.toml").write_text(complete(Plan.load(tmp_path / "plan.toml")).to_toml())
     result = CliRunner().invoke(app, [*command.split(), *CODE, "--out", "out"])
     assert result.exit_code == 0, (result.output, result.exception)
-    print(result.output)
     assert "misses" in result.output
     summaries = [read_json(file) for file in tmp_path.glob("out/**/summary.json")]
     assert summaries
     assert all(0 < own["score_mean"] <= own["score_worst"] < 0.5 for own in summaries)
+
+
+@pytest.mark.slow
+def test_the_number_that_a_validation_step_logs_decides_a_topology():
+    import lightning
+
+    class Lit(lightning.LightningModule):
+        def __init__(self):
+            super().__init__()
+            self.net = network()
+
+        def training_step(self, batch, _):
+            return torch.nn.functional.cross_entropy(self.net(batch[0]), batch[1])
+
+        def validation_step(self, batch, number):
+            self.log("val_loss", self.training_step(batch, number))
+
+        def configure_optimizers(self):
+            return torch.optim.Adam(self.parameters(), 0.02)
+
+    sites = [site(i, validates=True) for i in range(2)]
+    plan = {"rounds": 2, "method": "dpsgd"}
+    (line,) = simulate_topology(nx.path_graph(2), plan, data=sites, model=Lit).summary
+    assert line["metric"] == "val_loss"
+    assert 0 < line["mean"] < line["worst"] < 1
