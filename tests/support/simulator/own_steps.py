@@ -80,6 +80,30 @@ def rising_again(module, batches, t):
     module.schedule.step()
 
 
+def cycling():
+    """Return a LightningModule with the schedule of `one_cycle`."""
+    import lightning
+
+    class Cycling(lightning.LightningModule):
+        def __init__(self):
+            super().__init__()
+            self.layers = network()
+
+        def forward(self, x):
+            return self.layers(x)
+
+        def training_step(self, batch, _):
+            return functional.cross_entropy(self(batch[0]), batch[1])
+
+        def configure_optimizers(self):
+            optimiser = torch.optim.Adam(self.parameters())
+            steps = self.trainer.estimated_stepping_batches
+            schedule = lr_scheduler.OneCycleLR(optimiser, 2 * _RATE, total_steps=steps)
+            return [optimiser], [{"scheduler": schedule, "interval": "step"}]
+
+    return Cycling()
+
+
 def ruining(module, batches, t):
     """It learns wrong labels after its rounds."""
     if t == 1:

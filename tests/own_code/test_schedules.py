@@ -1,0 +1,30 @@
+"""A schedule that is written for the plan's rounds lasts through a run that ends with them."""
+
+import warnings
+
+import pytest
+
+import panmesh
+from tests.support.simulator import own_steps
+
+
+@pytest.mark.in_ci("one_cycle-guess")
+@pytest.mark.parametrize("measure", ["evaluate", "guess"])
+@pytest.mark.parametrize("schedule", ["one_cycle", "table"])
+def test_tuning_past_the_last_round_gives_no_warning(schedule, measure):
+    evaluate = own_steps.evaluate if measure == "evaluate" else None
+    counts = (40, 30, 60) if evaluate else (40, 60)
+    sites = {name: tuple(own_steps.loader(name, count, 8) for count in counts) for name in "ab"}
+    with warnings.catch_warnings(record=True, action="always") as notes:
+        result = panmesh.simulate_sites(
+            sites,
+            model=own_steps.network,
+            train=getattr(own_steps, schedule),
+            evaluate=evaluate,
+            methods="auto",
+            rounds=own_steps.ROUNDS,
+            plan={"training.fine_tune": 1},
+        )
+    told = [str(note.message) for note in notes] + [str(result)]
+    assert not [text for text in told if "schedule" in text or "step fails" in text]
+    assert all(row["accuracy"] > 0.75 for row in result.scores)
