@@ -97,7 +97,7 @@ class Attributes:
         found.flipped = [
             name for name, own in parameters if self._learns.get(name) is (not own.requires_grad)
         ]
-        if found == _Changes():
+        if not (found.values or found.gone or found.flipped):
             return None
         return np.frombuffer(save(arrays | {_TREE: tree_as_array(dict(found))}), np.uint8)
 
@@ -125,7 +125,7 @@ class Attributes:
         The bytes may come from anybody: they hold only data, and can replace no code. Raises
         ValueError for the changes of another module.
         """
-        found, arrays = (_Changes(), {}) if changes is None else _read(changes)
+        found, arrays = _read(changes)
         self._held = _UNKNOWN
         for path, place in self._changed_places():
             if path not in self.lost:
@@ -258,14 +258,14 @@ class Attributes:
 
 def names_in(changes: Array | None) -> list[str]:
     """Return the paths of the attributes that `Attributes.changes` has. Raises ValueError."""
-    if changes is None:
-        return []
     found, _ = _read(changes)
     return [*found.values, *found.gone]
 
 
-def _read(changes: Array) -> tuple[_Changes, dict[str, Array]]:
+def _read(changes: Array | None) -> tuple[_Changes, dict[str, Array]]:
     """Raises ValueError."""
+    if changes is None:
+        return _Changes(), {}
     if changes.nbytes > 2 * MOST_BYTES:  # the names of parameters and buffers come on top
         raise ValueError("the attributes are too large")
     try:
