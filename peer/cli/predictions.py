@@ -49,7 +49,7 @@ def predictions(
                 "only your own code knows the texts, columns and scores of this module",
                 "name files of its inputs, without further flags; each gives a line of JSON",
             )
-        lines = [f"{json.dumps(outputs_for_file(model, path))}\n" for path in paths]
+        lines = [f"{json.dumps(outputs_for_file(model.call, path))}\n" for path in paths]
         return "".join(lines), len(lines)
     parts = [*_parts(model, paths, given)]
     if texts:

@@ -1,5 +1,6 @@
 """With a step and no evaluate, each network is scored and exported with its own attributes."""
 
+import itertools
 import pickle
 
 import numpy as np
@@ -25,6 +26,8 @@ from peer.storage.model_files import read_model_file
 from tests.own_code.made_up import clouds, loaders, network
 
 pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")]
+
+STAMPS = itertools.count()
 
 
 class Centring(nn.Module):
@@ -56,6 +59,7 @@ def centring(module, batches, t):
 
 
 def counting(module, batches, t):
+    module.stamp = next(STAMPS)
     module.calls += 1
     module.history = torch.cat([module.history, torch.ones(1)])
     assert module.calls == len(module.history) == t
@@ -132,13 +136,15 @@ def test_the_parts_of_a_blend_keep_their_own_attributes():
 
 @pytest.mark.parametrize("restarts", [False, True])
 def test_the_federated_network_gets_its_attributes_back_after_a_renewal(tmp_path, restarts):
-    data = loaders(clouds)["north"]
+    sites = loaders(clouds)
+    data = (*sites["north"], sites["south"][1])  # a site chooses only by a validation loader
     learner, card = learner_for(counting, data, until="open", renew=3)
     model = learner.initial()
     for t in range(1, 7):
         model = learner.fit(model, t)
         if t % 3:
             continue
+        stamp = learner.whole.module(model).stamp
         # A federated network that has learned nothing loses against the site's own ones.
         exported = learner.conclude(learner.initial(), Advice(), t)
         learned = model_of_tensors(card, tensors_of(learner, exported), "", t)
@@ -148,8 +154,8 @@ def test_the_federated_network_gets_its_attributes_back_after_a_renewal(tmp_path
             learner, _ = learner_for(counting, data, until="open", renew=3)
             learner.restore(newest_checkpoint(tmp_path).local)
         learner.reopen()
-        assert learner.whole.module(model).calls == t
-    assert 0 < learned.network().calls == len(learned.network().history) < 6
+        assert learner.whole.module(model).stamp == stamp != learned.network().stamp
+    assert 0 < learned.network().calls == len(learned.network().history)
     with collected_warnings() as notes:
         learned.export(tmp_path / "model.safetensors")
     assert not notes  # a mere counter changes no output

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import zipfile
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import fields, is_dataclass
 from pathlib import Path
 from typing import Any, Final
@@ -12,7 +12,6 @@ from typing import Any, Final
 import numpy as np
 
 from peer.errors import UserError
-from peer.export.learned import OpaqueModel
 
 HOW_TO_SEND: Final = (
     "a JSON list is the one argument of forward, and an object has its arguments by name; whole "
@@ -24,13 +23,16 @@ _HOW_TO_STORE: Final = (
 )
 _DEEPEST: Final = 32
 
+Call = Callable[[Any, str], Any]
+"""`OpaqueModel.call`: it returns the outputs of some inputs, or raises UserError with a hint."""
 
-def outputs_for_json(model: OpaqueModel, asked: Any) -> Any:
+
+def outputs_for_json(call: Call, asked: Any) -> Any:
     """Return the module's outputs as JSON, for its inputs as JSON. Raises UserError."""
-    return _as_json(model.call(_of_json(asked), HOW_TO_SEND))
+    return _as_json(call(_of_json(asked), HOW_TO_SEND))
 
 
-def outputs_for_file(model: OpaqueModel, file: Path) -> Any:
+def outputs_for_file(call: Call, file: Path) -> Any:
     """Return the module's outputs as JSON, for the inputs in a file. Raises UserError."""
     suffix = file.suffix.lower()
     if suffix not in (".json", ".npy", ".npz"):
@@ -42,8 +44,8 @@ def outputs_for_file(model: OpaqueModel, file: Path) -> Any:
     except (ValueError, EOFError, RecursionError, zipfile.BadZipFile):
         raise UserError(f"{file} is no {suffix} file of plain values", _HOW_TO_STORE) from None
     if suffix == ".json":
-        return outputs_for_json(model, inputs)
-    return _as_json(model.call(inputs, _HOW_TO_STORE))
+        return outputs_for_json(call, inputs)
+    return _as_json(call(inputs, _HOW_TO_STORE))
 
 
 def _arrays_in(file: Path) -> Any:

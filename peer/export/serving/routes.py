@@ -128,7 +128,7 @@ def _predictions(model: LearnedModel, body: bytes) -> dict[str, Any]:
         raise UserError(f"the request is no JSON: {error}", hint) from None
     with collected_warnings() as notes:
         if isinstance(model, OpaqueModel):
-            found = {"outputs": outputs_for_json(model, asked)}
+            found = {"outputs": outputs_for_json(model.call, asked)}
         else:
             found = {"predictions": answers(model, asked)}
     standing = kind_of(model.card).standing_notes()

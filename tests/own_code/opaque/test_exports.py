@@ -193,14 +193,14 @@ def test_json_keeps_its_kinds_of_numbers_and_its_structure():
     learner = rebuild(card)
     model = model_of_tensors(card, tensors_of(learner, learner.initial()), "", 1)
     answer = {"type": "torch.int64", "half": [[0.5, 1]], "infinite": [None]}
-    assert outputs_for_json(model, [[1, 2]]) == answer
-    assert outputs_for_json(model, [[1, 2.0]]) == answer | {"type": "torch.float32"}
-    assert outputs_for_json(model, [True])["type"] == "torch.bool"
+    assert outputs_for_json(model.call, [[1, 2]]) == answer
+    assert outputs_for_json(model.call, [[1, 2.0]]) == answer | {"type": "torch.float32"}
+    assert outputs_for_json(model.call, [True])["type"] == "torch.bool"
     mixed = [[1], [2, 3], "text", {"a": [0.5]}, None]
-    assert outputs_for_json(model, mixed) == mixed
+    assert outputs_for_json(model.call, mixed) == mixed
     for asked, message in (([2**70], "fits neither"), ([1e99], "fits neither"), (0, "a Echo")):
         with pytest.raises(UserError, match=message):
-            outputs_for_json(model, asked)
+            outputs_for_json(model.call, asked)
 
 
 def test_only_an_opaque_card_has_the_version_that_earlier_releases_refuse(trained):
