@@ -1,5 +1,6 @@
 """A step without `evaluate` gets the site's own loader, and scores are of that loader's batches."""
 
+import networkx as nx
 import numpy as np
 import pytest
 import torch
@@ -150,6 +151,17 @@ def test_a_built_in_model_gets_the_loaders_batches(kind):
     assert learner.evaluate(trained(learner)).accuracy > 0.9
 
 
+def test_evaluate_gets_the_validation_loader_where_panmeshs_step_trains():
+    def evaluate(module, loader):
+        evaluated.append(loader)
+        return accuracy(module, loader)
+
+    evaluated = []
+    sites = {name: tuple(KINDS["subclass"](24) for _ in range(3)) for name in SITES}
+    federated(sites, network(6, 3), "auto", rounds=2, evaluate=evaluate, direction="max")
+    assert all(site[side] in evaluated for site in sites.values() for side in (1, 2))
+
+
 def test_a_subclass_that_changes_no_batch_learns_the_same_bits():
     class Passing(td.DataLoader):
         def __iter__(self):
@@ -164,15 +176,20 @@ def test_a_subclass_that_changes_no_batch_learns_the_same_bits():
     assert np.array_equal(first, second)
 
 
-@pytest.mark.parametrize("call", ["sites", "run"])
+@pytest.mark.parametrize("call", ["sites", "run", "topology"])
 @pytest.mark.parametrize("sides", [2, 3])
 def test_the_defaults_of_a_call_mean_one_pass(call, sides, tmp_path):
     sites = {name: tuple(plain(24) for _ in range(sides)) for name in SITES}
+    code = {"model": network(6, 3), "train": step}
+    keys = {"rounds": 2, "method": "auto"}
     if call == "sites":
-        federated(sites, network(6, 3), "auto", rounds=2, train=step)
+        federated(sites, methods="auto", rounds=2, **code)
+    elif call == "topology":
+        panmesh.simulate_topology(
+            nx.path_graph(SITES), keys, data=sites, out=tmp_path / "o", **code
+        )
     else:
-        plan = {"rounds": 2, "method": "auto"}
-        panmesh.run(plan, data=sites, model=network(6, 3), train=step, state=tmp_path)
+        panmesh.run(keys, data=sites, state=tmp_path, **code)
     assert {id(loader) for loader, _ in GOT} == {id(site[0]) for site in sites.values()}
 
 

@@ -16,7 +16,7 @@ from peer.base.user_code import user_code_errors
 from peer.compute.device import find_device
 from peer.compute.dry_step import Seen, begin_step, left_as_it_is
 from peer.compute.factories import instantiate, load_factory, takes_no_shape
-from peer.compute.seeding import seeded
+from peer.compute.seeding import generators_left, seeded
 from peer.data.sources.functions import read_import
 from peer.data.sources.objects import Form, form_of
 from peer.data.sources.own_module.guess import Guess, guess_for, sites_of
@@ -24,7 +24,6 @@ from peer.data.sources.registry import reader_of
 from peer.data.sources.spec import Request
 from peer.errors import UserError
 from peer.learning.opaque.loaders import Loaders, loaders_of
-from peer.learning.training.own_step.generators import generators_left
 from peer.plan.catalog import CUSTOM
 
 

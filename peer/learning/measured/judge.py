@@ -14,7 +14,7 @@ import numpy as np
 from scipy.special import stdtrit
 from torch import nn
 
-from peer.compute.seeding import seeded
+from peer.compute.seeding import generators_left, seeded
 from peer.data.dataset.dataset import Array
 from peer.errors import UserError
 from peer.learning.blend.networks import Network
@@ -23,7 +23,6 @@ from peer.learning.measured.measure import Measure, Result
 from peer.learning.measured.parts import jackknives
 from peer.learning.opaque.weights import Weights
 from peer.learning.training.own_step.attributes import Attributes
-from peer.learning.training.own_step.generators import generators_left
 from peer.metrics.difference import LEAST_UNITS
 
 

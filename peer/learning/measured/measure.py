@@ -14,14 +14,13 @@ from torch import nn
 from peer.base.logs import warn_once
 from peer.base.names import shown
 from peer.base.user_code import user_code_errors
-from peer.compute.seeding import seeded
+from peer.compute.seeding import generators_left, seeded
 from peer.data.dataset.dataset import Array
 from peer.errors import EvaluationError as EvaluationError  # noqa: PLC0414
 from peer.errors import MetricError, UserError
 from peer.learning.learner import Scores
 from peer.learning.opaque.loaders import samples_in
 from peer.learning.task_check import UNNAMED, metric_name
-from peer.learning.training.own_step.generators import generators_left
 from peer.metrics.headline import headline_named, headline_of
 from peer.metrics.rows import MetricRow
 from peer.plan import Plan

@@ -16,13 +16,12 @@ from peer.compute.lightning.datamodules import is_datamodule
 from peer.compute.lightning.evaluation import Evaluation, evaluation, evaluation_stage
 from peer.compute.lightning.trainers import Setting
 from peer.compute.module_step import trainer_in
-from peer.compute.seeding import seeded
+from peer.compute.seeding import generators_left, seeded
 from peer.compute.steps import has_training_step, is_users
 from peer.errors import UserError
 from peer.learning.measured.fall_back import given_sites, is_certain
 from peer.learning.opaque.loaders import datamodule_of, loaders_once
 from peer.learning.task_check import metric_name
-from peer.learning.training.own_step.generators import generators_left
 from peer.metrics.headline import has_known_direction
 from peer.metrics.rows import METRICS
 from peer.wording import flag

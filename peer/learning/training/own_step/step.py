@@ -22,12 +22,11 @@ from peer.base.logs import warn_once
 from peer.base.names import shown
 from peer.base.user_code import first_line, user_code_errors
 from peer.compute.lightning.fit import Fit, with_fit_of_0_6
-from peer.compute.seeding import seeded
+from peer.compute.seeding import generators_left, seeded
 from peer.compute.steps import Step, StepStopped, only_making
 from peer.errors import UserError
 from peer.learning.learner import ATTRIBUTES, LocalState
 from peer.learning.training.own_step.attributes import Attributes
-from peer.learning.training.own_step.generators import generators_left
 from peer.learning.training.own_step.kept_state import give_back, kept_by, saved, state_dicts
 from peer.plan import Plan
 
