@@ -18,8 +18,8 @@ from peer.compute.dry_step import Seen, begin_step, left_as_it_is
 from peer.compute.factories import instantiate, load_factory, takes_no_shape
 from peer.compute.seeding import generators_left, seeded
 from peer.data.sources.functions import read_import
+from peer.data.sources.guess import Guess, guess_for, sites_of
 from peer.data.sources.objects import Form, form_of
-from peer.data.sources.own_module.guess import Guess, guess_for, sites_of
 from peer.data.sources.registry import reader_of
 from peer.data.sources.spec import Request
 from peer.errors import UserError
