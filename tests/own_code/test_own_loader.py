@@ -39,7 +39,8 @@ def step(module, loader, t):
 
 
 def learner_of(data, module=None, train=step, **keys):
-    plan = Plan(**{"n": 2, "rounds": 4, "data": "own", "model": "custom"} | keys)
+    usual = {"n": 2, "rounds": 4, "data": "own", "model": "custom", "training": {"epochs": 1}}
+    plan = Plan(**usual | keys)
     sources = Sources(data, module or network(6, 3), step=train)
     return prepare(plan, 0, sources=sources)[0]
 
@@ -178,10 +179,10 @@ def test_a_subclass_that_changes_no_batch_learns_the_same_bits():
 
 @pytest.mark.parametrize("call", ["sites", "run", "topology"])
 @pytest.mark.parametrize("sides", [2, 3])
-def test_the_defaults_of_a_call_mean_one_pass(call, sides, tmp_path):
+def test_every_call_can_give_a_step_the_loader_itself(call, sides, tmp_path):
     sites = {name: tuple(plain(24) for _ in range(sides)) for name in SITES}
     code = {"model": network(6, 3), "train": step}
-    keys = {"rounds": 2, "method": "auto"}
+    keys = {"rounds": 2, "method": "auto", "training": {"epochs": 1}}
     if call == "sites":
         federated(sites, methods="auto", rounds=2, **code)
     elif call == "topology":
@@ -236,7 +237,7 @@ def test_loaders_that_cannot_be_used_are_refused():
         )
 
 
-@pytest.mark.parametrize(("training", "count"), [({"steps": 5}, 5), ({"epochs": 3}, 9)])
+@pytest.mark.parametrize(("training", "count"), [({"steps": 5}, 5), ({"epochs": 2}, 6)])
 def test_steps_and_epochs_of_a_plan_keep_their_meaning(training, count):
     train = plain(24)
     trained(learner_of((train, plain(8)), training=training), 2)

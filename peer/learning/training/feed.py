@@ -20,7 +20,7 @@ from peer.learning.training.loader_inputs import LoaderInputs, TrainingBatches
 from peer.learning.training.schedule import Indices, batches, epoch_orders, trained_rows
 from peer.learning.training.step_loaders import Changed, Counted, PlannedLoader, Repeated, skipping
 from peer.learning.training.streamed import Inputs, Streamed, on_device
-from peer.plan import Plan, TrainingPlan
+from peer.plan import Plan
 
 STEPS = 1 << 24
 """More than the steps of any round."""
@@ -120,8 +120,8 @@ class Feed:
             # A loader that does not shuffle goes on where the round before has stopped.
             start = 0 if self.loader.scan.loader.shuffles else (t - 1) * steps % _length(loader)
             return Counted(loader, start, steps)
-        if (passes := _passes(plan)) > 1:
-            _tell_of_wrapper(f"training.epochs asks for {passes} passes a round")
+        if (passes := plan.training.epochs) > 1:
+            _tell_of_wrapper(f"training.epochs asks for {passes} passes a round, and not for 1")
             return Repeated(loader, passes)
         return loader
 
@@ -200,24 +200,6 @@ class Feed:
         x, y = self._tensors(rows, draw)
         inputs = unpacked(x, self._fields).values() if self._fields else [x]
         return [*inputs, y[:, None] if y.is_floating_point() and y.ndim == 1 else y]
-
-
-def _passes(plan: Plan) -> int:
-    """Return how often a step passes over the user's loader in a round.
-
-    The default of training.epochs is for panmesh's own step, and a plan that was stored or sent
-    does not tell whether somebody chose it. Those that panmesh writes for a module have it only if
-    somebody did.
-    """
-    is_written_for_module = plan.tailored and plan.adaptive
-    if plan.training.epochs != TrainingPlan().epochs or is_written_for_module:
-        return plan.training.epochs
-    if "epochs" in plan.training.model_fields_set:
-        warn_once(
-            f"training.epochs = {plan.training.epochs} is the default, under which a step gets its "
-            "loader for one pass a round; for two, loop twice in the step"
-        )
-    return 1
 
 
 def _length(loader: Any) -> int:
