@@ -16,7 +16,7 @@ from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from types import ModuleType
-from typing import Any
+from typing import Any, cast
 
 from peer.errors import PanmeshError, StateError, UserError
 from peer.wording import flag
@@ -92,7 +92,7 @@ def import_callable(
     if not (callable(function) or is_allowed(function)):
         state = "has no" if function is None else "has something that cannot be called as"
         raise UserError(f"{what}: module {module_name!r} {state} {name!r}")
-    return function  # type: ignore[no-any-return]
+    return cast(Callable[..., Any], function)
 
 
 def import_data_function(path: str) -> Callable[[], Any]:

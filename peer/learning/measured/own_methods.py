@@ -85,7 +85,7 @@ def validation_decides(
         with suppress(UserError):
             found = _first_evaluation(sources, device)
             name = found.deciding()
-            is_named = metric in map(metric_name, found.numbers)
+            is_named = metric in {metric_name(name) for name in found.numbers}
             if is_named or (metric is None and names_metric and name is not None):
                 return True
     warn_once(

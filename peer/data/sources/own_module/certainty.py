@@ -254,7 +254,9 @@ def _are_equal(x: Tensor, other: Tensor) -> bool:
     if x.numel() != other.numel() or {x.layout, other.layout} != {torch.strided}:
         return False
     is_half = any(own.dtype in (torch.half, torch.bfloat16) for own in (x, other))
-    x, other = (own.detach().cpu().flatten().cdouble().nan_to_num() for own in (x, other))
+    x, other = (
+        own.detach().to("cpu", torch.complex128).flatten().nan_to_num() for own in (x, other)
+    )
     return bool((x - other).abs().sum() <= (0.05 if is_half else 1e-4) * other.abs().sum())
 
 

@@ -139,7 +139,7 @@ class Scan:
             return self.loader.collate_fn is not None
         with self.loader.errors(), seeded(0):
             samples = [*map(copied_sample, self.fixed_samples([0, 0]))]
-            with _PaddingWatch() as watch:  # type: ignore[no-untyped-call]
+            with _PaddingWatch() as watch:
                 self.loader.collated(samples)
         return bool(watch.has_padded)
 

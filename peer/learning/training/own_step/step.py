@@ -268,9 +268,7 @@ def _shallow(value: Any) -> Any:
 
 
 def _sums(parameters: list[nn.Parameter]) -> list[complex]:
-    wide = (
-        own.detach().cdouble() if own.is_complex() else own.detach().double() for own in parameters
-    )
+    wide = (own.detach().to(torch.promote_types(own.dtype, torch.float64)) for own in parameters)
     return [own.sum().item() for own in wide]
 
 
