@@ -75,6 +75,7 @@ nav:
           - Training and test rows: reference/data/splits.md
           - Tasks: reference/data/tasks.md
           - Models: reference/data/models.md
+          - Your step and your measure: reference/data/own-code.md
           - Your module on loaders: reference/data/own-modules.md
           - Pretrained models: reference/data/pretrained.md
       - Running a federation:
