@@ -60,6 +60,8 @@ class OwnCode:
         """Any eight seeds in a row have all loaders and calls."""
         pick = random.Random(seed).choice
         measure = pick([*MEASURES, None])
+        call = CALLS[seed % len(CALLS)]
+        averaging = "random" if call == "peer" else "fedavg"  # the command has no coordinator
         return cls(
             seed=seed,
             loader_kind=LOADERS[seed % len(LOADERS)],
@@ -68,8 +70,8 @@ class OwnCode:
             validates=measure is not None and pick((False, True)),
             layer=pick(("none", "batch norm", "dropout")),
             has_schedule=pick((False, True)),
-            call=CALLS[seed % len(CALLS)],
-            method=pick(("fedavg", "panm-loss", "panm-grad", "auto", "auto")),
+            call=call,
+            method=pick((averaging, "panm-loss", "panm-grad", "auto", "auto")),
         )
 
     def loader(self, site, count):
