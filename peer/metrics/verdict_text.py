@@ -41,8 +41,8 @@ _UNSKILLED = "cannot tell (a constant answer may do as well)"
 _NO_MEASURE = "panmesh is not sure what to measure; give evaluate= or --evaluate"
 _NO_SCORE = "there is no test loader, or evaluate gives no finite score on it"
 _NO_INTERVAL = (
-    "evaluate gives no values of single samples, and the test loader has too few batches that it "
-    "can do without"
+    "evaluate gives no values of single samples, and its number shows no spread without parts of "
+    "the test loader: there are too few batches, it needs them all, or all score alike"
 )
 _NO_JOINT_INTERVAL = (
     f"some sites have no interval, and then it takes {LEAST_SITES} sites with test rows of their "

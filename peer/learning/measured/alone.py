@@ -3,17 +3,24 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from typing import Final
 
 import numpy as np
 
 from peer.base.norms import model_norm
 from peer.learning.blend.blend import under, within
+from peer.learning.blend.candidates import TUNED_HEAVILY
 from peer.learning.blend.networks import Network
 from peer.learning.learner import Learner, LocalState, Manifest, Vector, local_state, restore
 from peer.learning.measured.learner import Measured
 from peer.learning.opaque.weights import model_part
 from peer.plan import Plan
+
+TUNED_LIGHTLY: Final = "tuned-lightly"
+TUNED_MEAN: Final = "tuned-mean"
+TUNING_ROUNDS: Final = 3
+"""[choice] Of the heavy tuning, which begins with a new optimiser, as round 1 does."""
 
 
 def trained_alone(learner: Learner, model: Vector, rounds: range, plan: Plan) -> Network:
@@ -23,6 +30,20 @@ def trained_alone(learner: Learner, model: Vector, rounds: range, plan: Plan) ->
         if model_norm(fitted, learner.manifest.trainable) <= plan.network.norm_limit:
             model = fitted
     return Network(model, model_part(local_state(learner), learner.manifest))
+
+
+def tuned_forms(
+    make: Callable[[], Learner], network: Network, state: LocalState, t: int, plan: Plan
+) -> Iterator[tuple[str, Network]]:
+    """Yield by name what more training at the site makes of a network of round t, whose learner
+    has the local `state`. `make` returns an unused learner."""
+    learner = make()
+    restore(learner, state)  # its optimiser goes on at its present rate
+    yield TUNED_LIGHTLY, trained_alone(learner, network.vector, range(t + 1, t + 2), plan)
+    rounds = range(1, min(TUNING_ROUNDS, plan.rounds) + 1)
+    tuned = trained_alone(make(), network.vector, rounds, plan)
+    yield TUNED_MEAN, Network((network.vector + tuned.vector) / 2, network.local)
+    yield TUNED_HEAVILY, tuned
 
 
 class BestRound:
@@ -80,17 +101,26 @@ class Alone:
             self._rounds = now
             if self._measured.validates:
                 self._best.offer(network, self._measured.merit_of(network))
-        if self._rounds == self._last:
-            self._learner = None
+            if now == self._last:
+                self._learner = None
+                self._tune(network, self._network.local)
+
+    def _tune(self, network: Network, state: LocalState) -> None:
+        """Give it the tuning that the federated network gets, or further epochs would count as a
+        gain of the federation."""
+        if self._plan.blends and self._measured.validates:
+            for _, tuned in tuned_forms(self._make, network, state, self._last, self._plan):
+                self._best.offer(tuned, self._measured.merit_of(tuned))
 
     def take(self, network: Network) -> None:
         """Take a network that has had all its rounds elsewhere, and train no more."""
         self._network = network
         self._rounds = self._last
+        self._learner = None
         self._best = BestRound()
 
     def network(self) -> Network:
-        """Return it as it was in its best round; without a validation loader, in its last."""
+        """Return its best round or tuned form; without a validation loader, its last round."""
         assert self._network is not None
         last = self._network
         manifest = self._measured.manifest

@@ -13,7 +13,7 @@ from typing import Final
 import numpy as np
 
 from peer.learning.blend.blend import under, within
-from peer.learning.blend.candidates import FEDERATED, NETWORK, TUNED_HEAVILY
+from peer.learning.blend.candidates import FEDERATED, NETWORK
 from peer.learning.blend.networks import Network
 from peer.learning.blend.renewals import renewal_warnings
 from peer.learning.blend.taking_turns import with_federated_attributes
@@ -29,7 +29,7 @@ from peer.learning.learner import (
     restore,
     step_failure,
 )
-from peer.learning.measured.alone import Alone, BestRound, trained_alone
+from peer.learning.measured.alone import Alone, BestRound, tuned_forms
 from peer.learning.measured.in_use import InUse
 from peer.learning.measured.learner import Measured
 from peer.learning.opaque.loaders import samples_in
@@ -39,11 +39,7 @@ from peer.metrics.headline import headline_of
 from peer.metrics.verdict import Verdict
 from peer.plan import Plan
 
-TUNED_LIGHTLY: Final = "tuned-lightly"
-TUNED_MEAN: Final = "tuned-mean"
 STOPPED_EARLY: Final = "stopped-early"
-TUNING_ROUNDS: Final = 3
-"""[choice] Of the heavy tuning, which begins with a new optimiser, as round 1 does."""
 _VERDICT: Final = "verdict"
 _FEDERATED_PART: Final = "federated/"
 """While a chosen network is exported, the state has the federated one's attributes under this."""
@@ -146,16 +142,10 @@ class Choosing(Wrapper):
         return name, best
 
     def _candidates(self, federated: Network, t: int) -> Iterator[tuple[str, Network]]:
-        plan = self._plan
         if self._best.network is not None:
             yield STOPPED_EARLY, self._best.network
-        learner = self._unused()
-        restore(learner, local_state(self.whole.whole))  # its optimiser goes on at its present rate
-        yield TUNED_LIGHTLY, trained_alone(learner, federated.vector, range(t + 1, t + 2), plan)
-        rounds = range(1, min(TUNING_ROUNDS, plan.rounds) + 1)
-        tuned = trained_alone(self._unused(), federated.vector, rounds, plan)
-        yield TUNED_MEAN, Network((federated.vector + tuned.vector) / 2, federated.local)
-        yield TUNED_HEAVILY, tuned
+        state = local_state(self.whole.whole)
+        yield from tuned_forms(self._unused, federated, state, t, self._plan)
         yield NETWORK, self.alone.network()
 
     def _verdict(self, name: str, network: Network, warnings: dict[str, str]) -> Verdict:

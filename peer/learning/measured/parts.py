@@ -6,14 +6,14 @@ They leave out whole batches, or else whole samples of a plain DataLoader. None 
 from __future__ import annotations
 
 import copy
-from collections.abc import Container, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Sequence
 from itertools import islice
 from typing import Any, Final
 
 import numpy as np
 from torch.utils import data as torch_data
 
-from peer.learning.opaque.loaders import is_dataset, length_of
+from peer.learning.opaque.loaders import is_array, is_dataset, is_keyed, length_of
 from peer.metrics.difference import LEAST_UNITS
 
 GROUPS: Final = 10
@@ -59,6 +59,8 @@ def beginning_of(loader: Any, samples: int) -> Any:
     if is_dataset(loader) and count is not None:
         step = max(1, count // samples)
         return loader if step == 1 else _some_samples(loader, [*range(0, count, step)])
+    if is_array(loader):  # its rows may follow each other, as the words of a text do
+        return loader[:samples]
     wanted = max(GROUPS, -(-samples // (getattr(loader, "batch_size", None) or samples)))
     if count is not None and count <= wanted:
         return loader
@@ -71,7 +73,7 @@ def jackknives(loader: Any) -> Iterator[list[Any]]:
     """Yield ways to divide a loader, the best one first. Each way is a list of loaders, of which
     each lacks one group. An `evaluate` may use its loader so that only a later way changes it."""
     count = length_of(loader)
-    if is_dataset(loader) and count is not None:
+    if (is_dataset(loader) or is_array(loader)) and count is not None:
         if count >= LEAST_UNITS:
             yield [_some_samples(loader, rest) for rest in _all_but_a_group(count)]
         return
@@ -89,8 +91,7 @@ def jackknives(loader: Any) -> Iterator[list[Any]]:
 
 def _is_iterated(loader: Any) -> bool:
     """Tell whether iterating it gives batches. A dict or a graph would give its keys."""
-    is_keyed = isinstance(loader, Mapping) or hasattr(type(loader), "keys")
-    return hasattr(type(loader), "__iter__") and not is_keyed
+    return hasattr(type(loader), "__iter__") and not is_keyed(loader)
 
 
 def _all_but_a_group(count: int) -> list[list[int]]:
@@ -128,6 +129,8 @@ def _of_samples(loader: Any, numbers: Sequence[int]) -> Any:
 
 
 def _some_samples(dataset: Any, numbers: Sequence[int]) -> Any:
+    if is_array(dataset):
+        return dataset[list(numbers)]
     if type(dataset) is torch_data.TensorDataset:
         return torch_data.TensorDataset(*(tensor[list(numbers)] for tensor in dataset.tensors))
     if type(dataset).__module__.startswith("datasets."):  # that of Hugging Face

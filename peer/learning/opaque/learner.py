@@ -14,7 +14,7 @@ from peer.compute.seeding import seeded
 from peer.compute.steps import Step
 from peer.errors import UserError
 from peer.learning.learner import ATTRIBUTES, STEP, THAWED, UNTESTED, LocalState, Scores, Vector
-from peer.learning.opaque.loaders import length_of, samples_in
+from peer.learning.opaque.loaders import is_keyed, length_of, samples_in
 from peer.learning.opaque.weights import Weights, manifest_of
 from peer.learning.training.own_step.attributes import Attributes
 from peer.learning.training.own_step.step import OwnStep
@@ -46,7 +46,8 @@ class OpaqueLearner:
         self._first_modes = self._modes()
         self._step = OwnStep(self._module, step, plan.rounds)
         self._bind(shares_frozen=False)
-        self.samples = max(1, samples_in(loader) or length_of(loader) or 1)
+        batches = None if is_keyed(loader) else length_of(loader)
+        self.samples = samples_in(loader) or batches or 1
         if loader is not None and samples_in(loader) is None:
             warn_once(
                 "the training loader has no dataset with a length, so where sites are weighed by "

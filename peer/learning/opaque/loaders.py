@@ -44,9 +44,9 @@ def loaders_of(site: Any, name: str = "data") -> Loaders:
         return found
     if not isinstance(site, tuple | list) or len(site) not in (2, 3):
         raise UserError(f"{name}: panmesh cannot divide a {type(site).__name__} here", _FORMS)
-    if hasattr(site[0], "__array__") and hasattr(site[1], "__array__"):
+    if _may_be_inputs_and_labels(site[0], site[1]):
         raise UserError(
-            f"{name} has arrays, which may be (x, y) or (train, test)",
+            f"{name} has two arrays of one length, which may be (x, y) or (train, test)",
             "put them into loaders, and " + _FORMS,
         )
     loaders = Loaders(site[0], site[1] if len(site) == 3 else None, site[-1])
@@ -62,6 +62,11 @@ def loaders_of(site: Any, name: str = "data") -> Loaders:
             "give (train, test), or other samples to validate",
         )
     return loaders
+
+
+def _may_be_inputs_and_labels(first: Any, second: Any) -> bool:
+    are_arrays = hasattr(first, "__array__") and hasattr(second, "__array__")
+    return are_arrays and length_of(first) == length_of(second)
 
 
 def site_loaders(sources: Sources, plan: Plan, index: int) -> Loaders:
@@ -144,12 +149,12 @@ def _check_names_function(sources: Sources) -> None:
 
 def samples_in(loader: Any) -> int | None:
     """Return the number of samples of a pass, as far as a loader tells it without one. Of anything
-    but a DataLoader or a Dataset, that is None."""
+    but a DataLoader, a Dataset or an array, that is None."""
     batcher = getattr(loader, "batch_sampler", None)
     counted = (
         getattr(batcher, "sampler", None),
         getattr(loader, "dataset", None),
-        loader if is_dataset(loader) else None,
+        loader if is_dataset(loader) or is_array(loader) else None,
     )
     return next((count for count in map(length_of, counted) if count is not None), None)
 
@@ -157,6 +162,16 @@ def samples_in(loader: Any) -> int | None:
 def is_dataset(given: Any) -> bool:
     """Tell whether it is a Dataset of torch or of Hugging Face, whose items are single samples."""
     return any(kind.__name__ == "Dataset" for kind in type(given).__mro__)
+
+
+def is_array(given: Any) -> bool:
+    """Tell whether it is a tensor or an array of numpy, whose rows count as samples."""
+    return any(kind.__name__ in ("Tensor", "ndarray") for kind in type(given).__mro__)
+
+
+def is_keyed(given: Any) -> bool:
+    """Tell whether it is a dict or a graph, whose length and items are those of its keys."""
+    return hasattr(type(given), "keys")
 
 
 def length_of(given: Any) -> int | None:

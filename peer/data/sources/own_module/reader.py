@@ -36,6 +36,7 @@ from peer.data.sources.own_module.trial_runs import Found, TrialRuns
 from peer.data.sources.spec import Request, flag, split_list
 from peer.data.sources.torch_data.class_names import Origin, named
 from peer.data.sources.torch_data.loaders import LABELS
+from peer.data.sources.unreadable import UnreadableSampleError
 from peer.errors import UserError
 from peer.wording import option
 
@@ -198,6 +199,16 @@ def _has_several_shapes(scans: Sequence[Scan], name: str) -> bool:
     return len({shape for scan in scans for shape in scan.columns[name].shapes}) > 1
 
 
+def _scan(loader: UserLoader, most_values: int, request: Request, *, is_test: bool) -> Scan:
+    try:
+        return Scan(loader, most_values, is_test=is_test)
+    except UnreadableSampleError as error:
+        if error.hint or is_test or request.sources.step is None:
+            raise
+        hint = "if only your step makes the samples ready, give `evaluate`, too"
+        raise UnreadableSampleError(error.message, hint) from error.__cause__
+
+
 def scans_of(sites: Mapping[str, Sequence[Any]], request: Request) -> list[Scan]:
     """Return the scans of all sites' loaders in their order. A call scans each loader once."""
     kept = request.sources.scans
@@ -216,7 +227,7 @@ def scans_of(sites: Mapping[str, Sequence[Any]], request: Request) -> list[Scan]
                 is_unbatched = getattr(data, "batch_sampler", ()) is None
                 has_step = is_unbatched and _has_step(request)
                 loader = UserLoader(data, name, most_bytes=4 * most_values, has_step=has_step)
-                kept[key] = data, Scan(loader, most_values, is_test=side > 0)
+                kept[key] = data, _scan(loader, most_values, request, is_test=side > 0)
             scans.append((kept.pop(key) if is_of_arrays and not site else kept[key])[1])
     for scan in scans[1:]:
         if scan.form != scans[0].form:

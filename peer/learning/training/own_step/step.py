@@ -93,7 +93,7 @@ class OwnStep:
         with user_code_errors("the training step failed"), torch.enable_grad():
             try:
                 self._train(loader, batches, t, load_weights)
-            except Exception as error:
+            except (Exception, SystemExit) as error:  # many a loop exits at a loss of NaN
                 self._state_of_module = None
                 self.failure = self._passing_failure(error, t)
                 if not self.failure:
@@ -122,7 +122,7 @@ class OwnStep:
         """Note that somebody else has used the module, so that it must get the `state` again."""
         self._state_of_module = None
 
-    def _passing_failure(self, error: Exception, t: int) -> str:
+    def _passing_failure(self, error: BaseException, t: int) -> str:
         """Return the words for an error that ends no run; none for any other.
 
         A schedule may be a table or a formula, so after the step's rounds any of its errors may
