@@ -11,8 +11,8 @@ from pathlib import Path
 
 import numpy as np
 
-from peer.learning.blend.renewals import IN_USE, MODEL, STANDING, Standing, stored_model
 from peer.learning.learner import MAKING, LocalState, Vector
+from peer.learning.renewals import IN_USE, MODEL, STANDING, Standing, stored_model
 from peer.metrics.verdict import Verdict
 from peer.plan import Plan
 from peer.storage.checkpoint import (

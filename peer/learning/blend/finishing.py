@@ -32,7 +32,6 @@ from peer.learning.blend.in_use import FinalModel, ModelInUse
 from peer.learning.blend.networks import Network, Networks
 from peer.learning.blend.progress import OWN, TRIAL, Progress, plan_alone
 from peer.learning.blend.registry import candidates_of
-from peer.learning.blend.renewals import renewal_warnings, standing_in
 from peer.learning.blend.summary import LEAST_SHARED, ErrorSummary, summarise
 from peer.learning.blend.taking_turns import TakingTurns
 from peer.learning.blend.weighing import weights
@@ -48,6 +47,7 @@ from peer.learning.learner import (
     restore,
     step_failure,
 )
+from peer.learning.renewals import renewal_warnings, standing_in
 from peer.learning.training.budget import spent_by
 from peer.learning.training.scoring import Scorer
 from peer.learning.training.tallied_tasks import Tallied, task_of_labels

@@ -24,8 +24,8 @@ from peer.learning.blend.blend import LEAST_PROBABLE, Blend, Inputs
 from peer.learning.blend.comparison import row_errors
 from peer.learning.blend.networks import Network
 from peer.learning.blend.progress import Progress
-from peer.learning.blend.renewals import IN_USE, Standing, model_in, standing_in, stored_model
 from peer.learning.learner import has_own_step
+from peer.learning.renewals import IN_USE, Standing, model_in, standing_in, stored_model
 from peer.learning.training.schedule import Indices
 from peer.learning.training.scoring import Scorer
 from peer.learning.training.tasks import CLASSIFICATION, REGRESSION, output_count

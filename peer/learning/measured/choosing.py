@@ -15,7 +15,6 @@ import numpy as np
 from peer.learning.blend.blend import under, within
 from peer.learning.blend.candidates import FEDERATED, NETWORK
 from peer.learning.blend.networks import Network
-from peer.learning.blend.renewals import renewal_warnings
 from peer.learning.blend.taking_turns import with_federated_attributes
 from peer.learning.learner import (
     MAKING,
@@ -34,6 +33,7 @@ from peer.learning.measured.in_use import InUse
 from peer.learning.measured.learner import Measured
 from peer.learning.opaque.loaders import samples_in
 from peer.learning.opaque.weights import model_part
+from peer.learning.renewals import renewal_warnings
 from peer.metrics.difference import MAX_SCORE
 from peer.metrics.headline import headline_of
 from peer.metrics.verdict import Verdict
