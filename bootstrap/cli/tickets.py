@@ -219,6 +219,11 @@ def addresses(stored: Addresses, listen: str | None, advertise: list[str] | None
     )
 
 
+def _asks_for_evaluate(plan: Plan) -> bool:
+    """An app and a custom task have metrics of their own, with a direction."""
+    return plan.task.direction is not None and plan.model != FLOWER and plan.task.kind != CUSTOM
+
+
 def tell_of_founding(made: FederationDirectory) -> None:
     """Print what a new directory holds, and the next step."""
     print(f"wrote {made.path / PLAN} and the node's secret key")
@@ -230,7 +235,7 @@ def tell_of_founding(made: FederationDirectory) -> None:
         print("each device names its app: peer --flower DIR")
     elif plan.data == OWN and not plan.table.labels:
         print("for tables, name the column to predict there: label, under [table]")
-    if plan.task.direction is not None and plan.model != FLOWER:
+    if _asks_for_evaluate(plan):
         better = "higher" if plan.task.direction == "max" else "lower"
         print(f"{plan.task.metric} decides, and {better} is better")
         print("each device measures it: peer --evaluate MODULE:FUNCTION")
@@ -293,7 +298,7 @@ def invite(
     by_model = {CUSTOM: "--data FILE --model MODULE:FUNCTION", FLOWER: "--flower DIR"}
     plan = directory.plan()
     sources = by_model.get(plan.model, "--data FILE")
-    if plan.model == CUSTOM and plan.task.direction is not None:
+    if plan.model == CUSTOM and _asks_for_evaluate(plan):
         sources = " ".join(f"--{name} MODULE:FUNCTION" for name in _OWN_CODE)
     if out is not None:
         write_output(out, f"{ticket.text()}\n", mode=OWNER_ONLY)

@@ -15,6 +15,7 @@ from peer.base.flower_app import dotted
 from peer.base.names import name_key
 from peer.errors import UserError
 from peer.learning.task_check import task_kind
+from peer.metrics.headline import has_known_direction
 from peer.plan import Plan
 from peer.plan.catalog import HUB
 from peer.plan.tables.data import Encoding, TablePlan
@@ -91,8 +92,10 @@ def next_text(text: str, served: Plan | None, change: Change) -> str:
         keys |= {"model": change.model, "model_digest": None}
     if change.metric not in (None, plan.task.metric) or change.direction is not None:
         metric = change.metric or plan.task.metric
-        keys["task.direction"] = None  # it was that of the former metric
-        named = metric_keys(metric, change.direction, change.model or plan.model)
+        if metric is not None and has_known_direction(metric):
+            keys["task.direction"] = None  # it was that of the former metric
+        kind = keys.get("task.kind", plan.task.kind)
+        named = metric_keys(metric, change.direction, change.model or plan.model, kind)
         keys |= {f"task.{key}": value for key, value in named.items()}
     elif change.metric is not None:  # a new label or task would remove both
         keys |= {"task.metric": change.metric, "task.direction": plan.task.direction}

@@ -158,7 +158,7 @@ def plan_text(wishes: Wishes) -> str:
     has_sums = bool(traits_of(wishes.method).blend or wishes.epsilon)
     # With a table's options, the usual text lets the plan's check say what does not fit.
     is_app = keys["model"] == FLOWER and not (is_table or card)
-    measure = metric_keys(wishes.metric, wishes.direction, keys["model"])
+    measure = metric_keys(wishes.metric, wishes.direction, keys["model"], wishes.task)
     return (_APP_TEXT if is_app else _TEXT).format(
         header=HEADER,
         network=_NETWORK,
@@ -239,13 +239,17 @@ def _encoding_lines(encoding: Encoding | None) -> str:
     return f"\n# Ranges and names of the example table. Every device sees them.\n{text}"
 
 
-def metric_keys(metric: str | None, direction: str | None, model: object) -> dict[str, str]:
-    """Return the keys of [task] for --metric and --direction, in a plan of a `model`.
+def metric_keys(
+    metric: str | None, direction: str | None, model: object, kind: str | None
+) -> dict[str, str]:
+    """Return the keys of [task] for --metric and --direction, in a plan of a `model` and a `kind`
+    of task.
 
     Raises UserError for a number of the devices' `evaluate` whose direction is not known.
     """
     of_panmesh = {"loss", *METRICS}.union(*TASK_METRICS.values())
-    if direction is None and (model != CUSTOM or metric in of_panmesh):
+    is_of_evaluate = model == CUSTOM and kind != CUSTOM and metric not in of_panmesh
+    if direction is None and not is_of_evaluate:
         return {"metric": metric} if metric else {}
     named = measure_keys(metric, direction)
     return {key.removeprefix("task."): value for key, value in named.items()}

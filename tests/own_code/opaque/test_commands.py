@@ -53,6 +53,15 @@ def test_init_and_change_state_the_metric_and_its_direction(tmp_path):
     assert task() == ("accuracy", None)
 
 
+def test_the_metric_of_a_custom_task_needs_no_direction(tmp_path):
+    plan = plan_for(2, "random", task={"kind": "custom", "metric": "dice", "direction": "min"})
+    (tmp_path / "plan.toml").write_text(plan.to_toml())
+    init(tmp_path / "fleet", plan=tmp_path / "plan.toml")
+    change(tmp_path / "fleet", metric="overlap")
+    task = Plan.load(tmp_path / "fleet" / "plan.toml").task
+    assert (task.kind, task.metric, task.direction) == ("custom", "overlap", "min")
+
+
 def test_the_doctor_shows_one_step_and_one_evaluation(tmp_path):
     code, said = doctor(tmp_path, plan_for(2), data=f"{HERE}:validated")
     assert code == 0
