@@ -22,7 +22,8 @@ class StepStopped(BaseException):
 
 
 class Batches:
-    """What a step gets in place of its DataLoader. Each iteration draws the batches anew.
+    """Stands in for a DataLoader in a trial of a step, or for a Trainer. Each iteration draws the
+    batches anew.
 
     `len` counts the batches, `dataset` has the samples that are trained on, and `batch_size` is
     the usual size.

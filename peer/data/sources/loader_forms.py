@@ -25,12 +25,29 @@ def loaders_in(site: Any) -> tuple[Any, ...]:
     are_loaders = (is_torch_data(part) or is_iterable_of_batches(part) for part in parts)
     if len(parts) > 3 or not all(are_loaders):
         return ()
-    if len(parts) == 3 and (parts[1] is parts[0] or parts[1] is parts[2]):
+    if len(parts) == 3 and any(have_same_samples(parts[1], other) for other in parts[::2]):
         raise UserError(
             "data: the validation loader also trains or tests, so it cannot choose a model",
             "give (train, test), or other samples to validate",
         )
     return parts
+
+
+def have_same_samples(first: Any, second: Any) -> bool:
+    """Tell whether two loaders are one object, or plain DataLoaders of all of one Dataset."""
+    if first is second:
+        return True
+    if not (_takes_all_samples(first) and _takes_all_samples(second)):
+        return False
+    return first.dataset is second.dataset and first.collate_fn is second.collate_fn
+
+
+def _takes_all_samples(loader: Any) -> bool:
+    module = sys.modules.get("torch.utils.data")
+    if module is None or type(loader) is not module.DataLoader:
+        return False
+    sampler = getattr(loader.batch_sampler, "sampler", None)
+    return type(sampler) in (module.SequentialSampler, module.RandomSampler)
 
 
 def is_iterable_of_batches(given: Any) -> bool:

@@ -133,12 +133,20 @@ class Alone:
         manifest = self._measured.manifest
         tensors = under("own/", self._network.tensors(manifest))
         tensors["own.rounds"] = np.array([self._rounds])
+        tensors["own.samples"] = np.array([self._measured.samples])
         return tensors | under("own.best/", self._best.tensors(manifest))
 
     def restore(self, tensors: LocalState) -> None:
-        """Take over `tensors`. Raises ValueError for those of another model."""
+        """Take over `tensors`. Raises ValueError for those of another model.
+
+        A finished network of another number of samples is dropped. Otherwise the site's own new
+        samples would count as a gain of the federation.
+        """
         manifest = self._measured.manifest
         rounds = int(tensors["own.rounds"].item()) if "own.rounds" in tensors else 0
+        samples = int(tensors["own.samples"].item()) if "own.samples" in tensors else None
+        if rounds >= self._last and samples not in (None, self._measured.samples):
+            rounds, tensors = 0, {}
         if rounds != self._rounds:
             self._learner = None
         self._rounds = rounds

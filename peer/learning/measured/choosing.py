@@ -38,6 +38,7 @@ from peer.metrics.difference import MAX_SCORE
 from peer.metrics.headline import headline_of
 from peer.metrics.verdict import Verdict
 from peer.plan import Plan
+from peer.plan.catalog import OWN
 
 STOPPED_EARLY: Final = "stopped-early"
 _VERDICT: Final = "verdict"
@@ -76,13 +77,14 @@ class Choosing(Wrapper):
     def fit(self, model: Vector, t: int) -> Vector:
         """Return `model` [e] after the training of round t, and keep up what goes beside it."""
         plan = self._plan
-        if self._chooses and t > 1 and (t <= plan.rounds or not plan.rolls):
+        is_rolling = plan.rolls and t > plan.rounds
+        if self._chooses and t > 1 and not is_rolling:
             network = self.whole.network(model)
             self._best.offer(network, self.whole.merit_of(network))
         trained = self.whole.fit(model, t)
         if t <= plan.last:  # later rounds only tune
             self.step_failure = step_failure(self.whole)
-        if self._trains_alone:
+        if self._trains_alone and not is_rolling:  # the next renewal catches up
             self.alone.train(t)
         return trained
 
@@ -158,6 +160,7 @@ class Choosing(Wrapper):
             if lead.spread is not None and abs(lead.size) + lead.spread.margin <= MAX_SCORE:
                 difference = headline.sign * lead.size
                 interval = difference - lead.spread.margin, difference + lead.spread.margin
+        has_common_tests = self._plan.data != OWN and self._plan.partition.kind != "sites"
         return Verdict(
             rows=samples_in(loader) or 0,
             federated=ours,
@@ -168,6 +171,7 @@ class Choosing(Wrapper):
             parts={name: 1.0} if self._plan.blends else {},
             warnings=warnings,
             measured_by="nothing" if self.whole.measure is None else "evaluate",
+            shared=has_common_tests or None,
         )
 
     def evaluate(self, model: Vector) -> Scores:

@@ -10,6 +10,7 @@ from peer.base.names import printable, shown
 from peer.base.sources import Sources, is_object
 from peer.base.user_code import import_data_function, takes, user_code_errors
 from peer.compute.lightning.datamodules import is_datamodule, loaders_in
+from peer.data.sources.loader_forms import have_same_samples
 from peer.errors import UserError
 from peer.plan import Plan
 from peer.wording import flag
@@ -56,7 +57,7 @@ def loaders_of(site: Any, name: str = "data") -> Loaders:
                 f"{name}: the {side} loader is an iterator, which gives only one pass",
                 "give a list, or an object whose __iter__ begins anew",
             )
-    if loaders.validation is not None and loaders.validation is loaders.test:
+    if loaders.validation is not None and have_same_samples(loaders.validation, loaders.test):
         raise UserError(
             f"{name}: the validation loader is the test loader, and no choice may see that",
             "give (train, test), or other samples to validate",

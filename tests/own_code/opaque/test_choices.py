@@ -76,3 +76,31 @@ def test_a_renewal_that_is_clearly_worse_is_not_taken():
     scores = last_scores(population, 24)[0]
     assert scores.named["hits"] > 0.7
     assert "clearly worse" in scores.verdict.warnings["kept-model"]
+
+
+def test_a_site_whose_data_grow_is_compared_with_a_model_alone_of_all_of_them():
+    def alone_after(*sizes):
+        state = None
+        for size in sizes:
+            population = federation([site(0, train=size), site(1)], until="open", renew=6)
+            learner = population.learners[0]
+            if state is not None:
+                learner.restore(state)
+            learner.conclude(learner.initial(), None, 12)
+            state = learner.local_state()
+        return learner.verdict.alone
+
+    assert alone_after(3, 48) == alone_after(48) != alone_after(3)
+
+
+def test_a_second_loader_of_the_test_samples_cannot_validate():
+    train, test = site(0)
+    again = torch.utils.data.DataLoader(test.dataset, 4, shuffle=True)
+    with pytest.raises(UserError, match="the validation loader is the test loader"):
+        federation([(train, again, test), site(1)])
+
+
+@pytest.mark.parametrize(("data", "shared"), [("digits", True), ("own", None)])
+def test_a_verdict_says_whether_the_plan_gives_all_sites_one_test_set(data, shared):
+    scores = last_scores(federation([site(0), site(1)], data=data, rounds=1))
+    assert scores[0].verdict.shared is shared

@@ -243,3 +243,22 @@ def test_binary_masks_have_f1_and_say_what_they_leave_out(monkeypatch):
     with pytest.warns(panmesh.PanmeshWarning, match="dice.*evaluate"):
         result = masks(1, metric="f1")
     assert 0 <= result.verdicts["0"]["federated"] <= 1
+
+
+def test_the_model_alone_has_the_frozen_weights_that_its_step_has_changed():
+    def with_twin():
+        return nn.ModuleDict({"own": network(), "twin": network().requires_grad_(False)})
+
+    def copying(module, batches, t):
+        step(module.own, batches, t)
+        module.twin.load_state_dict(module.own.state_dict())
+
+    result = simulate(
+        three_sites(),
+        model=with_twin,
+        train=copying,
+        evaluate=lambda module, batches: numbers(module.twin, batches),
+        methods="fedavg",
+    )
+    debts = {row["method"]: row["debt"] for row in result.scores if row["site"] == "b"}
+    assert result.verdicts["b"]["alone"] == debts["local"]

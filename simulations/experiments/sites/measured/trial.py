@@ -18,10 +18,9 @@ from peer.learning.blend.access import concluding_in
 from peer.learning.blend.networks import Network
 from peer.learning.blend.progress import plan_alone
 from peer.learning.build import prepare
-from peer.learning.learner import Learner, columns_of
+from peer.learning.learner import Learner, columns_of, take_tensors
 from peer.learning.measured.choosing import Choosing
 from peer.learning.opaque.loaders import Loaders, site_loaders
-from peer.learning.opaque.weights import model_part
 from peer.metrics.rows import MetricRow
 from peer.plan import Plan
 from peer.plan.methods import ALONE
@@ -177,9 +176,7 @@ def _baseline(trial: MeasuredTrial, index: int) -> Baseline:
     measured = choosing.whole
     is_plain_loop = trial.dataset is None and not (measured.validates or plan.training.personal)
     if is_plain_loop:  # nothing stops it early, so `local` has trained it already
-        tensors = trial.tensors(ALONE, index)
-        manifest = measured.manifest
-        network = Network(manifest.flatten(tensors), model_part(tensors, manifest))
+        network = measured.network(take_tensors(measured, trial.tensors(ALONE, index)))
     else:
         choosing.alone.train(plan.rounds + plan.training.fine_tune)
         network = choosing.alone.network()
