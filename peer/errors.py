@@ -88,6 +88,10 @@ class ModuleFailsError(OtherModuleError):
 class MetricError(UserError):
     """The plan does not say which number of the user's `evaluate` decides, or which way."""
 
+    metric = "NAME"
+    direction = "max"
+    """What a hint suggests."""
+
 
 class EvaluationError(UserError):
     """The user's `evaluate` has raised."""

@@ -58,7 +58,8 @@ def doctor(settings: PeerSettings) -> bool:
     settings = with_last_data(settings, None)
     guard = Guard(settings, is_trial=True)
     findings = check_data(settings, preview, guard)
-    are_read = guard.data is not None or findings[0].text == _LOADERS
+    is_opaque = findings[0].text == _LOADERS
+    are_read = guard.data is not None or is_opaque
     has_data = are_read and findings[0].level is not Level.FAILED
     findings[1:1] = map(_noted, what_leaves.personal_notes(guard.data))
     findings += [*network, *_disk(settings), *_floors(settings, preview, has_data=has_data)]
@@ -67,7 +68,7 @@ def doctor(settings: PeerSettings) -> bool:
         if hint:
             print(f"{'':<22}hint: {hint}")
     with suppress(UserError, StateError):  # the findings have said why
-        _print_what_leaves(settings, preview, guard.data)
+        _print_what_leaves(settings, preview, guard.data, is_opaque=is_opaque)
     return all(finding.level is not Level.FAILED for finding in findings)
 
 
@@ -107,13 +108,15 @@ def _fingerprint(settings: PeerSettings) -> str:
     return IdentityKey.load(file).peer if has_key else ""
 
 
-def _print_what_leaves(settings: PeerSettings, preview: Preview, data: LocalData | None) -> None:
+def _print_what_leaves(
+    settings: PeerSettings, preview: Preview, data: LocalData | None, *, is_opaque: bool
+) -> None:
     """Raises UserError or StateError."""
     floors = Floors.of(settings)
     parts = [[*what_leaves.member_lines(preview.members, _fingerprint(settings), floors)]]
     if (plan := known_plan(settings, preview)) is not None:
         as_run = plan.model_copy(update={"model": FLOWER}) if settings.flower else plan
-        parts.append([*what_leaves.content_lines(as_run)])
+        parts.append([*what_leaves.content_lines(as_run, is_opaque=is_opaque)])
         parts.append([*what_leaves.name_lines(data)])
         parts.append(what_leaves.promise_lines(plan, floors))
     for lines in filter(None, parts):

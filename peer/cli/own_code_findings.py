@@ -33,6 +33,7 @@ def own_code_findings(first: FirstRound, plan: Plan | None, *, has_failed: bool)
 
 def _of_step(step: Stepped) -> Finding:
     took = f"one round took {step.seconds:.2f} s"
+    took += " (with imports that later rounds do not need)" * step.has_imported
     returned = f"; it returned {_listed(step.returned)}" if step.returned else ""
     if not math.isfinite(step.moved):
         text = f"{took}, and left weights that are not finite{returned}"

@@ -25,10 +25,10 @@ def _item(text: str, indent: int = 4) -> list[str]:
     return textwrap.wrap(text, WIDTH, initial_indent="  ", subsequent_indent=" " * indent)
 
 
-def content_lines(plan: Plan) -> Iterator[str]:
+def content_lines(plan: Plan, *, is_opaque: bool = False) -> Iterator[str]:
     """Yield in plain words what a plan will send, and to whom."""
     yield "This plan sends from this device:"
-    for kind, (what, to) in contents_of(plan).items():
+    for kind, (what, to) in contents_of(plan, is_opaque=is_opaque).items():
         yield from _item(f"{kind + ':':<12}{what[0].upper()}{what[1:]}. To {to}.", 14)
     yield "Once the device has joined, peer audit shows what has left it."
 

@@ -5,7 +5,7 @@ Nothing tells a program of that release from a later one, and neither would fail
 
 from __future__ import annotations
 
-from peer.data.dataset.calling import FORMER_RULES
+from peer.data.dataset.calling import FORMER_RULES, is_uncertain
 from peer.data.dataset.card import ModelCard
 from peer.wording import for_python
 
@@ -17,7 +17,7 @@ _WAY_BACK = for_python(
 def of_network(card: ModelCard) -> list[str]:
     """Return the warnings for whoever calls `network()`."""
     notes = of_module(card)
-    if card.network_has_unit:
+    if card.network_has_unit and not is_uncertain(card.calling):  # else it may answer anything
         notes.append(
             "network() answers in the label's unit, so do not scale its outputs by the label's "
             f"mean and deviation; up to release 0.5.0 it gave standardised numbers, and {_WAY_BACK}"

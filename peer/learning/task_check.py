@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
+from difflib import get_close_matches
 from typing import Any
 
+from peer.base.logs import warn_once
 from peer.base.sources import UNMEASURED, Sources
 from peer.errors import MetricError, UserError
 from peer.metrics.headline import has_known_direction, headline_named
@@ -92,7 +94,42 @@ def measure_keys(metric: str | None, direction: str | None) -> dict[str, Any]:
     if direction is None:
         _check_direction(name)
         direction = "max" if headline_named(name).maximise else "min"
+    _note_unusual_direction(name, direction)
     return {"task.metric": name, "task.direction": direction}
+
+
+def nearest_name(metric: str, names: Iterable[str]) -> str | None:
+    """Return the name that a mistyped metric may mean."""
+    by_lower = {name.lower(): name for name in names}
+    near = get_close_matches(metric.lower(), by_lower, 1, cutoff=0.7)
+    return by_lower[near[0]] if near else None
+
+
+def asking_for_metric(
+    message: str, metric: str | None = None, direction: str | None = None
+) -> MetricError:
+    """Return an error whose hint suggests a metric and a direction, as far as they are known."""
+    metric = metric or MetricError.metric
+    direction = direction or ("max" if headline_named(metric).maximise else "min")
+    error = MetricError(
+        message,
+        "name the number that decides, and whether it is better high or low: "
+        + flag("metric", metric)
+        + " and "
+        + flag("direction", direction),
+    )
+    error.metric, error.direction = metric, direction
+    return error
+
+
+def _note_unusual_direction(metric: str, direction: str) -> None:
+    is_better_high = direction == "max"
+    if has_known_direction(metric) and headline_named(metric).maximise != is_better_high:
+        stated, usual = ("higher", "lower") if is_better_high else ("lower", "higher")
+        warn_once(
+            f"the direction is {direction}, so a {stated} {metric} counts as better, although a "
+            f"{usual} one usually is"
+        )
 
 
 def _check_direction(metric: str) -> None:
@@ -107,6 +144,8 @@ def check_measured_plan(plan: Plan, sources: Sources) -> None:
     """Raise UserError unless the user's `evaluate` can decide under a plan."""
     if plan.task.metric and not plan.task.direction and sources.texts.evaluate != UNMEASURED:
         _check_direction(plan.task.metric)
+    if plan.task.metric and plan.task.direction:
+        _note_unusual_direction(plan.task.metric, plan.task.direction)
     if plan.epsilon:
         raise UserError("epsilon is for models from sums, which evaluate cannot measure")
     if not sources.is_opaque:

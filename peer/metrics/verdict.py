@@ -18,6 +18,7 @@ OMITTED_IF_NONE = Field(exclude_if=lambda value: value is None)
 """For a key that an earlier release does not know, and may refuse even with a null."""
 Score = Annotated[float, Field(ge=-MAX_SCORE, le=MAX_SCORE)]
 PartName = Annotated[str, Field(pattern=r"^[a-z-]{1,32}$")]
+Flaw = Literal["ignores-module", "ignores-loader", "not-finite"]
 _Sentence = Annotated[str, Field(max_length=300)]
 MOST_NEEDED = 1_000_000
 """`rows_needed` at most."""
@@ -71,6 +72,9 @@ class Verdict(BaseModel):
     )
     shared: Annotated[bool | None, OMITTED_IF_NONE] = Field(
         default=None, description="set where evaluate is known to test all sites on the same rows"
+    )
+    flaw: Annotated[Flaw | None, OMITTED_IF_NONE] = Field(
+        default=None, description="a fault of evaluate, for which there is no interval"
     )
 
     @model_serializer(mode="wrap")

@@ -16,7 +16,7 @@ from peer.metrics.formatting import peer_names, peer_title, site_name
 from peer.metrics.headline import MIXED, Headline, headline_named, headline_of
 from peer.metrics.measured_verdicts import LEAST_SITES, measured_figures
 from peer.metrics.remedy import remedy_lines
-from peer.metrics.verdict import KEPT_MODEL, MOST_NEEDED, STEP_FAILS, Outcome, Verdict
+from peer.metrics.verdict import KEPT_MODEL, MOST_NEEDED, STEP_FAILS, Flaw, Outcome, Verdict
 from peer.metrics.verdict_figures import (
     PeerVerdict,
     count_verdicts,
@@ -44,6 +44,11 @@ _NO_INTERVAL = (
     "evaluate gives no values of single samples, and its number shows no spread without parts of "
     "the test loader: there are too few batches, it needs them all, or all score alike"
 )
+_FLAWS: Mapping[Flaw, str] = {
+    "ignores-module": "evaluate does not use the module that it gets",
+    "ignores-loader": "evaluate does not use the loader that it gets",
+    "not-finite": "the number that evaluate returns on the test loader is not finite",
+}
 _NO_JOINT_INTERVAL = (
     f"some sites have no interval, and then it takes {LEAST_SITES} sites with test rows of their "
     "own and unequal differences"
@@ -96,6 +101,8 @@ def why_untold(verdict: Verdict) -> str:
         return _NO_MEASURE
     if not lacks_interval(verdict):
         return ""
+    if verdict.flaw is not None:
+        return _FLAWS[verdict.flaw]
     return _NO_SCORE if verdict.difference is None else _NO_INTERVAL
 
 

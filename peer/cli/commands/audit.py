@@ -18,7 +18,7 @@ from peer.base.names import printable
 from peer.cli.setting_options import State, settings_of
 from peer.errors import UserError
 from peer.metrics.formatting import clock_time, human_bytes
-from peer.network.wire.contents import MASKED, contents_of
+from peer.network.wire.contents import MASKED
 from peer.plan import Plan
 from peer.storage.run_directory import PLAN, replica_states
 from peer.text.terminal import print
@@ -59,7 +59,7 @@ def audit(
     if not (as_csv or as_json):
         from peer.runtime.owner.floors import Floors
 
-        _print(entries, plan, str(Floors.stored(path)))
+        _print(entries, path, plan, str(Floors.stored(path)))
         return
     rows = [*map(_row, entries)]
     text = csv_text([_COLUMNS, *(row.values() for row in rows)])
@@ -84,8 +84,9 @@ def _spent(entries: list[Entry]) -> float | None:
     return max((own.epsilon for own in entries if own.epsilon is not None), default=None)
 
 
-def _print(entries: list[Entry], plan: Plan | None, floors: str) -> None:
+def _print(entries: list[Entry], state: Path, plan: Plan | None, floors: str) -> None:
     """Print the totals by kind and recipient, and what the kinds hold."""
+    from peer.storage.sent import contents_sent
     from peer.text.console import Console
 
     groups: dict[tuple[str, str], list[Entry]] = defaultdict(list)
@@ -109,8 +110,9 @@ def _print(entries: list[Entry], plan: Plan | None, floors: str) -> None:
     Console(width=None if sys.stdout.isatty() else 160).print(table)
     size, count = sum(own.bytes for own in entries), sum(own.messages for own in entries)
     print(f"\n{human_bytes(size)} have left this device, in {count:,} messages. Times are local.")
-    contents = {} if plan is None else contents_of(plan)
-    for kind in sorted({kind for kind, _ in groups} & contents.keys()):
+    kinds = {kind for kind, _ in groups}
+    contents = {} if plan is None else contents_sent(state, plan, kinds)
+    for kind in sorted(kinds & contents.keys()):
         print(f"  {kind}: {contents[kind].what}")
     if any(kind == DAMAGED for kind, _ in groups):
         print(f"  {DAMAGED}: lines of the audit that were unreadable; their bytes are not counted")

@@ -33,6 +33,15 @@ def lightning_step(module: Any, batches: Any, t: int, *, setting: Setting) -> No
         vars(module)[KEPT].train(batches, t)
 
 
+def _is_users_checkpoint(callback: Any, kinds: Any) -> bool:
+    """Tell whether a callback writes checkpoints, and is not the one that every Trainer adds."""
+    if type(callback) is not kinds.ModelCheckpoint:
+        return isinstance(callback, kinds.Checkpoint)
+    usual = kinds.ModelCheckpoint()
+    options = ("state_key", "dirpath", "filename", "save_last", "save_top_k", "save_weights_only")
+    return any(getattr(callback, name) != getattr(usual, name) for name in options)
+
+
 class Fit:
     """Making it runs all that `Trainer.fit` does before the first epoch, but the sanity check.
 
@@ -60,7 +69,7 @@ class Fit:
                 train_dataloaders=self._source(batches),
                 val_dataloaders=as_one_loader(validation),
             )
-            if any(isinstance(own, library_of(module).callbacks.Checkpoint) for own in callbacks):
+            if any(_is_users_checkpoint(own, library_of(module).callbacks) for own in callbacks):
                 warn_once("Lightning's ModelCheckpoint is left out; panmesh stores the models")
             if validation is None:
                 self._do_without_validation()

@@ -126,10 +126,12 @@ def measured_learner(
     """
     measure = None
     if sources.texts.evaluate != UNMEASURED and (evaluate := sources.load_evaluate()):
-        if evaluate is logged:
+        if is_logged := evaluate is logged:
             setting = setting_for(plan, sources.load_step(), datamodule=datamodule_of(loaders))
             evaluate = partial(logged, setting=setting)
-        measure = Measure(lambda module, loader: evaluate(handed_back(module), loader), plan)
+        measure = Measure(
+            lambda module, loader: evaluate(handed_back(module), loader), plan, is_logged=is_logged
+        )
     measured = Measured(make(), make_module, measure, loaders, plan)
     _check_choices(plan, measured)
     finishes = plan.blends or plan.has_verdict

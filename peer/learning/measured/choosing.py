@@ -36,7 +36,7 @@ from peer.learning.opaque.weights import model_part
 from peer.learning.renewals import renewal_warnings
 from peer.metrics.difference import MAX_SCORE
 from peer.metrics.headline import headline_of
-from peer.metrics.verdict import Verdict
+from peer.metrics.verdict import Flaw, Verdict
 from peer.plan import Plan
 from peer.plan.catalog import OWN
 
@@ -133,6 +133,8 @@ class Choosing(Wrapper):
         measured = self.whole
         name, best = FEDERATED, federated
         most = measured.merit_of(federated)
+        if measured.ignored.argument:
+            return name, best
         for other, network in self._candidates(federated, t):
             merit = measured.merit_of(network)
             if merit > most or (math.isnan(most) and math.isfinite(merit)):
@@ -154,10 +156,17 @@ class Choosing(Wrapper):
         headline = headline_of(self._plan)
         loader = self.whole.loaders.test
         ours = theirs = interval = None
+        flaw: Flaw | None = None
         if self.whole.measure is not None and loader is not None:
             lead = self.whole.judge.lead(network, self.alone.network(), loader)
             ours, theirs = (_score(headline.sign * own.merit) for own in (lead.ours, lead.theirs))
-            if lead.spread is not None and abs(lead.size) + lead.spread.margin <= MAX_SCORE:
+            if lead.spread is None or not lead.size:
+                self.whole.check_arguments(lead.ours, network, loader)
+            if ignored := self.whole.ignored.argument:
+                flaw = "ignores-module" if ignored == "module" else "ignores-loader"
+            elif math.isnan(lead.size):
+                flaw = "not-finite"
+            elif lead.spread is not None and abs(lead.size) + lead.spread.margin <= MAX_SCORE:
                 difference = headline.sign * lead.size
                 interval = difference - lead.spread.margin, difference + lead.spread.margin
         has_common_tests = self._plan.data != OWN and self._plan.partition.kind != "sites"
@@ -172,6 +181,7 @@ class Choosing(Wrapper):
             warnings=warnings,
             measured_by="nothing" if self.whole.measure is None else "evaluate",
             shared=has_common_tests or None,
+            flaw=flaw,
         )
 
     def evaluate(self, model: Vector) -> Scores:

@@ -63,9 +63,13 @@ class Judge:
 
     def result(self, network: Network, loader: Any) -> Result:
         """Return what `evaluate` makes of a network on a loader. Raises UserError."""
+        return self.measure.of(self.module_of(network), loader)
+
+    def module_of(self, network: Network) -> nn.Module:
+        """Return the one module that is measured, as a network."""
         self._weights.load(network.vector, network.local)
         self._attributes.load(network.local.get(ATTRIBUTES))
-        return self.measure.of(self._module.eval(), loader)
+        return self._module.eval()
 
     def lead(self, ours: Network, theirs: Network, loader: Any) -> Lead:
         """Compare two networks on the same samples. Raises UserError."""

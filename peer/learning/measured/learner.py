@@ -25,8 +25,9 @@ from peer.learning.learner import (
     local_state,
     restore,
 )
+from peer.learning.measured.ignored import Ignored
 from peer.learning.measured.judge import Judge
-from peer.learning.measured.measure import EvaluationError, Measure
+from peer.learning.measured.measure import EvaluationError, Measure, Result
 from peer.learning.measured.parts import beginning_of
 from peer.learning.opaque.learner import OpaqueLearner
 from peer.learning.opaque.loaders import Loaders, length_of, samples_in
@@ -46,7 +47,8 @@ class Measured(Wrapper):
     """A `Learner` around `whole`, whose module `make` returns, at a site with these `loaders`.
 
     Choices go by the validation loader, or else by the first batches of the training loader. The
-    test loader only gives scores. Without a `measure`, all networks count as equally good.
+    test loader only gives scores. Without a `measure`, or with one that has `ignored` an argument,
+    all networks count as equally good.
     """
 
     has_own_measure = True
@@ -62,6 +64,7 @@ class Measured(Wrapper):
         self.whole = whole
         self.measure = measure
         self.loaders = loaders
+        self.ignored = Ignored()
         self._make = make
         self._plan = plan
         self._checked_without: list[str] = []
@@ -130,14 +133,31 @@ class Measured(Wrapper):
         """Return the numbers of `evaluate` for any network and loader."""
         if self.measure is None or loader is None:
             return UNTESTED
-        return self.measure.scores(self.judge.result(network, loader))
+        result = self.judge.result(network, loader)
+        if not math.isfinite(result.merit):
+            warn_once(f"a model's {self.measure.headline.name} is not finite, so it has no score")
+        self._check_module(result, network, loader)
+        return self.measure.scores(result)
+
+    def _check_module(self, result: Result, network: Network, loader: Any) -> None:
+        if self.ignored.is_open("module"):
+            initial = Network(self.initial(), network.local)
+            self.ignored.check_module(self.judge, result, network, initial, loader)
+
+    def check_arguments(self, result: Result, network: Network, loader: Any) -> None:
+        """Find out whether `evaluate` has `ignored` the network or the loader of a result, which is
+        the test loader or that `for_choices`. Only the use of the arguments decides that."""
+        self._check_module(result, network, loader)
+        if self.ignored.is_open("loader"):
+            other = self.for_choices if loader is self.loaders.test else self.loaders.test
+            self.ignored.check_loader(self.judge, result, network, other)
 
     def merit_of(self, network: Network) -> float:
         """Return a network's merit on the loader `for_choices`; NaN if that cannot be measured."""
-        if self.for_choices is None:
+        if self.for_choices is None or self.ignored.argument:
             return math.nan
         try:
-            return self.judge.result(network, self.for_choices).merit
+            result = self.judge.result(network, self.for_choices)
         except EvaluationError as error:
             if self.validates:
                 raise
@@ -146,6 +166,8 @@ class Measured(Wrapper):
                 "unless the site gives (train, validation, test)"
             )
             return math.nan
+        self.check_arguments(result, network, self.for_choices)
+        return math.nan if self.ignored.argument else result.merit
 
     def train_losses(self, models: list[Vector], t: int) -> list[float]:  # noqa: ARG002
         """Return how far each model [e] is behind the best one so far, in units, plus

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 import numpy as np
@@ -17,17 +18,19 @@ from peer.base.user_code import user_code_errors
 from peer.compute.seeding import generators_left, seeded
 from peer.data.dataset.dataset import Array
 from peer.errors import EvaluationError as EvaluationError  # noqa: PLC0414
-from peer.errors import MetricError, UserError
+from peer.errors import UserError
 from peer.learning.learner import Scores
-from peer.learning.opaque.loaders import samples_in
-from peer.learning.task_check import UNNAMED, metric_name
+from peer.learning.measured.parts import half_of
+from peer.learning.opaque.loaders import length_of, samples_in
+from peer.learning.task_check import UNNAMED, asking_for_metric, metric_name, nearest_name
 from peer.metrics.headline import headline_named, headline_of
 from peer.metrics.rows import MetricRow
 from peer.plan import Plan
-from peer.wording import flag
 
 MOST_NUMBERS: Final = 32
 """[choice] Named numbers that are reported; every row of a run has them."""
+FEW_VALUES: Final = 3
+"""[choice] So many values are more likely different measures than those of samples."""
 _COLUMNS: Final = {*MetricRow.model_fields, "round", "node", "graph", "method", "seed", "site"}
 """Names that exported tables use already."""
 _FORMS: Final = "return a number, a dict of numbers by name, or an array with one for each sample"
@@ -46,10 +49,16 @@ class Result(NamedTuple):
 
 
 class Measure:
-    """The user's `evaluate`, of whose numbers the plan's headline metric decides."""
+    """The user's `evaluate`, of whose numbers the plan's headline metric decides. If it
+    `is_logged`, the user has written a `validation_step` in its place."""
 
-    def __init__(self, evaluate: Callable[[nn.Module, Any], Any], plan: Plan) -> None:
+    def __init__(
+        self, evaluate: Callable[[nn.Module, Any], Any], plan: Plan, *, is_logged: bool = False
+    ) -> None:
         self.evaluate = evaluate
+        self._gives = "validation_step logs" if is_logged else "evaluate returns"
+        self._direction = plan.task.direction
+        self._has_mean: dict[str, bool] = {}  # by the name of an array, once that is known
         self._is_named = plan.task.metric is not None
         self.headline = headline_of(plan)
         self._in_percent: set[str] = set()
@@ -60,14 +69,7 @@ class Measure:
 
         Raises EvaluationError when `evaluate` fails, and UserError when it returns no such number.
         """
-        with (
-            user_code_errors("evaluate failed", kind=EvaluationError),
-            seeded(0),
-            generators_left(loader),
-            torch.enable_grad(),
-        ):
-            returned = self.evaluate(module, loader)
-        arrays = self._named(returned)
+        arrays = self._with_means(self._named(self.call(module, loader)), module, loader)
         with np.errstate(all="ignore"):
             arrays = {name: self._as_share(name, values) for name, values in arrays.items()}
             numbers = {name: float(values.mean()) for name, values in arrays.items()}
@@ -76,6 +78,54 @@ class Measure:
             return Result(numbers, math.nan)
         is_of_samples = merits.size > 1 and samples_in(loader) in (None, merits.size)
         return Result(numbers, float(merits.mean()), merits if is_of_samples else None)
+
+    def call(self, module: nn.Module, loader: Any, *, is_loader: bool = True) -> Any:
+        """Return what `evaluate` returns. Unless it `is_loader`, only `evaluate` touches the second
+        argument. Raises EvaluationError."""
+        with (
+            user_code_errors("evaluate failed", kind=EvaluationError),
+            seeded(0),
+            generators_left(loader if is_loader else None),
+            torch.enable_grad(),
+        ):
+            return self.evaluate(module, loader)
+
+    def _with_means(
+        self, arrays: dict[str, Array], module: nn.Module, loader: Any
+    ) -> dict[str, Array]:
+        """Return the arrays whose mean is a number: those with values of samples, batches or other
+        parts of the loader. Raises UserError if the deciding one is none."""
+        samples = samples_in(loader)
+        sizes = {name: values.size for name, values in arrays.items() if values.size > 1}
+        for name, size in sizes.items():
+            if samples is not None and size >= samples and size > FEW_VALUES:
+                self._has_mean.setdefault(name, True)
+        if unknown := sizes.keys() - self._has_mean.keys():
+            of_half = self._sizes_on_half(module, loader)
+            for name in unknown:
+                size = sizes[name]
+                if name in of_half:
+                    self._has_mean[name] = of_half[name] != size
+                else:
+                    self._has_mean[name] = size > FEW_VALUES or size in (samples, length_of(loader))
+        left_out = [name for name in sizes if not self._has_mean[name]]
+        for name in left_out:
+            fault = f"evaluate returns {sizes[name]} values as {name}, "
+            fault += "which are not one for each sample or batch"
+            if name == self.headline.name:
+                raise UserError(fault, "return a dict of numbers by name, or the values' mean")
+            warn_once(f"{fault}, so they are left out; give each a name, or return their mean")
+        return {name: values for name, values in arrays.items() if name not in left_out}
+
+    def _sizes_on_half(self, module: nn.Module, loader: Any) -> dict[str, int]:
+        """Return how many values each name has on half a loader; nothing if that fails."""
+        with suppress(UserError):
+            with user_code_errors("the loader failed"), seeded(0), generators_left(loader):
+                half = half_of(loader)
+            if half is not None:
+                arrays = self._named(self.call(module, half))
+                return {name: values.size for name, values in arrays.items()}
+        return {}
 
     def scores(self, result: Result) -> Scores:
         """Return a result as a row has it."""
@@ -94,10 +144,9 @@ class Measure:
             if (values := _values(returned)) is None:
                 raise UserError(f"evaluate returned a {type(returned).__name__}", _FORMS)
             if not self._is_named:
-                raise MetricError(
+                raise asking_for_metric(
                     "evaluate returns a number without a name, and the plan does not say whether "
-                    "more of it is better",
-                    _how_to_state(),
+                    "more of it is better"
                 )
             return {deciding: values}
         found = {_reported_name(key): _values(value) for key, value in returned.items()}
@@ -105,10 +154,11 @@ class Measure:
         if deciding == UNNAMED and len(arrays) == 1:
             arrays[UNNAMED] = next(iter(arrays.values()))
         if deciding not in arrays:
-            raise MetricError(
-                f"the plan's metric is {deciding}, and evaluate returns "
+            raise asking_for_metric(
+                f"the plan's metric is {deciding}, and {self._gives} "
                 + (shown([*arrays]) or "no number"),
-                _how_to_state(),
+                nearest_name(deciding, arrays),
+                self._direction,
             )
         names = [*dict.fromkeys([deciding, *arrays])]
         if len(names) > MOST_NUMBERS:
@@ -146,12 +196,3 @@ def _values(given: Any) -> Array | None:
     except (TypeError, ValueError, RuntimeError):
         return None
     return values.reshape(-1) if values.size and values.squeeze().ndim <= 1 else None
-
-
-def _how_to_state() -> str:
-    return (
-        "name the number that decides, and whether it is better high or low: "
-        + flag("metric", "NAME")
-        + " and "
-        + flag("direction", "max")
-    )

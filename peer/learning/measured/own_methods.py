@@ -21,7 +21,7 @@ from peer.compute.steps import has_training_step, is_users
 from peer.errors import UserError
 from peer.learning.measured.fall_back import given_sites, is_certain
 from peer.learning.opaque.loaders import datamodule_of, loaders_once
-from peer.learning.task_check import metric_name
+from peer.learning.task_check import metric_name, nearest_name
 from peer.metrics.headline import has_known_direction
 from peer.metrics.rows import METRICS
 from peer.wording import flag
@@ -115,9 +115,11 @@ def deciding_number(
             raise UserError(
                 "the model's validation_step logs no number", 'add self.log("val_loss", loss)'
             )
+        near = nearest_name(metric_name(metric or ""), names) or next(iter(names))
+        way = direction or found.direction_of(names[near]) or "max"
         raise UserError(
             f"the model's validation_step logs {shown([*found.numbers], 12)}, and {lack}",
-            "name one: " + flag("metric", next(iter(names))) + " and " + flag("direction", "max"),
+            "name one: " + flag("metric", near) + " and " + flag("direction", way),
         )
     return chosen, direction or found.direction_of(chosen)
 

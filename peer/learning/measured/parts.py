@@ -69,6 +69,25 @@ def beginning_of(loader: Any, samples: int) -> Any:
     return SomeBatches(loader, wanted) if _is_iterated(loader) else loader
 
 
+def half_of(loader: Any) -> Any:
+    """Return a loader with about half of the samples; None if it cannot be divided."""
+    count = length_of(loader)
+    if (is_dataset(loader) or is_array(loader)) and count is not None:
+        return _some_samples(loader, [*range(count // 2)]) if count > 1 else None
+    if _batches_single_samples(loader):
+        count = len(loader.dataset)
+        return _of_samples(loader, [*range(count // 2)]) if count > 1 else None
+    if not _is_iterated(loader):
+        return None
+    if count is None:
+        count = sum(1 for _ in islice(loader, 2 * GROUPS))
+    if count < 2:
+        return None
+    if isinstance(loader, list | tuple):
+        return loader[: count // 2]
+    return SomeBatches(loader, count // 2)
+
+
 def jackknives(loader: Any) -> Iterator[list[Any]]:
     """Yield ways to divide a loader, the best one first. Each way is a list of loaders, of which
     each lacks one group. An `evaluate` may use its loader so that only a later way changes it."""

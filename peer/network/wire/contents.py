@@ -19,6 +19,7 @@ from peer.plan.catalog import CUSTOM, FLOWER
 from peer.plan.safety import GROUPS_REVEAL
 
 MASKED = "masked-sum"
+_NO_COLUMNS = "no column, class or statistic, since only your own code reads the data"
 _WIRE = {
     "presence": "enrol announce members known ping pong ping-request leave done await reached meet "
     "met sync shared refused probe lookup pull consult collect fetch fetch-start describe share "
@@ -60,12 +61,15 @@ def kind_of(message: Message, request: Request[Any] | None = None) -> str:
     return _KINDS.get(message.kind, message.kind)
 
 
-def contents_of(plan: Plan) -> dict[str, Content]:
-    """Return all that a plan sends, by kind."""
+def contents_of(plan: Plan, *, is_opaque: bool = False) -> dict[str, Content]:
+    """Return all that a plan sends, by kind. Of a device that `is_opaque`, only the user's code
+    reads the data, so it gives to no sum over rows and joins no group by such sums."""
+    has_sums = plan.has_sums and not is_opaque
+    finds_groups = plan.finds_groups and not is_opaque
     members, anybody = "the other members", "the members and the bootstrap node"
     watchers = "the bootstrap node or broker, and members who watch"
     score = "" if plan.hides_scores else ", and its score"
-    if plan.model == CUSTOM and not plan.hides_scores:
+    if plan.model == CUSTOM and not (plan.hides_scores or is_opaque):
         score += "; what its module's code makes of a made-up input with made-up weights"
     found = {
         "handshake": Content(
@@ -74,25 +78,26 @@ def contents_of(plan: Plan) -> dict[str, Content]:
         "presence": Content(
             f"this device's name, address, round and what it waits for{score}", anybody
         ),
-        "columns": Content(_columns(plan), anybody),
-        "progress": Content(_progress(plan), watchers),
+        "columns": Content(_NO_COLUMNS if is_opaque else _columns(plan), anybody),
+        "progress": Content(_progress(plan, is_opaque=is_opaque), watchers),
     }
     noise = ""
     if plan.has_noise:
         unit = "subject" if plan.epsilon and plan.table.subject else "row"
         noise = f", with noise (epsilon {plan.budget:g} for one {unit})"
-    if plan.by_sums or plan.has_sums:
+    if plan.by_sums or has_sums:
+        scales = "" if is_opaque else "column scales, "
         parts = [
             "the network's weights" * plan.averages,
-            "sums over its rows for a linear model and trees" * plan.has_sums,
-            "sums that tell whether and how the sites differ" * plan.finds_groups,
-            "column scales, errors and its verdict" * (plan.by_sums and not plan.has_noise),
+            "sums over its rows for a linear model and trees" * has_sums,
+            "sums that tell whether and how the sites differ" * finds_groups,
+            f"{scales}errors and its verdict" * (plan.by_sums and not plan.has_noise),
         ]
         what = f"{'; '.join(filter(None, parts)) or 'nothing'}{noise}"
         what += "; how much of that budget is left" * bool(plan.epsilon)
         what += ". Only the sum of three or more sites can be read"
         totals = "totals over all sites, and the models made of them"
-        if plan.finds_groups:
+        if finds_groups:
             what += ", except for this site's choice of a group"
             totals += f". If groups of sites are found, {GROUPS_REVEAL} and models"
         found[MASKED] = Content(what, members)
@@ -120,13 +125,15 @@ def _columns(plan: Plan) -> str:
     return f"{names}; each column's rounded mean and spread{tails}"
 
 
-def _progress(plan: Plan) -> str:
+def _progress(plan: Plan, *, is_opaque: bool) -> str:
     rounds = "its rounds, partners and traffic"
-    if plan.finds_groups:
+    if plan.finds_groups and not is_opaque:
         rounds += ", who is in which group and how the groups differ"
         rounds += ", how well each group's models suit this site" * (not plan.hides_scores)
     if plan.model == FLOWER and not plan.hides_scores:
         return f"{rounds}, and every metric that the app reports of training and evaluation"
+    if is_opaque and not plan.hides_scores:
+        return f"{rounds}, every number that its evaluation gives on its test data, and its verdict"
     if not plan.hides_scores:
         return f"{rounds}, its scores on its test rows, and its verdict"
     return (

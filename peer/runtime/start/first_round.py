@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import math
+import sys
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
@@ -21,7 +22,7 @@ class Stepped:
     """What round 1 has done to w_0, which has so many `weights` and the Euclidean `norm`.
 
     `moved` is their distance from w_0. `kept` and `lost` name what the step has left on the module,
-    by whether a checkpoint can hold it.
+    by whether a checkpoint can hold it. If it `has_imported` modules, the `seconds` include that.
     """
 
     seconds: float
@@ -31,6 +32,7 @@ class Stepped:
     returned: dict[str, float]
     kept: list[str]
     lost: list[str]
+    has_imported: bool = False
 
 
 @dataclass
@@ -70,7 +72,7 @@ class FirstRound:
         @functools.wraps(function)
         def call(*arguments: Any) -> Any:
             returned = function(*arguments)
-            self._returned[part] = numbers_in(returned)
+            self._returned.setdefault(part, numbers_in(returned))  # later calls are checks
             return returned
 
         return call
@@ -100,21 +102,27 @@ class FirstRound:
             return
         measure.evaluate = self._noting("evaluate", measure.evaluate)
         side = "validation" if measured.validates else "test"
+        network, loader = measured.network(model), getattr(measured.loaders, side)
+        if loader is None:
+            return
         try:
-            measured.scores_of(measured.network(model), getattr(measured.loaders, side))
+            result = measured.judge.result(network, loader)
         finally:  # the numbers matter most if the plan's metric is not among them
             if "evaluate" in self._returned:
                 numbers = self._returned["evaluate"]
                 self.evaluated = Evaluated(time.monotonic() - began, side, numbers)
+        measured.check_arguments(result, network, loader)
 
     def _step(self, trainer: Learner) -> Vector:
         from peer.learning.training.own_step.attributes import names_in
         from peer.learning.training.own_step.kept_state import state_dicts
 
         initial = trainer.initial()
+        modules = len(sys.modules)
         began = time.monotonic()
         model = trainer.fit(initial, 1)
         seconds = time.monotonic() - began
+        has_imported = len(sys.modules) > modules
         state = local_state(trainer)
         objects = [name.partition("/")[0] for name in state_dicts(state)]
         kept = [*filter(None, dict.fromkeys(objects)), *names_in(state.get(ATTRIBUTES))]
@@ -127,6 +135,7 @@ class FirstRound:
             returned=self._returned.get("step", {}),
             kept=kept,
             lost=[name for name in getattr(trainer, "lost", []) if name not in kept],
+            has_imported=has_imported,
         )
         return model
 

@@ -37,10 +37,10 @@ def word_for_device(error: MetricError, settings: PeerSettings) -> None:
     if settings.is_invited:
         error.hint = (
             "the operator names the number that decides, and whether it is better high or low: "
-            "bootstrap change --metric NAME --direction max"
+            f"bootstrap change --metric {error.metric} --direction {error.direction}"
         )
     else:
         error.hint = (
             "name the number that decides, and whether it is better high or low, in the plan's "
-            '[task]: metric = "NAME" and direction = "max"'
+            f'[task]: metric = "{error.metric}" and direction = "{error.direction}"'
         ) + either("", python="; beside a plan, run takes both as arguments")

@@ -13,13 +13,13 @@ from peer.learning.blend.blend import groups_in
 from peer.metrics import verdict_text
 from peer.metrics.found_groups import FoundGroups
 from peer.metrics.headline import headline_named
-from peer.network.wire.contents import contents_of
 from peer.observing.federation_log import FederationLog
 from peer.plan import Plan
 from peer.runtime.owner.floors import Floors
 from peer.storage.admission import Admission
 from peer.storage.checkpoint import usable_checkpoint
 from peer.storage.runs.rows import read_metrics
+from peer.storage.sent import contents_sent
 from peer.views.web import groups, intervals
 
 
@@ -102,7 +102,7 @@ def departures(state: Path, plan: Plan) -> Any:
         "entries": entries,
         "damaged": damaged,
         "kinds": sorted(sizes.items(), key=lambda kind: -kind[1].total()),
-        "contents": contents_of(plan),
+        "contents": contents_sent(state, plan, sizes),
         "spent": max((own.epsilon for own in entries if own.epsilon is not None), default=None),
         "plan": plan,
         "floors": Floors.stored(state),

@@ -28,7 +28,7 @@ from simulations.experiments.sites import alike
 from simulations.experiments.sites.jobs import BEST, Trial
 from simulations.experiments.sites.page import what_leaves
 from simulations.experiments.sites.planning import Planned
-from simulations.experiments.sites.results import NO_SCORES, NOBODY_LOOKED, Results
+from simulations.experiments.sites.results import NO_SCORES, Results
 from simulations.experiments.sites.samples import SiteData
 from simulations.reports.verdicts import VerdictTable, verdict_table
 from simulations.running.study import final_scores
@@ -38,7 +38,6 @@ class OutputResults(Results):
     """The `Results` where panmesh knows the labels, and so has predictions, too."""
 
     first: Trial
-    why_no_groups = alike.UNTESTED
 
     def __init__(self, planned: Planned, first: Trial, methods: Sequence[str]) -> None:
         groups = (first.dataset.train_group, first.dataset.test_group)
@@ -46,9 +45,12 @@ class OutputResults(Results):
         super().__init__(first, methods, sizes, positive_of(first.plan, first.dataset.class_names))
         self._planned = planned
         self.has_scores = not is_uncertain(first.dataset.calling)
-        if not self.has_scores:
-            self.why_no_groups = NOBODY_LOOKED
         self.predictions = [("method", "seed", "site", "row", "prediction")]
+
+    @property
+    def why_no_groups(self) -> str:
+        """See `Results`."""
+        return alike.UNTESTED if self.has_scores else super().why_no_groups
 
     def add(self, trial: Trial, data: SiteData) -> None:
         """Take in a finished trial of the sites of `data`."""

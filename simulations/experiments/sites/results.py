@@ -22,7 +22,6 @@ from simulations.experiments.sites.trials import BaseTrial
 from simulations.reports.latex import Column, Sheet, Value
 from simulations.reports.verdicts import VerdictTable
 
-NOBODY_LOOKED = "Nobody has looked for groups: none of these methods does."
 NO_SCORES = "nothing measures the models"
 _SIZES = ("training rows", "test rows")
 _BASELINES = {
@@ -50,8 +49,6 @@ class Results(ABC):
     """
 
     has_scores = True
-    why_no_groups = NOBODY_LOOKED
-    """What is said if neither a method nor `groups_by_networks` has looked for groups."""
 
     def __init__(
         self,
@@ -96,6 +93,16 @@ class Results(ABC):
     def own_meanings(self) -> dict[str, str]:
         """The `explanations` that differ from those for tables."""
         return {} if self.has_estimators else _OF_NETWORKS
+
+    @property
+    def why_no_groups(self) -> str:
+        """What is said if neither a method nor `groups_by_networks` has looked for groups."""
+        cause = "none of these methods does" if self.has_scores else NO_SCORES
+        return f"Nobody has looked for groups: {cause}."
+
+    def chosen_at(self, method: str, seed: int, index: int) -> str:
+        """Return which of several models a site has taken under a method, if it takes one."""
+        return self.chosen[seed][index] if method == BEST else ""
 
     def looks_for_groups(self, method: str) -> bool:
         """Tell whether a method's bags say which sites belong together."""
@@ -217,7 +224,7 @@ class Results(ABC):
         for method, seeds in self.metrics.items():
             for seed, sites in seeds.items():
                 for i, site in enumerate(sites):
-                    chosen = self.chosen[seed][i] if method == BEST else ""
+                    chosen = self.chosen_at(method, seed, i)
                     sizes = (own[i] for own in self.sizes)
                     name = self.first.plan.name_of(i)
                     yield (method, seed, name, *sizes, chosen, *map(site.get, names))

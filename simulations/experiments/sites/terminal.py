@@ -39,7 +39,8 @@ def print_findings(
     if results.has_scores:
         _print(results.by_method(marks_best=console.is_terminal), console)
     for name, text in results.explanations():
-        if not (is_brief and name in findings.tables):
+        is_named = results.has_scores or name in findings.tables
+        if is_named and not (is_brief and name in findings.tables):
             console.print(Text(f"{name} {text}.", "dim"))
     if findings.groups is not None:
         lines = group_text.lines(findings.plan, findings.groups, _PRINTED_MEMBERS)

@@ -69,6 +69,8 @@ def test_the_doctor_shows_one_step_and_one_evaluation(tmp_path):
     assert "ok attributes: kept: optimiser, rounds" in said
     assert re.search(r"ok evaluation: on the validation data, in .*: hits 0.\d+, rounds 1\n", said)
     assert "ok measure: hits decides, and higher is better" in said
+    assert "No column, class or statistic" in said
+    assert "made-up" not in said
 
 
 def test_the_doctor_shows_the_numbers_that_the_plan_does_not_name(tmp_path):

@@ -100,7 +100,7 @@ async def test_a_mistyped_metric_ends_no_member(tmp_path):
         a, b = join(world, "a"), join(world, "b")
         await world.until(lambda: a.has_model and b.has_model)
         world.change(metric="hist", direction="max")
-        await world.until(lambda: a.logged("bootstrap change --metric NAME --direction max"))
+        await world.until(lambda: a.logged("bootstrap change --metric hits --direction max"))
         assert score_of(a) > 0.7
 
         world.change(metric="rounds", direction="min")

@@ -75,6 +75,7 @@ def test_every_score_is_that_of_evaluate_on_the_export(tmp_path):
         module = panmesh.load_model(path, model=network).network()
         assert numbers(module, sites["b"][-1]).items() <= rows[method, 0, "b"].items()
     told = result.verdicts["b"]
+    assert [rows["auto", 0, "b"]["chosen"]] == [*told["parts"]]
     assert told["federated"] == rows["auto", 0, "b"]["debt"]
     assert told["alone"] == rows["best-alone", 0, "b"]["debt"]
     differences = [own["difference"] for own in result.verdicts.values()]
@@ -162,6 +163,7 @@ def test_evaluate_decides_where_panmesh_trains():
         ({"direction": None}, "nothing says whether more debt is better"),
         ({"direction": "up"}, "direction"),
         ({"metric": "dice"}, "the plan's metric is dice, and evaluate returns hits, debt"),
+        ({"metric": "dept"}, "metric='debt' and direction='min'"),
         ({"metric": hits}, "evaluate="),
         ({"data": site(0)}, "one site only"),
         ({"data": {"a": site(0), "b": loader(8, 0)}}, r"data\['b'\]"),

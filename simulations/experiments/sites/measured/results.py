@@ -37,6 +37,7 @@ class MeasuredResults(Results):
         self._validating = sum(site.validation is not None for site in loaders)
         tests = [getattr(site.test, "dataset", site.test) for site in loaders]
         self._shares_test = all(test is tests[0] for test in tests)
+        self._candidates: dict[tuple[str, int, int], str] = {}
 
     def add(self, trial: MeasuredTrial) -> None:
         """Take in a finished trial."""
@@ -46,7 +47,16 @@ class MeasuredResults(Results):
         for method, found in rows.items():
             in_order = sorted(found, key=lambda row: row.index)
             self.metrics.setdefault(method, {})[trial.plan.seed] = [*map(_numbers, in_order)]
+            for row in in_order:
+                if row.verdict is not None and row.verdict.parts:
+                    self._candidates[method, trial.plan.seed, row.index] = next(
+                        iter(row.verdict.parts)
+                    )
         self.chosen[trial.plan.seed] = ["network"] * trial.plan.n
+
+    def chosen_at(self, method: str, seed: int, index: int) -> str:
+        """See `Results`."""
+        return self._candidates.get((method, seed, index)) or super().chosen_at(method, seed, index)
 
     def verdicts(self, method: str) -> VerdictTable | None:
         """See `Results`."""
