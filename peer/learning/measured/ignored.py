@@ -37,7 +37,16 @@ class _Unusable:
         self.was_used = True
         raise TypeError("panmesh is checking whether evaluate uses this argument")
 
-    __getattr__ = __call__ = __iter__ = __len__ = __getitem__ = __eq__ = __hash__ = _use
+    __getattr__ = __call__ = __iter__ = __len__ = __getitem__ = _use
+
+    def __eq__(self, other: object) -> bool:
+        """This raises nothing, since a program may keep its arguments in a list or a cache."""
+        self.was_used = True
+        return self is other
+
+    def __hash__(self) -> int:
+        self.was_used = True
+        return id(self)
 
     def _prepare(self, *_: Any, **__: Any) -> Self:
         return self
