@@ -108,7 +108,7 @@ request_timeout = 30.0
 _TAILOR: Final = """\
 # Each device fits the keys under tailor to its module, loader and samples. To have a value exactly
 # as it stands here, take its name out of that list.
-# A device with --train ignores this table, but for personal and fine_tune. Without --evaluate,
+# A device with --train ignores these keys, but for personal and fine_tune. Without --evaluate,
 # steps, epochs and batch may still shape its loader.
 """
 _BLEND: Final = """\
