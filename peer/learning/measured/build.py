@@ -150,7 +150,7 @@ def _check_choices(plan: Plan, measured: Measured) -> None:
     if measured.measure is not None and plan.blends and not measured.validates:
         compared = "cannot be compared"
         if measured.for_choices is not None:
-            compared = "are compared on the first training batches"
+            compared = "are compared on the first training batches, if evaluate takes these"
         warn_once(
             f"without a validation loader, other peers' networks {compared}, nothing stops early, "
             f"and the final model is the federated network; to let evaluate choose, {hint}"

@@ -15,7 +15,7 @@ from peer.compute.steps import Step
 from peer.errors import UserError
 from peer.learning.learner import ATTRIBUTES, STEP, THAWED, UNTESTED, LocalState, Scores, Vector
 from peer.learning.opaque.loaders import is_keyed, length_of, samples_in
-from peer.learning.opaque.weights import Weights, manifest_of
+from peer.learning.opaque.weights import UNROUNDED, Weights, manifest_of
 from peer.learning.training.own_step.attributes import Attributes
 from peer.learning.training.own_step.step import OwnStep
 from peer.plan import Plan
@@ -57,7 +57,7 @@ class OpaqueLearner:
     def _bind(self, *, shares_frozen: bool) -> None:
         self.manifest = manifest_of(self._module, shares_frozen=shares_frozen)
         self._weights = Weights(self._module, self.manifest, self._make)
-        self._state = self._weights.local_state()
+        self._state = self._weights.local_state() | self._weights.unrounded()
         self._before_round = 0, self._state
         self.start_from(self._weights.vector())
 
@@ -84,6 +84,7 @@ class OpaqueLearner:
 
         def load_weights() -> None:
             self._weights.load(model, state)
+            self._weights.undo_rounding(state)
             for part, mode in zip(self._parts, state.get(_MODES, self._first_modes), strict=False):
                 part.training = bool(mode)
 
@@ -94,7 +95,7 @@ class OpaqueLearner:
             return model.copy()
         trained = self._weights.vector()
         if np.isfinite(trained).all():  # otherwise the peer goes back, and so must its optimiser
-            self._state = local | self._step.state
+            self._state = local | self._weights.unrounded() | self._step.state
             if self._modes() != self._first_modes:
                 self._state[_MODES] = np.array(self._modes())
         return trained
@@ -169,5 +170,5 @@ def _of_step(state: LocalState) -> LocalState:
     return {
         name: value
         for name, value in state.items()
-        if name.startswith(STEP) and name != _MODES and not name.startswith(THAWED)
+        if name.startswith(STEP) and name != _MODES and not name.startswith((THAWED, UNROUNDED))
     }

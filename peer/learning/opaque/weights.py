@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import cache
+from typing import Final
 
 import numpy as np
 import torch
@@ -15,8 +16,11 @@ from peer.base.logs import warn_once
 from peer.base.names import shown
 from peer.data.dataset.dataset import Array
 from peer.errors import UserError
-from peer.learning.learner import ATTRIBUTES, THAWED, Entry, LocalState, Manifest, Vector
+from peer.learning.learner import ATTRIBUTES, STEP, THAWED, Entry, LocalState, Manifest, Vector
 from peer.learning.modules.digests import joint_digest, tensor_digest
+
+UNROUNDED: Final = f"{STEP}unrounded/"
+"""The vector's tensors of float64 with all their digits, which only the training goes on with."""
 
 
 def model_part(state: LocalState, manifest: Manifest) -> LocalState:
@@ -64,7 +68,10 @@ def _check_tensor(name: str, tensor: Tensor) -> None:
     if tensor.requires_grad and tensor.layout != torch.strided:
         raise UserError(f"the model's tensor {name} is not a dense array of plain numbers")
     if tensor.requires_grad and _real(tensor).dtype == torch.float64:
-        warn_once("the model has weights of float64, which are rounded to float32 after each round")
+        warn_once(
+            "the model has weights of float64, which are rounded to float32 where they are "
+            "averaged, scored or exported"
+        )
 
 
 class Weights:
@@ -119,6 +126,23 @@ class Weights:
             if tensor.is_floating_point() or not torch.equal(tensor.cpu(), new):
                 with torch.inference_mode(tensor.is_inference()), torch.no_grad():
                     tensor.copy_(new)
+
+    def unrounded(self) -> LocalState:
+        """Return a copy of those tensors of the vector that have more digits than it holds."""
+        tensors = self._tensors(self._manifest.entries)
+        names = [own.name for own in self._manifest.entries]
+        wide = [name for name in names if tensors[name].dtype == torch.float64]
+        return {UNROUNDED + name: tensors[name].numpy(force=True).copy() for name in wide}
+
+    def undo_rounding(self, state: LocalState) -> None:
+        """Give the digits of `unrounded` back to each value that only the rounding has changed."""
+        if not (names := [name for name in state if name.startswith(UNROUNDED)]):
+            return
+        tensors = self._tensors(self._manifest.entries)
+        for name in names:
+            tensor = tensors[name.removeprefix(UNROUNDED)]
+            exact = torch.tensor(state[name], device=tensor.device)
+            tensor.copy_(torch.where(exact.float() == tensor, exact, tensor))
 
     def frozen_tensors(self, state: LocalState) -> LocalState:
         """Return the frozen tensors of the model that has a `local_state`; nobody may change

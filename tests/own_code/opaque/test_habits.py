@@ -90,3 +90,43 @@ def test_samples_that_only_the_step_draws_ask_for_evaluate():
     sites = {name: (DataLoader(Drawn(), 4), loader(8, 0)) for name in "ab"}
     with pytest.raises(UserError, match=r"cannot read a sample.*only your step makes the samples"):
         panmesh.simulate_sites(sites, model=network, train=drawing, rounds=1)
+
+
+def test_weights_of_float64_keep_their_digits_between_rounds_and_over_a_restart():
+    def wide_network():
+        with torch.random.fork_rng():
+            torch.manual_seed(0)
+            return nn.Linear(3, 50, dtype=torch.float64)
+
+    def creep(module, _batches, _t):
+        with torch.no_grad():
+            module.weight.mul_(1 + 2e-8)  # less than float32 can tell
+
+    plain = wide_network()
+    learner = OpaqueLearner(wide_network, creep, loader(8, 0), plan_for(2), 0)
+    model = learner.initial()
+    for t in range(1, 6):
+        creep(plain, None, t)
+        model, state = learner.fit(model, t), learner.local_state()
+        learner = OpaqueLearner(wide_network, creep, loader(8, 0), plan_for(2), 0)
+        learner.restore(state)
+    assert torch.equal(learner.module(model).weight, plain.weight.float().double())
+    assert not learner.fit(np.zeros_like(model), 6).any()
+
+
+def test_an_optimiser_within_a_kept_one_is_not_called_lost(recwarn):
+    class Wrapping(torch.optim.SGD):
+        def __init__(self, inner):
+            super().__init__(inner.param_groups)
+            self.inner = inner
+
+    def wrapped_step(module, batches, t):
+        if t == 1:
+            module.optimiser = Wrapping(torch.optim.SGD(module.parameters(), 0.1))
+        for x, y in batches:
+            functional.cross_entropy(module(x), y).backward()
+            module.optimiser.inner.step()
+
+    learner = OpaqueLearner(network, wrapped_step, loader(8, 0), plan_for(2), 0)
+    learner.fit(learner.fit(learner.initial(), 1), 2)
+    assert not [own for own in recwarn if "outside the module" in str(own.message)]

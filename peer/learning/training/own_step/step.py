@@ -255,10 +255,11 @@ class OwnStep:
 
 def _kept_optimisers(module: nn.Module) -> set[Any]:
     """Return all that a module keeps, and the optimisers within: a Trainer's, and those that
-    accelerate has wrapped."""
+    accelerate or Opacus has wrapped."""
     kept = [*kept_by(module).values()]
     of_trainers = [own for fit in kept if isinstance(fit, Fit) for own in fit.optimisers]
-    wrapped = [vars(own).get("optimizer") for own in kept if isinstance(own, Optimizer)]
+    fields = [field for own in kept if isinstance(own, Optimizer) for field in vars(own).values()]
+    wrapped = [field for field in fields if isinstance(field, Optimizer)]
     return {*kept, *of_trainers, *wrapped}
 
 
