@@ -15,7 +15,8 @@ from collections.abc import Callable, Collection, Iterable
 from functools import partial
 from typing import Any, TypeAlias
 
-from peer.learning.learner import Learner, Vector
+from peer.base.logs import warn_once
+from peer.learning.learner import Learner, Vector, innermost, step_failure
 from peer.metrics.difference import Overall
 from peer.network.wire.messages import Assignment, Consult, Report, Summary
 from peer.network.wire.vectors import is_sound
@@ -40,6 +41,9 @@ def fine_tuned(plan: Plan, learner: Learner, model: Vector) -> Vector:
     """
     for t in range(plan.last + 1, plan.last + 1 + plan.training.fine_tune):
         trained = learner.fit(model, t)
+        if failure := step_failure(innermost(learner)):
+            warn_once(f"training.fine_tune ends early, since {failure}")
+            break
         if not is_sound(trained, plan.network.norm_limit, learner.manifest.trainable):
             break
         model = trained

@@ -11,7 +11,7 @@ from tests.support.simulator import own_steps
 @pytest.mark.in_ci("one_cycle-guess")
 @pytest.mark.parametrize("measure", ["evaluate", "guess"])
 @pytest.mark.parametrize("schedule", ["one_cycle", "table"])
-def test_tuning_past_the_last_round_gives_no_warning(schedule, measure):
+def test_only_tuning_that_the_plan_asks_for_warns_past_the_last_round(schedule, measure):
     evaluate = own_steps.evaluate if measure == "evaluate" else None
     counts = (40, 30, 60) if evaluate else (40, 60)
     sites = {name: tuple(own_steps.loader(name, count, 8) for count in counts) for name in "ab"}
@@ -26,5 +26,7 @@ def test_tuning_past_the_last_round_gives_no_warning(schedule, measure):
             plan={"training.fine_tune": 1},
         )
     told = [str(note.message) for note in notes] + [str(result)]
-    assert not [text for text in told if "schedule" in text or "step fails" in text]
+    lines = [line for text in told for line in text.splitlines()]
+    warned = [line for line in lines if "schedule" in line or "step fails" in line]
+    assert all("training.fine_tune ends early" in line for line in warned)
     assert all(row["accuracy"] > 0.75 for row in result.scores)

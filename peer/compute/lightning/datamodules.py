@@ -47,7 +47,7 @@ def loaders_in(datamodule: Any, name: str) -> tuple[Any, Any, Any]:
             f"{name}: the DataModule needs samples to train on, and others to test",
             "give it train_dataloader, and val_dataloader or test_dataloader",
         )
-    if test is None or _samples(test) is _samples(validation):
+    if test is None or _overlap(validation, test):
         warn_once(
             "the DataModule has no test samples beside those of val_dataloader, so these only "
             "test, and choose nothing; to let them choose, give test_dataloader other samples"
@@ -56,5 +56,12 @@ def loaders_in(datamodule: Any, name: str) -> tuple[Any, Any, Any]:
     return train, validation, test
 
 
-def _samples(loader: Any) -> Any:
-    return getattr(loader, "dataset", loader)
+def _overlap(first: Any, second: Any) -> bool:
+    """Tell whether two loaders have one Dataset, which their samplers do not divide."""
+    if getattr(first, "dataset", first) is not getattr(second, "dataset", second):
+        return False
+    samplers = [getattr(loader, "sampler", None) for loader in (first, second)]
+    ours, theirs = (getattr(sampler, "indices", sampler) for sampler in samplers)
+    if not (hasattr(ours, "__getitem__") and hasattr(theirs, "__getitem__")):
+        return True
+    return not set(map(int, ours)).isdisjoint(map(int, theirs))

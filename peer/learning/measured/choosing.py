@@ -159,7 +159,8 @@ class Choosing(Wrapper):
         flaw: Flaw | None = None
         if self.whole.measure is not None and loader is not None:
             lead = self.whole.judge.lead(network, self.alone.network(), loader)
-            ours, theirs = (_score(headline.sign * own.merit) for own in (lead.ours, lead.theirs))
+            to_score = self.whole.measure.to_score
+            ours, theirs = (_score(to_score * own.merit) for own in (lead.ours, lead.theirs))
             if lead.spread is None or not lead.size:
                 self.whole.check_arguments(lead.ours, network, loader)
             if ignored := self.whole.ignored.argument:
@@ -167,8 +168,8 @@ class Choosing(Wrapper):
             elif math.isnan(lead.size):
                 flaw = "not-finite"
             elif lead.spread is not None and abs(lead.size) + lead.spread.margin <= MAX_SCORE:
-                difference = headline.sign * lead.size
-                interval = difference - lead.spread.margin, difference + lead.spread.margin
+                margin = abs(to_score) * lead.spread.margin
+                interval = to_score * lead.size - margin, to_score * lead.size + margin
         has_common_tests = self._plan.data != OWN and self._plan.partition.kind != "sites"
         return Verdict(
             rows=samples_in(loader) or 0,

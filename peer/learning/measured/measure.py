@@ -39,8 +39,9 @@ _FORMS: Final = "return a number, a dict of numbers by name, or an array with on
 class Result(NamedTuple):
     """What one call of `evaluate` has returned.
 
-    `merit` is the number that decides, with the sign that makes larger better, and NaN if it is not
-    finite. `of_samples` [m] has the merit of each sample, if `evaluate` gives that.
+    `merit` is the number that decides, in the user's unit and with the sign that makes larger
+    better. It is NaN if it is not finite.
+    `of_samples` [m] has the merit of each sample, if `evaluate` gives that.
     """
 
     numbers: dict[str, float]
@@ -71,8 +72,8 @@ class Measure:
         """
         arrays = self._with_means(self._named(self.call(module, loader)), module, loader)
         with np.errstate(all="ignore"):
-            arrays = {name: self._as_share(name, values) for name, values in arrays.items()}
-            numbers = {name: float(values.mean()) for name, values in arrays.items()}
+            means = {name: float(values.mean()) for name, values in arrays.items()}
+        numbers = {name: self._as_share(name, mean) for name, mean in means.items()}
         merits = self.headline.sign * arrays[self.headline.name]
         if not np.isfinite(merits).all():
             return Result(numbers, math.nan)
@@ -165,19 +166,25 @@ class Measure:
             warn_once(f"only the first {MOST_NUMBERS} numbers of evaluate are reported")
         return {name: arrays[name] for name in names[:MOST_NUMBERS]}
 
-    def _as_share(self, name: str, values: Array) -> Array:
+    @property
+    def to_score(self) -> float:
+        """The factor that makes a score of a merit. Only a score above 1 shows that it is in
+        percent, so choices go by merits, which that finding does not change."""
+        return self.headline.sign / (100 if self.headline.name in self._in_percent else 1)
+
+    def _as_share(self, name: str, value: float) -> float:
         """Return an accuracy, or another metric that is shown in percent, from 0 to 1."""
         if not headline_named(name).share:
-            return values
-        if values.mean() < 0 or values.mean() > 100:
+            return value
+        if value < 0 or value > 100:
             raise UserError(
-                f"evaluate returns {values.mean():g} as {name}, which is no share",
+                f"evaluate returns {value:g} as {name}, which is no share",
                 "give that number another name",
             )
-        if values.mean() > 1 + 1e-6:
+        if value > 1 + 1e-6:
             self._in_percent.add(name)
             warn_once(f"evaluate's {name} exceeds 1, so it is read as percent")
-        return (values / 100 if name in self._in_percent else values).clip(max=1)
+        return min(value / 100 if name in self._in_percent else value, 1.0)
 
 
 def _reported_name(key: object) -> str:

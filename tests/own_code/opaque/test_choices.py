@@ -3,7 +3,10 @@
 import pytest
 import torch
 
+from peer.compute.lightning.datamodules import loaders_in
 from peer.errors import UserError
+from peer.learning.measured.measure import Measure
+from peer.plan import Plan
 from tests.own_code.opaque.programs import federation, hits, last_scores, site, step
 
 pytestmark = pytest.mark.long
@@ -104,3 +107,37 @@ def test_a_second_loader_of_the_test_samples_cannot_validate():
 def test_a_verdict_says_whether_the_plan_gives_all_sites_one_test_set(data, shared):
     scores = last_scores(federation([site(0), site(1)], data=data, rounds=1))
     assert scores[0].verdict.shared is shared
+
+
+def test_an_accuracy_below_one_percent_wins_no_choice():
+    measure = Measure(lambda value, _: {"accuracy": value}, Plan(n=2))
+    first, second = (measure.of(percent, []) for percent in (0.8, 40.0))
+    assert first.merit < second.merit
+    assert second.numbers["accuracy"] == pytest.approx(measure.to_score * second.merit) == 0.4
+
+
+def test_a_step_that_fails_in_the_fine_tuning_is_named(caplog):
+    def of_two_rounds(module, batches, t):
+        step(module, [batches, batches][t - 1], t)
+
+    sites = [site(0), site(1)]
+    last_scores(federation(sites, train=of_two_rounds, rounds=2, training={"fine_tune": 1}))
+    assert "training.fine_tune ends early" in caplog.text
+
+
+def test_samplers_may_divide_one_dataset_of_a_datamodule():
+    import lightning
+
+    data = site(0)[0].dataset
+
+    def part(first):
+        sampler = torch.utils.data.SubsetRandomSampler(range(first, first + 16))
+        return lambda self: torch.utils.data.DataLoader(data, 8, sampler=sampler)
+
+    def loaders(first_test):
+        hooks = {"train": part(0), "val": part(16), "test": part(first_test)}
+        members = {f"{side}_dataloader": hook for side, hook in hooks.items()}
+        return loaders_in(type("Parts", (lightning.LightningDataModule,), members)(), "data")
+
+    assert loaders(32)[1] is not None
+    assert loaders(24)[1] is None
