@@ -60,7 +60,7 @@ def _overlap(first: Any, second: Any) -> bool:
     """Tell whether two loaders have one Dataset, which their samplers do not divide."""
     if getattr(first, "dataset", first) is not getattr(second, "dataset", second):
         return False
-    samplers = [getattr(loader, "sampler", None) for loader in (first, second)]
+    samplers: list[Any] = [getattr(loader, "sampler", None) for loader in (first, second)]
     ours, theirs = (getattr(sampler, "indices", sampler) for sampler in samplers)
     if not (hasattr(ours, "__getitem__") and hasattr(theirs, "__getitem__")):
         return True
