@@ -238,7 +238,7 @@ def tell_of_founding(made: FederationDirectory) -> None:
     if _asks_for_evaluate(plan):
         better = "higher" if plan.task.direction == "max" else "lower"
         print(f"{plan.task.metric} decides, and {better} is better")
-        print("each device measures it: peer --evaluate MODULE:FUNCTION")
+        print("each device measures it: peer --evaluate MODULE:FUNCTION, or its validation_step")
     if plan.task.infer:
         print("the first devices' labels decide between classification and regression")
     if plan.by_sums:
@@ -300,6 +300,7 @@ def invite(
     sources = by_model.get(plan.model, "--data FILE")
     if plan.model == CUSTOM and _asks_for_evaluate(plan):
         sources = " ".join(f"--{name} MODULE:FUNCTION" for name in _OWN_CODE)
+        sources += "\nA LightningModule that logs the metric needs neither --train nor --evaluate."
     if out is not None:
         write_output(out, f"{ticket.text()}\n", mode=OWNER_ONLY)
     print(ticket.text() if out is None else f"wrote {out}")

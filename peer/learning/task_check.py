@@ -10,7 +10,7 @@ from typing import Any
 from peer.base.logs import warn_once
 from peer.base.sources import UNMEASURED, Sources
 from peer.errors import MetricError, UserError
-from peer.metrics.headline import has_known_direction, headline_named
+from peer.metrics.headline import built_in_names, has_known_direction, headline_named
 from peer.metrics.rows import METRICS
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM, ESTIMATORS, FLOWER, HUB, LANGUAGE_MODEL, OWN
@@ -134,10 +134,10 @@ def _note_unusual_direction(metric: str, direction: str) -> None:
 
 def _check_direction(metric: str) -> None:
     if not has_known_direction(metric):
-        raise MetricError(
-            f"nothing says whether more {metric} is better",
-            "add " + flag("direction", "max") + " or " + flag("direction", "min"),
-        )
+        hint = "add " + flag("direction", "max") + " or " + flag("direction", "min")
+        if meant := nearest_name(metric, built_in_names()):
+            hint += f"; or did you mean {meant}?"
+        raise MetricError(f"nothing says whether more {metric} is better", hint)
 
 
 def check_measured_plan(plan: Plan, sources: Sources) -> None:

@@ -64,7 +64,7 @@ class BagGroups:
     def answer(self) -> str:
         """What was found, and how far it can be trusted."""
         if len(self.groups) == 1 and self.by_gain:
-            return f"The {len(self.groups[0])} sites are one group: no division was found to pay."
+            return f"No conflict was found among the {len(self.groups[0])} sites."
         if len(self.groups) == 1:
             return f"{self.method} formed no clear groups. It does not test whether any would pay."
         alone = sum(len(group) == 1 for group in self.groups)

@@ -184,6 +184,11 @@ def headline_named(name: str, direction: str | None = None) -> Headline:
     return headline if direction is None else replace(headline, maximise=direction == "max")
 
 
+def built_in_names() -> list[str]:
+    """Return the names of the metrics whose direction is known."""
+    return [*_BUILT_IN]
+
+
 def has_known_direction(name: str) -> bool:
     """Tell whether a metric is built in, so that nobody needs to say which way is better."""
     return name in _BUILT_IN

@@ -6,10 +6,11 @@ import logging
 import shutil
 import time
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
-from peer.data.dataset.card import ModelCard
+from peer.data.dataset.card import ModelCard, card_text, read_card
 from peer.data.dataset.schema import Schema
 from peer.learning.learner import Learner, Manifest, Scores, Vector, columns_of, tensors_of
 from peer.learning.training.budget import Budget, SharedBudget
@@ -27,7 +28,7 @@ from peer.metrics.rows import (
 from peer.network.wire.counters import Counters
 from peer.network.wire.fields import Status
 from peer.plan import Plan
-from peer.plan.catalog import FLOWER
+from peer.plan.catalog import CUSTOM, FLOWER
 from peer.storage.checkpoint import Checkpoint, PeerState
 from peer.storage.generations import keep_for_rollback
 from peer.storage.journal import Journal
@@ -291,7 +292,17 @@ class Recorder:
         if self.plan.pace and self.plan.tailors_blend and can_be_loaded:
             shutil.rmtree(path / MODELS, ignore_errors=True)  # an old one would pass for the newest
         else:
-            self._writer.write_model(self.index, tensors_of(learner, model))
+            self._writer.write_model(self.index, tensors_of(learner, model), self._marks())
+
+    def _marks(self) -> dict[str, str]:
+        """Return the metadata by which `load_model` opens the file of a user's module."""
+        path = self._state.path / MODEL_CARD
+        if self.plan.model == CUSTOM:
+            with suppress(OSError, ValueError):  # a learner of the user's own has no card
+                card = self._next_card or read_card(path.read_bytes(), path)
+                t = self.plan.rounds if self.last is None else self.last[0].t
+                return {"card": card_text(card), "round": str(t)}
+        return {}
 
     def write_account(self) -> None:
         """Write traffic and summary; what was sent since the last round's row belongs to it.

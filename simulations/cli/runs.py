@@ -38,7 +38,7 @@ from simulations.running.jobs import on_ctrl_c, progress_bar
 from simulations.running.launcher import ProcessInputs
 from simulations.running.maker import ComputeOptions, PopulationMaker
 from simulations.running.ray_cluster import RayCluster, RayOptions
-from simulations.running.run import changed, kept_in, run_population, run_processes
+from simulations.running.run import changed, kept_in, note_attributes, run_population, run_processes
 from simulations.scenarios.run_scenario import Isolation, refuse_threat, run_real, run_scenario
 from simulations.scenarios.spec.scenario import Scenario
 from simulations.scenarios.spec.topology import describe_topology
@@ -220,6 +220,7 @@ def _conclude(
         print(*summary_lines(headline, summary["verdicts"]), sep="\n")
     for line in app_text.summary_lines(summary):
         print(line)
+    note_attributes(out)
     print(f"Summary:  {out / SUMMARY}")
     with on_ctrl_c(partial(kept_in, out)):
         print(f"Report:   {write_report(out, animate=animate)[0]}")

@@ -157,6 +157,35 @@ class ComputeOptions:
         """Whether every peer needs a learner of its own, since the engine cannot run this code."""
         return self.flower is not None or self.evaluate is not None
 
+    def model_marks(
+        self, plan: Plan, engine: object = None, dataset: Dataset | None = None
+    ) -> dict[str, str]:
+        """Return the metadata that make exports of a run's models, where the bare weights are not
+        the model: with a pretrained base, and for a module with a step or `evaluate`.
+
+        The run's `engine` or `dataset` saves a reading of the data. Raises UserError.
+        """
+        if self.flower is not None:
+            return {}
+        from peer.data.pretrained.base import uses_base
+        from peer.export.model import export_marks
+        from peer.learning.build import card_of, load_data
+        from peer.learning.measured.build import opaque_card
+        from simulations.engine.pool import Engine
+
+        has_own_code = self.step is not None or self.evaluate is not None
+        if not (uses_base(plan, self.model) or (self.model is not None and has_own_code)):
+            return {}
+        sources = self.sources
+        if sources.is_opaque:
+            card = opaque_card(plan, sources)
+        elif isinstance(engine, Engine) and engine.card.seed == plan.seed:
+            card = engine.card
+        else:  # the learners, or the nodes, have got these data already
+            data = dataset or load_data(plan, sources, shared=True, device=self.device)
+            card = card_of(plan, data, sources)
+        return export_marks(card, plan.digest, plan.rounds)
+
     def threat_to(self, plan: Plan) -> Threat | None:
         """Return the threat to a run of `plan`, if there is one."""
         return None if plan.traits.is_alone else self.threat
@@ -258,24 +287,8 @@ class PopulationMaker:
         return ReferencePopulation(plan, plan.method, learners=learners, threat=threat)
 
     def export_marks(self, plan: Plan) -> dict[str, str]:
-        """Return the metadata that make exports of the last population's models, if it has a
-        pretrained base: bare, a head or an adapter is of no use. Raises UserError."""
-        if self.compute.needs_learners:
-            return {}
-        from peer.data.pretrained.base import uses_base
-        from peer.export.model import export_marks
-        from peer.learning.build import card_of, load_data
-        from simulations.engine.pool import Engine
-
-        own = self.compute
-        if not uses_base(plan, own.model):
-            return {}
-        if isinstance(self._engine, Engine):
-            card = self._engine.card
-        else:  # the learners, or the nodes, have got these data already
-            data = self._dataset or load_data(plan, own.sources, shared=True)
-            card = card_of(plan, data, own.sources)
-        return export_marks(card, plan.digest, plan.rounds)
+        """Return the `model_marks` of the last population. Raises UserError."""
+        return self.compute.model_marks(plan, self._engine, self._dataset)
 
     @property
     def crossing(self) -> dict[str, int]:

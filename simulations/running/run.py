@@ -15,6 +15,7 @@ from pydantic import ValidationError
 
 from bootstrap.coordinator.store import FILE as COORDINATOR
 from bootstrap.registry.index_registry import FILE as REGISTRY
+from peer.base.logs import warn_once
 from peer.errors import FederationError, UserError
 from peer.metrics.headline import headline_of
 from peer.metrics.rows import MetricRow, TopologyRow
@@ -25,6 +26,7 @@ from peer.storage.run_directory import (
     COMPARISON,
     INTERRUPTED,
     METRICS,
+    MODELS,
     PLAN,
     SUMMARY,
     read_json,
@@ -270,6 +272,23 @@ def run_population(
             extra |= {"attack": threat.label, "attackers": attackers, "chosen": chosen.share}
             extra |= _harm(plan, threat, population, compute)
         return writer.write_summary(wall_s=time.monotonic() - began, extra=extra)
+
+
+def note_attributes(run: Path) -> None:
+    """Say how to load the models of a run directory, if the weights are not all of them."""
+    from safetensors import safe_open
+
+    from peer.storage.model_files import ATTRIBUTES_MARK
+
+    for path in (run / MODELS).glob("peer-*.safetensors"):
+        with safe_open(path, framework="numpy") as file:
+            if ATTRIBUTES_MARK in (file.metadata() or {}):
+                warn_once(
+                    "load_state_dict takes only the weights from the files in models/, without "
+                    "what the training step has set on the module; "
+                    "panmesh.load_model(FILE, model=...).network() has all of it"
+                )
+                return
 
 
 def wants_models(plan: Plan, models: bool | None) -> bool:

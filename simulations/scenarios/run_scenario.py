@@ -93,10 +93,11 @@ def run_scenario(
             if progress is not None:
                 progress(metric)
         if wants_models(plan, models):
+            marks = compute.model_marks(plan)
             for peer in federation.peers:
                 if peer.index in last:
                     learner = learning.learners[peer.index]
-                    writer.write_model(peer.index, tensors_of(learner, peer.model))
+                    writer.write_model(peer.index, tensors_of(learner, peer.model), marks)
         sent = sum(peer.sent for peer in federation.peers)
         received = sum(peer.received for peer in federation.peers)
         extra = {

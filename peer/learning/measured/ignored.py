@@ -11,6 +11,7 @@ from contextlib import suppress
 from typing import Any, Final, Literal, NoReturn, Self
 
 import numpy as np
+from torch.utils.data import DataLoader
 
 from peer.base.logs import warn_once
 from peer.errors import UserError
@@ -26,6 +27,8 @@ _NOTES: Final[dict[Argument, str]] = {
     "chooses nothing: no partner, no best round and no final network; let it score its second "
     "argument",
 }
+_OPTIONS: Final = ("batch_size", "collate_fn", "drop_last", "num_workers", "pin_memory")
+"""These attributes of a DataLoader lead to no sample, so reading them is no use of it."""
 
 
 class _Unusable:
@@ -78,14 +81,18 @@ class Ignored:
                 judge.measure.call(module, loader)
                 self._conclude("module", module)
 
-    def check_loader(self, judge: Judge, result: Result, network: Network, other: Any) -> None:
-        """Compare the `result` of a network with that on an `other` loader, if there is one."""
+    def check_loader(
+        self, judge: Judge, result: Result, network: Network, given: Any, other: Any
+    ) -> None:
+        """Compare a network's `result` on the `given` loader with that on an `other`, if any."""
         if not math.isfinite(result.merit):
             return
         self._answered.add("loader")
         with suppress(UserError):
             if other is None or _ties(result, judge.result(network, other)):
                 loader = _Unusable()
+                if isinstance(given, DataLoader):
+                    vars(loader).update({name: getattr(given, name, None) for name in _OPTIONS})
                 judge.measure.call(judge.module_of(network), loader, is_loader=False)
                 self._conclude("loader", loader)
 

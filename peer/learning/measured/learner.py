@@ -150,7 +150,7 @@ class Measured(Wrapper):
         self._check_module(result, network, loader)
         if self.ignored.is_open("loader"):
             other = self.for_choices if loader is self.loaders.test else self.loaders.test
-            self.ignored.check_loader(self.judge, result, network, other)
+            self.ignored.check_loader(self.judge, result, network, loader, other)
 
     def merit_of(self, network: Network) -> float:
         """Return a network's merit on the loader `for_choices`; NaN if that cannot be measured."""

@@ -145,6 +145,8 @@ class Measure:
             if (values := _values(returned)) is None:
                 raise UserError(f"evaluate returned a {type(returned).__name__}", _FORMS)
             if not self._is_named:
+                if 1 < values.size <= FEW_VALUES:
+                    raise UserError(f"evaluate returns {values.size} values without names", _FORMS)
                 raise asking_for_metric(
                     "evaluate returns a number without a name, and the plan does not say whether "
                     "more of it is better"

@@ -39,7 +39,7 @@ from simulations.experiments.topology.result import TopologyResult
 from simulations.experiments.topology.trial import Trial
 from simulations.reports.tables import write_rows
 from simulations.running.maker import ComputeOptions
-from simulations.running.run import changed, check_out
+from simulations.running.run import changed, check_out, note_attributes
 from simulations.running.study import check_collection, check_count, check_methods
 from simulations.scenarios.run_scenario import check_virtual, run_scenario
 from simulations.scenarios.spec.scenario import MAX_BYTES, Scenario
@@ -248,6 +248,7 @@ def _trials(runs: Sequence[_Run], compute: ComputeOptions, *, is_kept: bool) -> 
                 models=None if is_kept else False,
                 overwrite=True,  # all folders were checked before the first run
             )
+            note_attributes(folder)
             metrics = read_metrics(folder)
             choices = read_topology(folder)
             trials.append(Trial(graph.name, graph.nodes, scenario, metrics, choices, summary))

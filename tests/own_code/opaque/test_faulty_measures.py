@@ -5,6 +5,7 @@ import math
 import pytest
 import torch
 from torch import nn
+from torch.utils.data import DataLoader
 
 from peer.base.logs import collected_warnings
 from peer.errors import UserError
@@ -13,6 +14,7 @@ from peer.learning.measured.parts import SomeBatches
 from peer.learning.task_check import measure_keys
 from peer.metrics.verdict_text import outcome_text
 from peer.network.wire.contents import MASKED, contents_of
+from peer.plan import Plan
 from tests.own_code.opaque.programs import (
     federation,
     hits,
@@ -86,6 +88,23 @@ def test_a_global_loader_chooses_nothing(validates):
     for verdict in verdicts:
         assert verdict.parts == {"federated": 1.0}
         assert "evaluate does not use the loader" in outcome_text(verdict)
+
+
+def test_the_batch_size_is_no_use_of_the_loader():
+    test = loader(40, 9).dataset
+    _, _, notes = finished(lambda module, given: hits(module, DataLoader(test, given.batch_size)))
+    assert sum("does not use the loader" in note for note in notes) == 1
+
+
+def test_a_list_of_measures_is_named_before_the_missing_metric():
+    with pytest.raises(UserError, match="2 values without names"):
+        Measure(lambda *_: [0.7, 2.5], Plan(n=2)).of(network(), loader(16, 0))
+
+
+def test_a_mistyped_metric_gets_a_suggestion():
+    with pytest.raises(UserError, match="nothing says whether") as caught:
+        measure_keys("acuracy", None)
+    assert "did you mean accuracy" in caught.value.hint
 
 
 def test_a_global_network_is_named():

@@ -6,7 +6,7 @@ import torch
 from safetensors.numpy import load_file
 from typer.testing import CliRunner
 
-from panmesh import simulate_topology
+from panmesh import PanmeshWarning, load_model, simulate_topology
 from peer.base.sources import Sources
 from peer.errors import UserError
 from peer.plan import Plan
@@ -102,6 +102,45 @@ def test_a_topology_is_judged_by_the_users_metric_and_direction(tmp_path):
     assert {row["loss"] for row in result.rows} == {None}
 
 
+class Centred(torch.nn.Module):
+    def __init__(self):
+        super().__init__()
+        self.net = network()
+        self.mean = torch.full((8,), 9.0)
+
+    def forward(self, x):
+        return self.net(x - self.mean)
+
+
+def centring_step(module, batches, t):
+    module.mean = torch.cat([x for x, _ in batches]).mean(0)
+    step(module, batches, t)
+
+
+@pytest.mark.parametrize(
+    ("train", "evaluate"), [(centring_step, hits), (centring_step, None), (None, hits)]
+)
+def test_the_files_of_a_topology_load_with_their_scores(tmp_path, recwarn, train, evaluate):
+    sites = [site(i) for i in range(2)]
+    result = simulate_topology(
+        nx.path_graph(2),
+        {"rounds": 2, "method": "dpsgd"},
+        data=sites,
+        model=Centred,
+        train=train,
+        evaluate=evaluate,
+        metric="accuracy",
+        out=tmp_path,
+    )
+    notes = [str(own.message) for own in recwarn if issubclass(own.category, PanmeshWarning)]
+    assert sum("load_state_dict takes only" in note for note in notes) == (train is not None)
+    files = sorted(tmp_path.rglob("peer-*.safetensors"))
+    loaded = [load_model(file, model=Centred).network() for file in files]
+    scores = [float(hits(module, own[-1])) for module, own in zip(loaded, sites, strict=True)]
+    assert scores == pytest.approx([row["accuracy"] for row in result.rows if row["round"] == 2])
+    assert load_file(files[0]).keys() == Centred().state_dict().keys()
+
+
 def misses(module, batches):
     return 1 - hits(module, batches)
 
@@ -139,6 +178,11 @@ def test_every_command_takes_evaluate(tmp_path, monkeypatch, command):
     summaries = [read_json(file) for file in tmp_path.glob("out/**/summary.json")]
     assert summaries
     assert all(0 < own["score_mean"] <= own["score_worst"] < 0.5 for own in summaries)
+    if command.startswith("run"):
+        loaded = load_model(tmp_path / "out/models/peer-000.safetensors", model=network)
+        reported = [row for row in read_metrics(tmp_path / "out") if row.index == 0][-1]
+        found = float(misses(loaded.network(), site_of(0)[-1]))
+        assert found == pytest.approx(reported.metrics["misses"])
 
 
 @pytest.mark.slow
