@@ -83,6 +83,8 @@ def federate(program, sites, method, folder):
         rows = {row["site"]: row for row in result.scores if row["method"] == method}
         return {site: (result.models[site], rows[site].get(metric)) for site in SITES}
     keys = {"rounds": ROUNDS, "method": method}
+    if not program.measure:  # only then does the plan's number of epochs count
+        keys["training"] = {"epochs": 1}
     if program.call == "run":
         results = panmesh.run(keys, data=sites, state=folder, **code)
         return {
