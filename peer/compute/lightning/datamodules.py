@@ -7,8 +7,6 @@ from typing import Any
 from peer.base.logs import warn_once
 from peer.base.user_code import user_code_errors
 from peer.compute.lightning.library import lent, library_of, quiet
-from peer.compute.lightning.trainers import plain_trainer
-from peer.compute.seeding import seeded
 from peer.errors import UserError
 
 
@@ -23,6 +21,10 @@ def loaders_in(datamodule: Any, name: str) -> tuple[Any, Any, Any]:
     No samples both choose and test: where it holds out only one set, that set tests. `name` is for
     messages. Raises UserError.
     """
+    # Every device imports this file, and one with a Flower app may need no torch.
+    from peer.compute.lightning.trainers import plain_trainer
+    from peer.compute.seeding import seeded
+
     library = library_of(datamodule, "LightningDataModule")
 
     def loaders(stage: str, *hooks: str) -> list[Any]:
