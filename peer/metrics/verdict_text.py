@@ -38,7 +38,7 @@ OWN_ONLY = "the exported model uses nothing of the federation"
 ONE_CLASS_MARK = "all test rows are of one class"
 _ISOLATED = "it learned with nobody"
 _UNSKILLED = "cannot tell (a constant answer may do as well)"
-_NO_MEASURE = "panmesh is not sure what to measure; give evaluate= or --evaluate"
+_NO_MEASURE = "panmesh is not sure what to measure; give evaluate=, or the option of that name"
 _NO_SCORE = "there is no test loader, or evaluate gives no finite score on it"
 _NO_INTERVAL = (
     "evaluate gives no values of single samples, and its number shows no spread without parts of "

@@ -68,6 +68,7 @@ async def test_a_restart_keeps_the_cap_until_it_is_lifted(tmp_path):
         c.settings["daily_bytes"] = "200kB"
         await world.until(lambda: c.logged("are used"), 200)
         await c.kill()
+        await world.wait(1)  # the killed process's connections are still closing
         moved = c.host.moved
         del c.settings["daily_bytes"]
         c.start()
