@@ -35,7 +35,7 @@ from peer.learning.training import sklearn_learner
 from peer.learning.training.budget import Budget
 from peer.learning.training.tasks import output_count, task_of
 from peer.learning.training.tasks import task_for as task_for  # noqa: PLC0414
-from peer.learning.trial import try_learner
+from peer.learning.trial import initial_vector, try_learner
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM, LANGUAGE_MODEL, model_of
 from peer.wording import either, flag
@@ -372,13 +372,7 @@ def _learner(
         learner = _learner(
             card, index, plan, data, device=device, threads=threads, budget=budget, step=step
         )
-        try:
-            learner.start_from(learner.manifest.flatten(start))
-        except ValueError as error:
-            raise UserError(
-                f"the model that the federation starts from does not fit this one: {error}",
-                "give the " + flag("model") + " that it was trained with",
-            ) from None
+        learner.start_from(initial_vector(learner, start))
         return learner
     task = task_of(card.sources.task)
     if model_of(card.model).library == "sklearn":

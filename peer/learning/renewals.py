@@ -24,6 +24,8 @@ MODEL: Final = f"{IN_USE}model/"
 `peer.storage.sparing`."""
 VECTOR: Final = f"{MODEL}.vector"
 
+UNITS_OF_LEARNING: Final = 3.0
+"""[choice] All that a model has learned is at most so many units of loss."""
 LEAST_SETBACK: Final = 0.05
 SETBACK_WITHOUT_INTERVAL: Final = 0.15
 """[choice] In units of loss. A renewal must be at least so much worse, even if that is sure."""

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from typing import Any, Protocol, runtime_checkable
 
 from peer.errors import UserError
-from peer.learning.learner import Learner
+from peer.learning.learner import Learner, LocalState, Vector
 from peer.plan import Plan
 from peer.plan.meaning import LEAST_GATED
 from peer.wording import flag, option
@@ -70,6 +70,18 @@ def check_same_model(index: int, own: str, wanted: str) -> None:
         raise UserError(
             f"peer {index}'s model has the digest {own}, the others' {wanted}", MADE_ANEW
         )
+
+
+def initial_vector(learner: Learner, start: LocalState) -> Vector:
+    """Return w_0 [e] of the tensors that a federation starts from. Raises UserError unless they fit
+    the learner's model."""
+    try:
+        return learner.manifest.flatten(start)
+    except ValueError as error:
+        raise UserError(
+            f"the model that the federation starts from does not fit this one: {error}",
+            "give the " + flag("model") + " that it was trained with",
+        ) from None
 
 
 def other_model(own: str, planned: str | None) -> UserError:

@@ -25,7 +25,14 @@ from peer.learning.blend.comparison import row_errors
 from peer.learning.blend.networks import Network
 from peer.learning.blend.progress import Progress
 from peer.learning.learner import has_own_step
-from peer.learning.renewals import IN_USE, Standing, model_in, standing_in, stored_model
+from peer.learning.renewals import (
+    IN_USE,
+    UNITS_OF_LEARNING,
+    Standing,
+    model_in,
+    standing_in,
+    stored_model,
+)
 from peer.learning.training.schedule import Indices
 from peer.learning.training.scoring import Scorer
 from peer.learning.training.tasks import CLASSIFICATION, REGRESSION, output_count
@@ -34,10 +41,9 @@ _ERRORS: Final = f"{IN_USE}errors"
 """The errors [2, m] that the model in use had when it was made: its own, and the fair ones."""
 _TRAINING_SAMPLES: Final = 400
 """[choice] So many stand in for validation rows."""
-_UNITS_OF_LEARNING: Final = 3.0
 _ON_TRAINED_ROWS: Final = 5.0
-"""[choice] A unit of loss is at least a third of all that has been learned, and the deviation of
-single rows. Without fair errors it is five times that, since they reward learning by heart."""
+"""[choice] A unit of loss is also at least the deviation of single rows. Without fair errors it is
+so many times larger, since the other errors reward learning by heart."""
 
 
 class FinalModel(NamedTuple):
@@ -130,7 +136,7 @@ class ModelInUse:
             errors, theirs = fair, _as_if_unseen(theirs, *stored)
         untrained = self._errors(FinalModel(self._networks.initial(), None, {}))
         learned = float(np.nan_to_num(untrained.mean() - theirs.mean()))
-        unit = max(float(theirs.std()), learned / _UNITS_OF_LEARNING)
+        unit = max(float(theirs.std()), learned / UNITS_OF_LEARNING)
         unit *= _ON_TRAINED_ROWS if fair is None else 1.0
         setbacks = errors - theirs
         chance = partial(_chance, setbacks, unit)

@@ -35,6 +35,7 @@ from peer.learning.personal import with_personal
 from peer.learning.task_check import check_measured_plan
 from peer.learning.training.own_step.step import check_plan_for_step
 from peer.learning.training.torch_learner import TorchLearner
+from peer.learning.trial import initial_vector
 from peer.plan import Plan
 from peer.wording import flag
 
@@ -64,13 +65,7 @@ def prepare_opaque(
     def make() -> Learner:
         learner = OpaqueLearner(make_module, step, loaders.train, plan, index)
         if start is not None:
-            try:
-                learner.start_from(learner.manifest.flatten(start))
-            except ValueError as error:
-                raise UserError(
-                    f"the model that the federation starts from does not fit this one: {error}",
-                    "give the " + flag("model") + " that it was trained with",
-                ) from None
+            learner.start_from(initial_vector(learner, start))
         return learner
 
     if verdict and not plan.has_verdict and _size_of(make_module()) <= TRAINED_TWICE:

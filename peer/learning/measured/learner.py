@@ -12,7 +12,7 @@ from torch import nn
 
 from peer.base.logs import warn_once
 from peer.base.names import shown
-from peer.errors import UserError
+from peer.errors import EvaluationError, UserError
 from peer.learning.blend.networks import Network
 from peer.learning.learner import (
     MAKING,
@@ -27,19 +27,19 @@ from peer.learning.learner import (
 )
 from peer.learning.measured.ignored import Ignored
 from peer.learning.measured.judge import Judge
-from peer.learning.measured.measure import EvaluationError, Measure, Result
+from peer.learning.measured.measure import Measure, Result
 from peer.learning.measured.parts import beginning_of
 from peer.learning.opaque.learner import OpaqueLearner
 from peer.learning.opaque.loaders import Loaders, length_of, samples_in
 from peer.learning.opaque.weights import model_part
+from peer.learning.renewals import UNITS_OF_LEARNING
 from peer.plan import Plan
 
 LEAST_LOSS: Final = 0.1
 """[choice] The loss of the best network so far. PANM divides by losses, so none may be 0."""
-UNITS_OF_LEARNING: Final = 3.0
 ERRORS_IN_A_UNIT: Final = 8.0
-"""[choice] A unit of loss is at least a third of all that has been learned, the deviation of single
-samples, and so many standard errors. That makes it about as telling as a nat of a classifier."""
+"""[choice] A unit of loss is also at least the deviation of single samples, and so many standard
+errors. That makes it about as telling as a nat of a classifier."""
 _SCALE: Final = f"{MAKING}scale"
 
 

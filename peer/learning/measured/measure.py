@@ -17,8 +17,7 @@ from peer.base.names import shown
 from peer.base.user_code import user_code_errors
 from peer.compute.seeding import generators_left, seeded
 from peer.data.dataset.dataset import Array
-from peer.errors import EvaluationError as EvaluationError  # noqa: PLC0414
-from peer.errors import UserError
+from peer.errors import EvaluationError, UserError
 from peer.learning.learner import Scores
 from peer.learning.measured.parts import half_of
 from peer.learning.opaque.loaders import length_of, samples_in
