@@ -35,6 +35,7 @@ class BlendFinisher(Finisher):
     reopen = staticmethod(access.reopen)
     validates = staticmethod(access.validates)
     head = staticmethod(access.head_of)
+    adopted = staticmethod(access.adopted)
     experience = staticmethod(access.summary_of)
     pool = staticmethod(pool)
     wait_to_send = staticmethod(summary_messages.marked_wait)

@@ -93,6 +93,10 @@ class Finisher:
         """Return where a learner's vector has its last layer; all of it, if that is not known."""
         return [slice(None)]
 
+    def adopted(self, learner: Learner, model: Vector) -> Vector:
+        """Return another peer's `model` [e] as a learner goes on from it."""
+        return model
+
     def experience(self, learner: Learner) -> Experience:
         """Return what a learner's peer tells the others."""
         return None

@@ -14,7 +14,7 @@ from peer.matching.abilities import Networks, seeks_groups
 from peer.matching.base import Choice, Matcher, PulledModels
 from peer.network.wire.vectors import is_sound
 from peer.plan import Plan
-from peer.rounds import rules
+from peer.rounds import adoption, rules
 from peer.rounds.addends import Mean, Of, Part
 from peer.rounds.finisher import PLAIN, Experience, Finisher
 from peer.rounds.program import (
@@ -118,10 +118,24 @@ class LocalWork:
     def adopt(self, request: Adopt) -> int:
         """Go on from the most suitable model, and return whose it is."""
         t, others, or_own = request
-        found = {self.index: self.state.model, **others} if or_own else others
+        plan, state = self.plan, self.state
+        compares_several = adoption.compares_several(plan)
+        # Beside untrained personal tensors, w_0 may have less loss than a sound model.
+        if compares_several and not self.learner.manifest.personal:
+            or_own |= len(others) < adoption.LEAST_COMPARED
+        found = {self.index: state.model, **others} if or_own else others
         losses = partial(self._train_losses, t)
-        chosen = rules.choose_catch_up_model(self.plan, self.index, t, found, losses)
-        self.state.model, self.state.previous = found[chosen], None
+        if compares_several:
+            # A choice by losses is not covered by epsilon.
+            allowed = None if plan.privacy.enabled else losses
+            chosen = adoption.most_suitable(found, self.index, self.matcher.bag, allowed)
+            state.model = self.finisher.adopted(self.learner, found[chosen])
+            if not state.t:  # or a training that diverges would send w_0 to trained peers
+                state.own = state.model
+        else:
+            chosen = rules.choose_catch_up_model(plan, self.index, t, found, losses)
+            state.model = found[chosen]
+        state.previous = None
         if seeks_groups(self.matcher):
             self.matcher.search_next()
         return chosen

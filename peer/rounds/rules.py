@@ -29,6 +29,7 @@ from peer.metrics.rows import WENT_BACK
 from peer.network.wire.quantisation import Quantised, quantise, step_size
 from peer.network.wire.vectors import WIDTH, Precision
 from peer.plan import NetworkPlan, Plan
+from peer.rounds import adoption
 from peer.rounds.large_values import is_usable
 
 Fit = Callable[[Vector], Vector]
@@ -347,11 +348,10 @@ def catch_up_sources(
     plan: Plan, index: int, t: int, known: Sequence[int], bag: Collection[int]
 ) -> list[int]:
     """Return the peers of `known` whose models peer `index` fetches to catch up after round t: its
-    bag, or else l random ones."""
-    if own := [other for other in known if other in bag]:
-        return own
+    bag, or else l random ones. See also `peer.rounds.adoption`."""
     rng = generator(plan.seed, Purpose.LATE_JOIN, index=index, t=t)
-    return draw(known, plan.matching.l, rng)
+    sources = [other for other in known if other in bag] or draw(known, plan.matching.l, rng)
+    return adoption.with_enough(sources, known, rng) if adoption.compares_several(plan) else sources
 
 
 def choose_catch_up_model(

@@ -130,6 +130,17 @@ def concluded(learner: Learner, model: Vector, advice: Advice, t: int | None = N
     return finishing.conclude(model, advice, t)
 
 
+def adopted(learner: Learner, model: Vector) -> Vector:
+    """Return another peer's `model` [e] as `Finishing.adopted` makes it; else as it is."""
+    if isinstance(learner, Proxy):
+        return learner.at_learner(adopted, model)
+    if (finishing := finishing_in(learner)) is None:
+        return model
+    if isinstance(learner, PartlyPersonal):
+        return learner.kept(finishing.adopted(learner.joined(model)))
+    return finishing.adopted(model)
+
+
 def reopen(learner: Learner) -> None:
     """Let a learner evaluate the federated model again, after it has been `concluded`."""
     if (concluding := concluding_in(learner)) is not None:

@@ -319,6 +319,13 @@ class Finishing(Wrapper):
         if blend.single is not None or not blend.is_bare:
             self.progress.blend = blend
 
+    def adopted(self, model: Vector) -> Vector:
+        """Return another peer's `model` [e] with this site's BatchNorm statistics, if they help.
+
+        The losses of `auto` are measured with these, and so do not show that the peer's are broken.
+        """
+        return model if self._is_uncertain else self._federated(model).vector
+
     def _federated(self, model: Vector) -> Network:
         """Return the network of the federated `model` [e], as a candidate has it."""
         network = self._networks.current(model)
