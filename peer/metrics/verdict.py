@@ -28,6 +28,12 @@ KEPT_MODEL = "kept-model"
 """That of the warning that a device has kept its model, since a renewal was clearly worse."""
 STEP_FAILS = "step-fails"
 """That of the warning that a user's step trains no more, as when its schedule has ended."""
+AT_CHANCE = "at-chance"
+"""That of the warning that the test rows show a model to have learned next to nothing."""
+_NOT_OF_ANSWERS = frozenset({KEPT_MODEL, STEP_FAILS})
+_IF_AT_CHANCE = (
+    "check the site's sensor, inputs and labels, or the training if most sites are at chance"
+)
 _OWN_BY_DEFAULT = frozenset({"network", "linear", "trees"})
 """The own parts of release 4d309dc, whose verdicts do not list them."""
 _FROM_SUMS = ("common-", "group-", "personal-")
@@ -97,7 +103,18 @@ class Verdict(BaseModel):
     @property
     def is_like_a_constant(self) -> bool:
         """Whether it has a warning about the model's answers, and not only about its training."""
-        return bool(self.warnings.keys() - {KEPT_MODEL, STEP_FAILS})
+        return bool(self.warnings.keys() - _NOT_OF_ANSWERS)
+
+    @property
+    def is_at_chance(self) -> bool:
+        """Whether its model has learned next to nothing, so that beating another one is no gain."""
+        return AT_CHANCE in self.warnings
+
+    def at_chance(self, evidence: str) -> Verdict:
+        """Return it with that warning, in place of the weaker ones about the model's answers."""
+        kept = {kind: own for kind, own in self.warnings.items() if kind in _NOT_OF_ANSWERS}
+        warning = f"is at chance, as {evidence}; {_IF_AT_CHANCE}"
+        return self.model_copy(update={"warnings": kept | {AT_CHANCE: warning}})
 
     @property
     def is_own_only(self) -> bool:
@@ -131,7 +148,7 @@ class Verdict(BaseModel):
         if self.measured_by == "nothing":
             return "unclear"
         found = self._headline_outcome() if self.error is None else of_site(self.error).outcome
-        return "unclear" if found == "gain" and self.is_apart else found
+        return "unclear" if found == "gain" and (self.is_apart or self.is_at_chance) else found
 
     def _headline_outcome(self) -> Outcome:
         if self.interval is None or self.difference is None:
@@ -151,6 +168,8 @@ class Verdict(BaseModel):
         # [choice] The estimate divides by the difference's square. Within one standard error of
         # 0, it would change tenfold from one verdict to the next.
         if abs(error.federated - error.alone) <= error.standard_error:
+            return None
+        if self.is_at_chance:
             return None
         if ONE_CLASS in self.warnings:  # the errors on the other classes are unknown
             return None

@@ -16,7 +16,15 @@ from peer.metrics.formatting import peer_names, peer_title, site_name
 from peer.metrics.headline import MIXED, Headline, headline_named, headline_of
 from peer.metrics.measured_verdicts import LEAST_SITES, measured_figures
 from peer.metrics.remedy import remedy_lines
-from peer.metrics.verdict import KEPT_MODEL, MOST_NEEDED, STEP_FAILS, Flaw, Outcome, Verdict
+from peer.metrics.verdict import (
+    AT_CHANCE,
+    KEPT_MODEL,
+    MOST_NEEDED,
+    STEP_FAILS,
+    Flaw,
+    Outcome,
+    Verdict,
+)
 from peer.metrics.verdict_figures import (
     PeerVerdict,
     count_verdicts,
@@ -38,6 +46,10 @@ OWN_ONLY = "the exported model uses nothing of the federation"
 ONE_CLASS_MARK = "all test rows are of one class"
 _ISOLATED = "it learned with nobody"
 _UNSKILLED = "cannot tell (a constant answer may do as well)"
+_MOST_AT_CHANCE = (
+    "the models are at chance, so the cause is hardly a single device; check the module, its rate "
+    "and the labels, or allow more rounds"
+)
 _NO_MEASURE = "panmesh is not sure what to measure; give evaluate=, or the option of that name"
 _NO_SCORE = "there is no test loader, or evaluate gives no finite score on it"
 _NO_INTERVAL = (
@@ -90,6 +102,8 @@ def outcome_text(verdict: Verdict) -> str:
     """Return a site's outcome, and in brackets why it is no gain."""
     if verdict.has_no_gain:
         return f"no gain ({OWN_ONLY if verdict.is_own_only else _ISOLATED})"
+    if verdict.is_at_chance and verdict.outcome != "loss":
+        return "cannot tell (the model is at chance)"
     if reason := why_untold(verdict):
         return f"cannot tell ({reason})"
     return _outcome(verdict.outcome, error_figures(verdict))
@@ -247,17 +261,32 @@ def gain_line(plan: Plan, told: PeerVerdict) -> str:
 
 
 def warning_lines(plan: Plan, verdicts: Sequence[PeerVerdict]) -> list[str]:
-    """Return the warnings of the first `NAMED` peers that have some, and name the others."""
-    warned = [told for told in verdicts if told.verdict.warnings]
-    found = [f"{peer_title(plan, own.index)}: {_warning(own.verdict)}" for own in warned[:NAMED]]
+    """Name the peers at chance. Then return the warnings of the first `NAMED` further peers that
+    have some, and name the others."""
+    at_chance = [told for told in verdicts if told.verdict.is_at_chance]
+    warned = [told for told in verdicts if told.verdict.warnings and not told.verdict.is_at_chance]
+    found = [_chance_line(plan, at_chance, len(verdicts))] if at_chance else []
+    found += [f"{peer_title(plan, own.index)}: {_warning(own.verdict)}" for own in warned[:NAMED]]
     others = warned[NAMED:]
     if constant := [told.index for told in others if told.verdict.is_like_a_constant]:
         too = ", too" * any(told.verdict.is_like_a_constant for told in warned[:NAMED])
         found.append(f"{peer_names(plan, constant)}: a constant answer does as well there{too}")
     for kind, text in _OF_TRAINING.items():
-        if indices := [told.index for told in others if kind in told.verdict.warnings]:
+        if indices := [
+            told.index for told in (*at_chance, *others) if kind in told.verdict.warnings
+        ]:
             found.append(f"{peer_names(plan, indices)}: {text}")
     return [f"Warning for {text}" for text in found]
+
+
+def _chance_line(plan: Plan, at_chance: Sequence[PeerVerdict], total: int) -> str:
+    """Return who is at chance among so many peers. If most are, no single device is blamed."""
+    first, count = at_chance[0], len(at_chance)
+    if count > max(1, total / 2):
+        return f"{count} of {total} peers: {_MOST_AT_CHANCE}"
+    who = peer_names(plan, [told.index for told in at_chance], count)
+    warning = printable(first.verdict.warnings[AT_CHANCE], 200)
+    return f"{who if count > 1 else peer_title(plan, first.index)}: the model {warning}"
 
 
 def overall_lines(verdicts: Sequence[PeerVerdict], headline: Headline = MIXED) -> list[str]:
@@ -352,7 +381,8 @@ def _outcome(outcome: Outcome, figures: Mapping[str, Any]) -> str:
 
 
 def _warning(verdict: Verdict) -> str:
-    told = [printable(text, 200) for text in verdict.warnings.values()]
+    kinds = sorted(verdict.warnings, key=AT_CHANCE.__eq__)  # its hint ends the sentence
+    told = [printable(verdict.warnings[kind], 200) for kind in kinds]
     return f"the model {', and '.join(told)}" if told else ""
 
 

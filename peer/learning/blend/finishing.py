@@ -28,6 +28,7 @@ from peer.learning.blend import comparison
 from peer.learning.blend.alone.own_models import MakeLearner
 from peer.learning.blend.blend import LEAST_PROBABLE, PREFIX, Blend, Inputs, Part, encoding_of
 from peer.learning.blend.candidates import FEDERATED, NETWORK
+from peer.learning.blend.chance import with_chance
 from peer.learning.blend.in_use import FinalModel, ModelInUse
 from peer.learning.blend.networks import Network, Networks
 from peer.learning.blend.progress import OWN, TRIAL, Progress, plan_alone
@@ -338,9 +339,10 @@ class Finishing(Wrapper):
     def _verdict(self, model: Vector) -> Verdict:
         theirs = self.alone.tested()
         ours = self._tested(model)
-        return comparison.compare(
+        verdict = comparison.compare(
             self._scorer, self._index, self._data, ours, theirs, kind=self.alone.kind
         )
+        return with_chance(verdict, self._scorer, self._data, ours)
 
     # The final model
 

@@ -29,6 +29,7 @@ from peer.learning.learner import (
     step_failure,
 )
 from peer.learning.measured.alone import Alone, BestRound, tuned_forms
+from peer.learning.measured.chance import with_chance
 from peer.learning.measured.in_use import InUse
 from peer.learning.measured.learner import Measured
 from peer.learning.opaque.loaders import samples_in
@@ -106,7 +107,8 @@ class Choosing(Wrapper):
         self._chosen = network.local
         if plan.has_verdict:
             warnings = renewal_warnings(self.kept_from, self.step_failure)
-            self.verdict = self._verdict(name, network, warnings)
+            verdict = self._verdict(name, network, warnings)
+            self.verdict = with_chance(verdict, self.whole, network, plan.seed)
         return network.vector.copy()
 
     @property

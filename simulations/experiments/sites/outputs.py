@@ -15,6 +15,7 @@ from peer.data.dataset.dataset import Array, Dataset
 from peer.data.dataset.partition import deal
 from peer.export.answers.printing import prediction_cells
 from peer.learning.blend.blend import LEAST_PROBABLE, shares_of
+from peer.learning.blend.chance import with_chance
 from peer.learning.blend.comparison import compare, errors_of, evaluate, with_parts
 from peer.learning.learner import columns_of
 from peer.learning.training.tasks import unscaled
@@ -147,6 +148,7 @@ def _verdicts_of(results: OutputResults, method: str) -> VerdictTable | None:
         pair = outputs(plan.method, index), outputs(BEST, index)
         site = deal(data, plan, index, own=False)
         verdict = compare(scorer, index, site, *pair, kind=kind)
+        verdict = with_chance(verdict, scorer, site, pair[0])
         verdict = with_parts(verdict, shares_of(trial.tensors(plan.method, index)))
         rows.append(MetricRow(t=plan.rounds, index=index, verdict=verdict))
         if has_pooled and (
