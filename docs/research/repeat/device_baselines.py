@@ -1,161 +1,138 @@
-"""The baselines of the real devices, in plain PyTorch. None of their settings was searched."""
+"""The baselines of the real devices, in plain PyTorch: alone, pooled and FedAvg.
 
-import copy
+They have the rounds, steps and batches of `auto`. This file trains them with given settings, and
+device_search.py chooses these.
+"""
+
 import math
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Iterator, Sequence
 from statistics import median
+from typing import NamedTuple
 
 import torch
-from device_data import Samples, Sites
+from device_networks import Learners, Network
+from device_sites import Samples, Site, joined
 from torch import nn
 
-ROUNDS = 30
-RATE = 0.01
 BATCH = 32
 POOLED_BATCH = 128
-VALIDATES_FROM = 200  # samples; a smaller site trains on all of them, and to the end
+SERVER_MOMENTUM = 0.5
+CALM_SHARE = 0.1  # the last rounds have no momentum, so that the model ends as a true mean
+VOTERS = 5
+VOTE_SHARPNESS = 4
 
 
-def loss_of(outputs: torch.Tensor, y: torch.Tensor) -> torch.Tensor:
-    if y.is_floating_point():
-        return nn.functional.mse_loss(outputs.flatten(), y)
-    return nn.functional.cross_entropy(outputs, y)
+class Training(NamedTuple):
+    rounds: int
+    rate: float
+    decay: float
+    batch: int = BATCH
 
 
-class Learner:
-    """A copy of a network, with its optimiser, its samples and its best weights so far."""
+class Tuning(NamedTuple):
+    """How a site trains the common network further on its own samples."""
 
-    def __init__(self, start: nn.Module, train: Samples, validation: Samples) -> None:
-        self.network = copy.deepcopy(start)
-        self.optimiser = torch.optim.AdamW(self.network.parameters(), weight_decay=0.01, fused=True)
-        self.train = train
-        self.validation = validation
-        self.best = copy.deepcopy(start)
-        self.best_loss = math.inf
-
-    def step(self, rate: float, batch: int) -> None:
-        rows = torch.randperm(len(self.train.y))[:batch]
-        self.optimiser.param_groups[0]["lr"] = rate
-        self.optimiser.zero_grad()
-        loss_of(self.network(self.train.x[rows]), self.train.y[rows]).backward()
-        self.optimiser.step()
-
-    @torch.no_grad()
-    def validation_loss(self) -> float:
-        if len(self.validation.y) == 0:
-            return 0.0
-        self.network.eval()
-        loss = loss_of(self.network(self.validation.x), self.validation.y)
-        self.network.train()
-        return float(loss)
-
-    def keep_unless_worse(self, loss: float) -> None:
-        if loss <= self.best_loss:
-            self.best_loss = loss
-            self.best.load_state_dict(self.network.state_dict())
+    steps: int
+    rate: float
+    keeps_statistics: bool = False
 
 
-def train_round(learners: list[Learner], steps: int, rate: float, batch: int = BATCH) -> None:
-    for _ in range(steps):
-        for learner in learners:
-            learner.step(rate, batch)
+def rates_by_round(training: Training) -> Iterator[float]:
+    for t in range(training.rounds):
+        yield training.rate * (1 + math.cos(math.pi * t / training.rounds)) / 2
 
 
-def falling_rates(first: float, rounds: int) -> list[float]:
-    """Return the rate of each round, along a cosine."""
-    return [first * (1 + math.cos(math.pi * t / rounds)) / 2 for t in range(rounds)]
+def steps_of_round(samples: Sequence[Samples]) -> int:
+    """Return an epoch of the median site, and at least 12 steps, much as in panmesh."""
+    return max(12, round(median(len(own.y) for own in samples) / BATCH))
 
 
-def train_apart(
-    learners: list[Learner], steps: int, rates: list[float], batch: int = BATCH
-) -> list[nn.Module]:
-    """Return each learner's best network, which may be the one that it started with."""
-    for learner in learners:
-        learner.keep_unless_worse(learner.validation_loss())
-    for rate in rates:
-        train_round(learners, steps, rate, batch)
-        for learner in learners:
-            learner.keep_unless_worse(learner.validation_loss())
-    return [learner.best for learner in learners]
+def alone(start: Network, samples: Sequence[Samples], training: Training) -> Learners:
+    learners = Learners([start] * len(samples), samples, training.decay)
+    for rate in rates_by_round(training):
+        for _ in range(steps_of_round(samples)):
+            learners.step(rate, training.batch)
+    return learners
 
 
-def average(learners: list[Learner], private: Collection[str]) -> None:
-    """Give all learners the mean of their tensors, weighed by samples, but for the private ones."""
-    sizes = torch.tensor([len(learner.train.y) for learner in learners])
-    states = [learner.network.state_dict() for learner in learners]
-    for name, tensor in states[0].items():
-        if name in private or not tensor.is_floating_point():
-            continue
-        tensors = torch.stack([state[name] for state in states])
-        mean = torch.tensordot(sizes / sizes.sum(), tensors, dims=1)
-        for state in states:
-            state[name].copy_(mean)
+def pooled(start: Network, samples: Sequence[Samples], training: Training) -> Learners:
+    """Give every site one network, which has seen as many samples as all sites would together."""
+    pool = Learners([start], [joined(samples)], training.decay)
+    batch = min(training.batch, *(len(own.y) for own in samples))
+    steps = math.ceil(steps_of_round(samples) * len(samples) * batch / POOLED_BATCH)
+    for rate in rates_by_round(training):
+        for _ in range(steps):
+            pool.step(rate, POOLED_BATCH)
+    return Learners(pool.networks() * len(samples), samples, training.decay)
 
 
-def train_together(
-    learners: list[Learner], steps: int, rates: list[float], private: Collection[str] = ()
-) -> list[nn.Module]:
-    """Run FedAvg, and return the networks of the round with the least sum of validation losses."""
-    for rate in rates:
-        train_round(learners, steps, rate)
-        average(learners, private)
-        total = sum(learner.validation_loss() for learner in learners)
-        for learner in learners:
-            learner.keep_unless_worse(total)
-    return [learner.best for learner in learners]
+def fedavg(start: Network, samples: Sequence[Samples], training: Training) -> Learners:
+    """Run FedAvg with momentum at the server. A site keeps its optimiser and its statistics."""
+    learners = Learners([start] * len(samples), samples, training.decay)
+    common = {name: weight.detach().clone() for name, weight in start.named_parameters()}
+    movement = {name: torch.zeros_like(weight) for name, weight in common.items()}
+    for t, rate in enumerate(rates_by_round(training), start=1):
+        for _ in range(steps_of_round(samples)):
+            learners.step(rate, training.batch)
+        is_calm = training.rounds - t < CALM_SHARE * training.rounds
+        momentum = 0.0 if is_calm else SERVER_MOMENTUM
+        for name, stacked in learners.weights.items():
+            movement[name] = learners.mean(stacked) - common[name] + momentum * movement[name]
+            common[name] += movement[name]
+            stacked.detach().copy_(common[name])
+    return learners
 
 
-def batch_norm_tensors(network: nn.Module) -> set[str]:
-    return {
-        f"{name}.{tensor}"
-        for name, layer in network.named_modules()
-        if isinstance(layer, nn.BatchNorm1d)
-        for tensor in layer.state_dict()
-    }
+Baseline = Callable[[Network, Sequence[Samples], Training], Learners]
+BASELINES: dict[str, Baseline] = {"fedavg": fedavg, "alone": alone, "pooled": pooled}
+
+Answers = list[torch.Tensor]
+"""For each site's m test samples, the probabilities [m, classes] or the values [m, 1]."""
 
 
-def hold_out(samples: Samples) -> tuple[Samples, Samples]:
-    """Return the samples to train on, and the last 15 % or none to validate on."""
-    count = len(samples.y)
-    held = count * 15 // 100 if count >= VALIDATES_FROM else 0
-    cut = count - held
-    return Samples(samples.x[:cut], samples.y[:cut]), Samples(samples.x[cut:], samples.y[cut:])
+def tuned(
+    networks: list[Network], sites: Sequence[Site], tuning: Tuning, decay: float
+) -> list[Network]:
+    """Return the networks after the tuning, whose rate falls to zero along a line."""
+    learners = Learners(networks, [site.train for site in sites], decay)
+    for left in range(tuning.steps, 0, -1):
+        rate = tuning.rate * left / tuning.steps
+        learners.step(rate, BATCH, keeps_statistics=tuning.keeps_statistics)
+    return learners.networks()
 
 
-def joined(parts: Collection[Samples]) -> Samples:
-    return Samples(torch.cat([part.x for part in parts]), torch.cat([part.y for part in parts]))
+@torch.no_grad()
+def answers_of(networks: list[Network], sites: Sequence[Site]) -> Answers:
+    answers = []
+    for network, (_, test) in zip(networks, sites, strict=True):
+        outputs = network.eval()(test.x)
+        answers.append(outputs if test.y.is_floating_point() else outputs.softmax(dim=1))
+    return answers
 
 
-def baselines(
-    sites: Sites, module: Callable[[], nn.Module], seed: int
-) -> dict[str, list[nn.Module]]:
-    """Return, by baseline, a trained network for each site."""
-    torch.manual_seed(seed)
-    start = module()
-    starts = [start] * len(sites)
-    trains, validations = zip(*(hold_out(site.train) for site in sites.values()), strict=True)
-    rates = falling_rates(RATE, ROUNDS)
-    # A round has an epoch of the median site, and at least 12 steps, much as in panmesh.
-    steps = max(12, round(median(len(site.train.y) for site in sites.values()) / BATCH))
+def as_answers(y: torch.Tensor, width: int) -> torch.Tensor:
+    """Return the answers [m, width] that are exactly right for the labels [m]."""
+    return y[:, None] if y.is_floating_point() else nn.functional.one_hot(y, width).float()
 
-    def at_sites(networks: list[nn.Module]) -> list[Learner]:
-        return [Learner(*parts) for parts in zip(networks, trains, validations, strict=True)]
 
-    def tuned(networks: list[nn.Module]) -> list[nn.Module]:
-        return train_apart(at_sites(networks), 6, falling_rates(RATE / 3, 10))
+@torch.no_grad()
+def votes_of(networks: list[Network], sites: Sequence[Site]) -> Answers:
+    """Return the answers of each site's nearest training samples, by the last layer's inputs.
 
-    found = {"alone": train_apart(at_sites(starts), steps, rates)}
+    This is kNN-Per (Marfoq and others, 2022). Distances count relative to the nearest one.
+    """
+    answers = []
+    for network, (train, test) in zip(networks, sites, strict=True):
+        features = network.eval()[:-1]
+        squares = torch.cdist(features(test.x), features(train.x)) ** 2
+        nearest, voters = squares.topk(min(VOTERS, len(train.y)), largest=False)
+        relative = nearest / nearest[:, :1].clamp(min=1e-9)
+        weights = torch.softmax(-VOTE_SHARPNESS * relative, dim=1)
+        ballots = as_answers(train.y, network[-1].out_features)[voters]
+        answers.append(torch.einsum("mv,mvc->mc", weights, ballots))
+    return answers
 
-    # The pool sees as many samples in a round as all sites together.
-    pool = Learner(start, joined(trains), joined(validations))
-    pooled_steps = steps * len(sites) * BATCH // POOLED_BATCH
-    found["pooled"] = train_apart([pool], pooled_steps, rates, POOLED_BATCH) * len(sites)
-    found["pooled, then tuned"] = tuned(found["pooled"])
 
-    found["FedAvg"] = train_together(at_sites(starts), steps, rates)
-    found["FedAvg, then tuned"] = tuned(found["FedAvg"])
-    if private := batch_norm_tensors(start):
-        found["FedBN"] = train_together(at_sites(starts), steps, rates, private)
-    else:
-        found["FedBN"] = found["FedAvg"]
-    return found
+def mixed(first: Answers, second: Answers, share: float) -> Answers:
+    """Return the weighted mean of two answers, in which the second has the `share`."""
+    return [torch.lerp(a, b, share) for a, b in zip(first, second, strict=True)]

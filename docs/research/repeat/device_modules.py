@@ -1,11 +1,15 @@
-"""The small, ordinary modules that the devices train."""
+"""The small, ordinary modules that the devices train. The shape of the samples chooses one."""
 
 from collections.abc import Callable
+from functools import partial
 
+from device_sites import Sites, joined
 from torch import nn
 
+MakeModule = Callable[[], nn.Sequential]
 
-def signal_classifier(channels: int, classes: int) -> nn.Module:
+
+def signal_classifier(channels: int, classes: int) -> nn.Sequential:
     """Return a module from signals [m, channels, time] to logits [m, classes]."""
     return nn.Sequential(
         nn.Conv1d(channels, 16, kernel_size=8, stride=4, bias=False),
@@ -20,7 +24,21 @@ def signal_classifier(channels: int, classes: int) -> nn.Module:
     )
 
 
-def next_character() -> nn.Module:
+def image_classifier(classes: int) -> nn.Sequential:
+    """Return a module from images [m, 1, 12, 12] to logits [m, classes]."""
+    return nn.Sequential(
+        nn.Conv2d(1, 8, kernel_size=4, stride=2, bias=False),
+        nn.BatchNorm2d(8),
+        nn.ReLU(),
+        nn.Conv2d(8, 16, kernel_size=3, bias=False),
+        nn.BatchNorm2d(16),
+        nn.ReLU(),
+        nn.Flatten(),
+        nn.Linear(16 * 3 * 3, classes),
+    )
+
+
+def next_character() -> nn.Sequential:
     """Return a module from characters [m, 8] to the logits [m, 30] of the next one."""
     return nn.Sequential(
         nn.Embedding(30, 12),
@@ -32,30 +50,26 @@ def next_character() -> nn.Module:
     )
 
 
-def next_hour() -> nn.Module:
-    """Return a module from days [m, 3, 24] to the load [m, 1] of the next hour."""
+def forecaster(channels: int, length: int) -> nn.Sequential:
+    """Return a module from series [m, channels, length] to a later value [m, 1]."""
     return nn.Sequential(
-        nn.Conv1d(3, 12, kernel_size=4, stride=2),
+        nn.Conv1d(channels, 12, kernel_size=4, stride=2),
         nn.ReLU(),
         nn.Flatten(),
-        nn.Linear(12 * 11, 32),
+        nn.Linear(12 * (length // 2 - 1), 32),
         nn.ReLU(),
         nn.Linear(32, 1),
     )
 
 
-def sports_classifier() -> nn.Module:
-    return signal_classifier(channels=6, classes=19)
-
-
-def digit_classifier() -> nn.Module:
-    return signal_classifier(channels=20, classes=10)
-
-
-MODULES: dict[str, Callable[[], nn.Module]] = {
-    "sports": sports_classifier,
-    "speech": digit_classifier,
-    "roles": next_character,
-    "homes": next_hour,
-    "swapped": digit_classifier,
-}
+def module_for(sites: Sites) -> MakeModule:
+    """Return what makes the module of a data set. Its last layer is linear."""
+    x, y = joined(site.train for site in sites.values())
+    if y.is_floating_point():
+        return partial(forecaster, *x.shape[1:])
+    if not x.is_floating_point():
+        return next_character
+    classes = int(y.max()) + 1
+    if x.ndim == 4:
+        return partial(image_classifier, classes)
+    return partial(signal_classifier, x.shape[1], classes)

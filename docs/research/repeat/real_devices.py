@@ -1,89 +1,129 @@
-"""Repeat the table of real devices in results.md: python docs/research/repeat/real_devices.py
+"""Repeat the tables of real devices in results.md: python docs/research/repeat/real_devices.py
 
-It fetches the data with git, and prints each error as soon as it is known, and the table last.
+It fetches the data with git and pip, prints each error as soon as it is known, and the tables last.
+Finished runs are kept in --out and are not run again, so take a new folder for changed code.
 """
 
 import argparse
 import warnings
-from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Iterable
+from functools import partial
 from pathlib import Path
 from statistics import fmean
 from typing import Any
 
 import torch
-from device_baselines import baselines
-from device_data import DATA_SETS, Samples, Sites
-from device_modules import MODULES
-from torch import nn
+from device_baselines import BASELINES
+from device_data import DATA_SETS, INDEPENDENT, TUNING
+from device_modules import module_for
+from device_search import Choice, answers_by_ending, chosen
+from device_sites import Sites, dealt, fingerprint
+from device_table import CHOSEN, Results, run_name, table
 from torch.utils.data import DataLoader, TensorDataset
 
 import panmesh
 
 BLEND = {"final.blend": True}
-AS_AUTO = BLEND | {
-    "matching.merge": "all",
-    "matching.outer_momentum": 0.5,
-    "network.quantisation": 4.0,
+PLANS: dict[str, dict[str, Any]] = {
+    "auto": {},
+    "panm-loss": BLEND,
+    "panm-grad": BLEND,
+    "cfl": BLEND,
 }
-# As under `auto`, each site finds out whether it needs the prior. A regression can have none.
-PRIOR = {"training.prior": True, "training.tailor": ["lr", "steps", "batch", "prior"]}
-RUNS: dict[str, tuple[str, dict[str, Any]]] = {  # a line's method, and its keys of the plan
-    "auto": ("auto", {}),
-    "no-matching": ("random", AS_AUTO),
-    "panm-grad+blend": ("panm-grad", BLEND),
-    "panm-loss+blend": ("panm-loss", BLEND),
-    "cfl+blend": ("cfl", BLEND),
-    "panm-grad": ("panm-grad", {}),
-    "panm-loss": ("panm-loss", {}),
-}
-BASELINES = "baselines"
-LINES = [*RUNS, BASELINES]
+LINES = [*PLANS, *BASELINES]
 
 
-def error_of(predictions: list[torch.Tensor], sites: Sites) -> float:
+def error_of(predictions: Iterable[torch.Tensor], sites: Sites) -> float:
     """Return 100 times the sites' mean share of wrong classes, or their mean RMSE.
 
-    Each site has one tensor [m] of predictions, for its m test samples.
+    For its m test samples, a site has labels [m], probabilities [m, classes] or values [m, 1].
     """
     errors = []
     for predicted, site in zip(predictions, sites.values(), strict=True):
         truth = site.test.y
         if truth.is_floating_point():
-            errors.append(float((predicted - truth).square().mean().sqrt()))
+            errors.append(float((predicted.flatten() - truth).square().mean().sqrt()))
         else:
-            errors.append(float((predicted != truth).float().mean()))
+            labels = predicted.argmax(dim=1) if predicted.ndim == 2 else predicted
+            errors.append(float((labels != truth).float().mean()))
     return 100 * fmean(errors)
 
 
-@torch.no_grad()
-def predictions_of(network: nn.Module, samples: Samples) -> torch.Tensor:
-    outputs: torch.Tensor = network.eval()(samples.x)
-    return outputs.flatten() if samples.y.is_floating_point() else outputs.argmax(dim=1)
-
-
-def measure(
-    line: str, sites: Sites, module: Callable[[], nn.Module], seed: int
-) -> Iterator[tuple[str, float]]:
-    """Yield the name and the error of one of `RUNS`, or of each baseline."""
-    tests = [site.test for site in sites.values()]
-    if line == BASELINES:
-        for name, networks in baselines(sites, module, seed).items():
-            yield name, error_of(list(map(predictions_of, networks, tests)), sites)
-        return
-    method, plan = RUNS[line]
-    if line == "no-matching" and not tests[0].y.is_floating_point():
-        plan = plan | PRIOR
+def simulated(method: str, sites: Sites, seed: int) -> Any:
+    """Return what `simulate_sites` does."""
     loaders = {
         name: (DataLoader(TensorDataset(*site.train)), DataLoader(TensorDataset(*site.test)))
         for name, site in sites.items()
     }
-    result = panmesh.simulate_sites(loaders, model=module, methods=method, seeds=seed, plan=plan)
-    predictions = [
-        torch.as_tensor(result.models[name].predict(site.test.x)).flatten()
-        for name, site in sites.items()
-    ]
-    yield line, error_of(predictions, sites)
+    return panmesh.simulate_sites(
+        loaders, model=module_for(sites), methods=method, seeds=seed, plan=PLANS[method]
+    )
+
+
+def method_errors(method: str, sites: Sites, seed: int) -> dict[str, float]:
+    models = simulated(method, sites, seed).models
+    said = [torch.as_tensor(models[name].predict(site.test.x)) for name, site in sites.items()]
+    return {CHOSEN: error_of(said, sites)}
+
+
+def baseline_errors(baseline: str, sites: Sites, choice: Choice, seed: int) -> dict[str, float]:
+    answers = answers_by_ending(baseline, module_for(sites), [*sites.values()], choice, seed)
+    errors = {ending: error_of(said, sites) for ending, said in answers.items()}
+    return errors | {CHOSEN: errors[choice.ending]}
+
+
+def searched(baseline: str, sites: Sites) -> dict[str, Any]:
+    return chosen(baseline, module_for(sites), [*sites.values()])._asdict()
+
+
+def groups_in(sites: Sites, seed: int) -> list[list[str]]:
+    groups: list[list[str]] = simulated("auto", sites, seed).groups
+    return groups
+
+
+def prepared(data: str, downloads: Path) -> Sites:
+    sites = DATA_SETS[data].prepare(downloads)
+    if fingerprint(sites) != DATA_SETS[data].fingerprint:
+        print(f"{data}: these samples differ from those on which results.md was measured.")
+    return sites
+
+
+def measure(data: str, options: argparse.Namespace, results: Results) -> None:
+    """Run those lines and seeds of a data set that the results lack."""
+    sites = prepared(data, options.downloads)
+    kept_or_made = partial(results.kept_or_made, data, fingerprint=fingerprint(sites))
+    for line in options.lines:
+        if line in BASELINES:
+            choice = kept_or_made(f"{line}-settings", make=partial(searched, line, sites))
+            run = partial(baseline_errors, line, sites, Choice.from_json(choice))
+        else:
+            run = partial(method_errors, line, sites)
+        for seed in options.seeds:
+            errors = kept_or_made(run_name(line, seed), make=partial(run, seed))
+            print(f"{data}, {line}, seed {seed}: {errors[CHOSEN]:.2f}", flush=True)
+
+
+def count_false_groups(options: argparse.Namespace, results: Results) -> None:
+    """Print whether `auto` reports groups among sites whose samples were dealt at random."""
+    have_groups = []
+    for data in options.data:
+        natural = prepared(data, options.downloads)
+        for count in options.deal:
+            for seed in options.seeds:
+                sites = dealt(natural, count, seed)
+                name = run_name(f"dealt{count}", seed)
+                run = partial(groups_in, sites, seed)
+                groups = results.kept_or_made(data, name, fingerprint(sites), run)
+                if groups:
+                    have_groups.append(len(groups) > 1)
+                print(f"{data}, dealt to {count} sites, seed {seed}: {_said(groups)}", flush=True)
+    print(f"\nGroups were reported in {sum(have_groups)} of {len(have_groups)} dealings.")
+
+
+def _said(groups: list[list[str]]) -> str:
+    if len(groups) > 1:
+        return f"groups of {', '.join(str(len(group)) for group in groups)} sites"
+    return "no groups" if groups else "no test for groups was possible, so this does not count"
 
 
 def main(arguments: list[str] | None = None) -> None:
@@ -92,20 +132,31 @@ def main(arguments: list[str] | None = None) -> None:
     parser.add_argument("--lines", nargs="+", choices=LINES, default=LINES)
     parser.add_argument("--seeds", nargs="+", type=int, default=[0, 1])
     parser.add_argument("--downloads", type=Path, default=Path("runs/downloads"))
+    parser.add_argument("--out", type=Path, default=Path("runs/devices"))
+    instead = parser.add_mutually_exclusive_group()
+    instead.add_argument("--table", action="store_true", help="only print the finished runs")
+    instead.add_argument(
+        "--deal",
+        nargs="+",
+        type=int,
+        metavar="N",
+        help="deal each set's samples at random to N sites, and count the false groups of auto",
+    )
     options = parser.parse_args(arguments)
+    results = Results(options.out)
 
-    errors: dict[str, dict[str, list[float]]] = defaultdict(lambda: defaultdict(list))
-    for data in options.data:
-        sites = DATA_SETS[data](options.downloads)
-        for line in options.lines:
-            for seed in options.seeds:
-                for name, error in measure(line, sites, MODULES[data], seed):
-                    print(f"{data}, {name}, seed {seed}: {error:.2f}", flush=True)
-                    errors[name][data].append(error)
-
-    print(f"\n{'':20}", *(f"{data:>8}" for data in options.data))
-    for name, by_data in errors.items():
-        print(f"{name:20}", *(f"{fmean(by_data[data]):8.1f}" for data in options.data))
+    if options.deal:
+        if min(options.deal) < 2:
+            parser.error("--deal needs at least 2 sites")
+        count_false_groups(options, results)
+        return
+    if not options.table:
+        for data in options.data:
+            measure(data, options, results)
+    for title, data_sets in ("Tuning sets", TUNING), ("Independent sets", INDEPENDENT):
+        names = [data for data in data_sets if data in options.data]
+        if text := table(results, names, options.seeds):
+            print(f"\n{title}\n\n{text}")
 
 
 if __name__ == "__main__":
