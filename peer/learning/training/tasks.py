@@ -106,9 +106,6 @@ class Classification(Task):
         With more than two classes, auc is the mean of one against the rest over the classes among
         the labels, and f1 the mean over those among labels or predictions.
         """
-        from sklearn import config_context
-        from sklearn.metrics import roc_auc_score
-
         found: Metrics = dict.fromkeys(TASK_METRICS["classification"])
         if not len(labels):
             return found
@@ -116,11 +113,22 @@ class Classification(Task):
         present = np.unique(labels)
         if len(present) > 1 and np.isfinite(scores).all():
             positives = present[1:] if scores.shape[1] == 2 else present
-            # On a small site, scikit-learn's checks of arguments outweigh the metric.
-            with config_context(assume_finite=True, skip_parameter_validation=True):
-                areas = [roc_auc_score(labels == c, scores[:, c]) for c in positives]
+            areas = [_area_under_roc(labels == c, scores[:, c]) for c in positives]
             found["auc"] = float(np.mean(areas))
         return found
+
+
+def _area_under_roc(is_positive: Array, scores: Array) -> float:
+    """Return scikit-learn's `roc_auc_score` of scores [m]. Its checks take 30 times as long."""
+    order = np.argsort(scores)[::-1]
+    ends = np.append(np.flatnonzero(np.diff(scores[order])), len(scores) - 1)
+    hits = np.cumsum(is_positive[order])[ends]
+    counts = np.stack([hits, ends + 1 - hits])
+    # Points within a straight line are left out, so that the sum is rounded as scikit-learn's is.
+    is_corner = np.ones(len(ends), np.bool_)
+    is_corner[1:-1] = np.diff(counts, 2).any(axis=0)
+    true, false = np.insert(counts[:, is_corner] / counts[:, -1:], 0, 0, axis=1)
+    return float((np.diff(false) * (true[1:] + true[:-1]) / 2).sum())
 
 
 def class_metrics(labels: Array, predicted: Array, classes: int) -> Metrics:

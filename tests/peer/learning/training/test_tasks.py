@@ -76,6 +76,14 @@ def test_class_metrics_are_scikit_learns(classes: int) -> None:
     )
 
 
+@pytest.mark.parametrize("digits", [0, 1, 2, 9])
+@pytest.mark.parametrize("rows", [2, 3, 300])
+def test_the_auc_has_the_bits_of_scikit_learns_also_with_ties(rows: int, digits: int) -> None:
+    y = np.arange(rows) % 2
+    p = np.random.default_rng(rows).random((rows, 2)).round(digits)
+    assert CLASSIFICATION.metrics(y, p)["auc"] == metrics.roc_auc_score(y, p[:, 1])
+
+
 # What an earlier test left open may be collected during this one.
 @pytest.mark.filterwarnings("error", "ignore::ResourceWarning")
 @pytest.mark.parametrize("rows", [2, 9, 5000])
