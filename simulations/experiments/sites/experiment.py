@@ -129,6 +129,7 @@ class Experiment:
         results = None
         for place, seed in enumerate(self.seeds):
             trial, data = self._trial(seed, out)
+            trial.exports = audience.keeps_files and results is None
             if results is None:
                 if self._has_default_methods and is_uncertain(trial.dataset.calling):
                     self.methods = without_choosers(self.methods)
@@ -146,8 +147,7 @@ class Experiment:
         how = (self.planned.task, self._device)
         plan = with_public_ranges(changed(self._plan, {"seed": seed}), self._sources, *how)
         data = read_sites(self._sources, plan, *how)
-        is_first = seed == self.seeds[0]
-        trial = Trial(plan, data.dataset(), self.compute, out, exports=is_first, sums=self._sums)
+        trial = Trial(plan, data.dataset(), self.compute, out, sums=self._sums)
         trial.changes = self._changes
         trial.dialects = data.dialects()
         if trial.dataset.base is not None:
