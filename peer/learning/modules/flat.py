@@ -70,7 +70,7 @@ class FlatModule:
         self, module: nn.Module, device: torch.device, frozen: FrozenTensors | None = None
     ) -> None:
         """Take the module over. Raises UserError for one that has no such vector."""
-        self._module = module
+        self.module = module
         trained, kept, local = _sorted_places(module)
         left_out = set() if frozen is None else {entry.name for entry in frozen.entries}
         kept = [place for place in kept if place.name not in left_out]
@@ -213,7 +213,7 @@ class FlatModule:
         """Return shape and dtype of all tensors by name, as they are now."""
         return {
             place.name: (tuple(now.shape), now.dtype)
-            for place in _places(self._module)
+            for place in _places(self.module)
             if isinstance(now := place.now(), Tensor)
         }
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import suppress
-from itertools import count
+from itertools import count, pairwise
 from typing import Any
 
 import numpy as np
@@ -228,5 +228,11 @@ def _tell_of_skipping(source: TrainingBatches, trained: Indices) -> None:
 
 def _rows(values: Tensor, rows: Tensor) -> Tensor:
     """Return values[rows]. index_select is faster, but would change other memory layouts."""
-    is_matrix = values.ndim <= 2 and values.is_contiguous()
-    return values.index_select(0, rows) if is_matrix else values[rows]
+    is_plain = values.is_contiguous() and (values.ndim <= 2 or _has_plain_strides(values))
+    return values.index_select(0, rows) if is_plain else values[rows]
+
+
+def _has_plain_strides(values: Tensor) -> bool:
+    """Torch calls images of one channel contiguous even if that channel is stored last."""
+    strides = values.stride()
+    return all(outer >= inner for outer, inner in pairwise(strides))

@@ -63,6 +63,7 @@ from peer.learning.training.schedule import (
 )
 from peer.learning.training.scoring import Scorer, class_weights
 from peer.learning.training.small_mlp import SmallMlp
+from peer.learning.training.small_network.network import small_network
 from peer.learning.training.streamed import Inputs, on_device
 from peer.learning.training.tailoring import (
     Sizes,
@@ -297,14 +298,15 @@ class TorchLearner:
         self._flat.load(model)
         in_training(self._module, self._resting)
         optimiser = OPTIMISERS[self._plan.training.optimiser](self._flat, self._plan, lr)
-        with self._seeded(t), self._flat.momentum():
+        in_numpy = small_network(self._flat, self._plan, self.caller, self._loss, self._prior)
+        with self._seeded(t), self._flat.momentum(), in_numpy as network:
             written_out = self._written_out and MlpGradient(self._module, self._loss, self._prior)
             for draw, rows in enumerate(self._batches(t), t * STEPS):
                 parts = self._feed.parts(rows, draw, is_private=self._private is not None)
                 optimiser.prepare()
                 if written_out:
                     written_out(first_tensor(parts[0][0]), parts[0][1])
-                else:
+                elif network is None or not network.took(parts):
                     self._add_gradient(parts)
                 optimiser.step(anchor)
         if self._frozen is not None:

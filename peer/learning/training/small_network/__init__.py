@@ -1,0 +1,1 @@
+"""The passes of a small `nn.Sequential` in numpy."""
