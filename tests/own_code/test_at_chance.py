@@ -1,11 +1,14 @@
 """A trial names the site with a broken sensor, whoever trains and whoever measures."""
 
+import numpy as np
 import pytest
 import torch
 from torch.nn import functional
 from torch.utils.data import DataLoader, TensorDataset
 
 import panmesh
+from peer.learning.measured.chance import is_next_to_nothing
+from peer.learning.measured.judge import _jackknife
 from tests.own_code.made_up import clouds, network, pretrained
 
 pytestmark = pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")
@@ -80,3 +83,25 @@ def test_a_pretrained_module_that_gains_nothing_is_not_at_chance():
     code = {"train": step, "evaluate": accuracy}
     result = panmesh.simulate_sites(sites, model=trained, methods="fedavg", rounds=2, **code)
     assert named_in(result) == ["broken"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("has_single_values", [False, True])
+def test_how_often_an_accuracy_is_called_at_chance(has_single_values):
+    """Among three classes, the untrained network has a third right."""
+    rng = np.random.default_rng(0)
+
+    def is_named(samples, right):
+        leads = (rng.random(samples) < right).astype(float) - (rng.random(samples) < 1 / 3)
+        groups = leads.reshape(samples if has_single_values else 10, -1).mean(axis=1)
+        spread = _jackknife((groups.sum() - groups) / (len(groups) - 1))
+        return is_next_to_nothing(leads.mean(), spread, samples)
+
+    def share_named(samples, right):
+        share = np.mean([is_named(samples, right) for _ in range(500)])
+        print(f"{samples} samples, accuracy {right:.0%}: {share:.1%}")
+        return share
+
+    assert all(share_named(samples, 0.55) <= 0.03 for samples in (10, 20, 50, 100, 400))
+    assert share_named(100, 1 / 3) >= 0.6
+    assert share_named(400, 1 / 3) >= 0.9

@@ -11,6 +11,7 @@ from typing import Final
 from peer.base.rng import Purpose, generator
 from peer.errors import UserError
 from peer.learning.blend.networks import Network
+from peer.learning.measured.judge import Spread
 from peer.learning.measured.learner import Measured
 from peer.learning.opaque.loaders import samples_in
 from peer.metrics.verdict import Verdict
@@ -34,12 +35,15 @@ def with_chance(verdict: Verdict, measured: Measured, network: Network, seed: in
         lead = measured.judge.lead(network, _untrained(measured, network, seed), loader)
     except UserError:  # evaluate need not work with such weights
         return verdict
-    if (spread := lead.spread) is None:
-        return verdict
-    deviation = spread.error * math.sqrt(max(spread.units, samples_in(loader) or 0))
-    if lead.size <= spread.margin and lead.size + spread.margin < SOME_LEAD * deviation:
+    if lead.spread is not None and is_next_to_nothing(lead.size, lead.spread, samples_in(loader)):
         return verdict.at_chance("it scores no better than an untrained network")
     return verdict
+
+
+def is_next_to_nothing(lead: float, spread: Spread, samples: int | None) -> bool:
+    """Tell whether so many samples show no lead, and rule out `SOME_LEAD`."""
+    deviation = spread.error * math.sqrt(max(spread.units, samples or 0))
+    return lead <= spread.margin and lead + spread.margin < SOME_LEAD * deviation
 
 
 def _untrained(measured: Measured, network: Network, seed: int) -> Network:
