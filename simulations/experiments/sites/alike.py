@@ -11,7 +11,6 @@ from collections.abc import Sequence
 from itertools import combinations
 
 import numpy as np
-from scipy import stats
 from scipy.cluster import hierarchy
 
 from peer.base.names import shown
@@ -68,6 +67,8 @@ def grouped(errors: Sequence[Array]) -> list[list[int]]:
 
 def _chance(lead_at_home: Array, lead_abroad: Array) -> float:
     """Return the p-value of a network's lead [m] being no larger at home than abroad."""
+    from scipy import stats  # it takes a second to load, and few trials need it
+
     moments = [(lead.mean(), lead.std(ddof=1), len(lead)) for lead in (lead_at_home, lead_abroad)]
     with np.errstate(all="ignore"):  # equal networks have no lead and no spread
         test = stats.ttest_ind_from_stats(

@@ -10,7 +10,6 @@ from statistics import fmean, median
 from typing import Any, Final
 
 import numpy as np
-from scipy.stats import contingency
 
 from peer.base.logs import warn_once
 from peer.base.names import printable
@@ -98,6 +97,8 @@ def training_keys(
 def _class_shares_differ(dataset: Dataset) -> bool:
     """Tell whether a prior has anything to correct. Without one, `network()` is nearer to the whole
     model, and `local` is the very network that a site trains alone."""
+    from scipy.stats import contingency  # it takes a second to load, and few trials need it
+
     if dataset.train_y.dtype.kind != "i":
         return False
     counts = contingency.crosstab(np.asarray(dataset.train_group), dataset.train_y).count

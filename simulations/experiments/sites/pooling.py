@@ -13,7 +13,7 @@ from functools import partial
 from typing import NamedTuple
 
 import numpy as np
-from sklearn.ensemble import HistGradientBoostingClassifier, HistGradientBoostingRegressor
+from threadpoolctl import threadpool_limits
 
 from peer.base.rng import Purpose, generator, integer_seed
 from peer.data.dataset.dataset import Array, Dataset
@@ -170,6 +170,8 @@ def _linear(plan: Plan, factor: float, data: PeerData, x: Array) -> Array:
 
 def _boosting(plan: Plan, haste: int, data: PeerData, x: Array) -> Array:
     """The first input is the number of the site."""
+    from sklearn.ensemble import HistGradientBoostingClassifier, HistGradientBoostingRegressor
+
     y = data.train_y
     if not len(x) or np.ptp(y) == 0:
         return _as_scores(np.full(len(x), y[0]), data.classes)
@@ -186,11 +188,12 @@ def _boosting(plan: Plan, haste: int, data: PeerData, x: Array) -> Array:
         early_stopping=bool(rarest >= 10 and len(y) >= 500),
         random_state=integer_seed(plan.seed, Purpose.ESTIMATOR),
     )
-    with warnings.catch_warnings():
+    # A caller's limit does not cover scikit-learn's threads, if that has only been loaded here.
+    with warnings.catch_warnings(), threadpool_limits(1, "openmp"):
         warnings.filterwarnings("ignore", "The number of unique classes")
         model.fit(data.train_x, y, sample_weight=row_weights(plan, data))
-    if not classifies:
-        return np.asarray(model.predict(x)[:, None])
-    probabilities = np.zeros((len(x), data.classes))
-    probabilities[:, model.classes_] = model.predict_proba(x)
+        if not classifies:
+            return np.asarray(model.predict(x)[:, None])
+        probabilities = np.zeros((len(x), data.classes))
+        probabilities[:, model.classes_] = model.predict_proba(x)
     return probabilities

@@ -32,6 +32,7 @@ _COPIES_IN_A_WORKER = 3
 _KEEP_FREED_MEMORY = {"MALLOC_MMAP_THRESHOLD_": str(2**25), "MALLOC_TRIM_THRESHOLD_": str(2**27)}
 """For glibc. New pages for each temporary array cost more than the arithmetic on it."""
 _LIBRARIES = "simulations.experiments.sites.libraries"
+_FOR_TABLES = ("sklearn.ensemble",)
 _SERVER: Any = forkserver._forkserver
 """multiprocessing has no public way to end its fork server."""
 
@@ -51,10 +52,12 @@ class Workers:
 
     Every worker imports `modules`, which register the user's methods. The libraries take seconds to
     load, which begins at once, while the command reads the data. On Linux one process loads them,
-    and the workers are its forks.
+    and the workers are its forks. Only work that `fits_tables` needs scikit-learn among them.
     """
 
-    def __init__(self, modules: Sequence[str], *, in_process: bool = False) -> None:
+    def __init__(
+        self, modules: Sequence[str], *, in_process: bool = False, fits_tables: bool = True
+    ) -> None:
         # A daemon, such as a worker of the user's own pool, may have no children.
         is_daemon = multiprocessing.current_process().daemon
         count = min(cores(), MOST_WORKERS)
@@ -70,7 +73,7 @@ class Workers:
         # The pool starts multiprocessing's resource tracker, which undoes the mask of Ctrl-C.
         self._pool = self._new_pool()
         with _starting_workers():
-            if self._forks and not _start_fork_server():
+            if self._forks and not _start_fork_server(_FOR_TABLES if fits_tables else ()):
                 self._forks = False
                 self._pool.shutdown()
                 self._pool = self._new_pool()
@@ -157,9 +160,9 @@ def _work(content: bytes, name: str, path: Sequence[str]) -> bytes:
         raise carrier from error
 
 
-def _start_fork_server() -> bool:
+def _start_fork_server(further: Sequence[str]) -> bool:
     """Tell whether the fork server has started. A long TMPDIR leaves no room for its socket."""
-    forkserver.set_forkserver_preload([_LIBRARIES])
+    forkserver.set_forkserver_preload([*further, _LIBRARIES])
     try:
         forkserver.ensure_running()
     except OSError:

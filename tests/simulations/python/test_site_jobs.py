@@ -63,7 +63,8 @@ def test_without_a_prior_a_site_trains_one_network_alone(monkeypatch):
 def test_only_long_work_goes_to_workers(seconds, expected, monkeypatch):
     asked = []
 
-    def workers(modules, *, in_process):
+    def workers(modules, *, in_process, fits_tables):
+        assert not fits_tables
         asked.append(in_process)
         return jobs.Workers(modules, in_process=True)
 
@@ -148,3 +149,12 @@ def test_a_programs_own_code_gives_the_same_scores_and_its_notes_in_workers(tmp_
         command, cwd=tmp_path, env=environment(), capture_output=True, text=True, check=False
     )
     assert done.stdout == "0 1 True\n0 1 True\n0 0 True\n", done.stderr
+
+
+@pytest.mark.long
+def test_a_trial_and_its_workers_start_without_the_libraries_of_tables():
+    code = (
+        "import sys, simulations.experiments.sites.python.call;"
+        "print({'sklearn', 'pandas', 'scipy.stats', 'matplotlib'} & set(sys.modules))"
+    )
+    assert subprocess.check_output([sys.executable, "-c", code], text=True) == "set()\n"

@@ -14,6 +14,7 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 import numpy as np
+import scipy.linalg  # noqa: F401 - only a BLAS that is loaded can be limited
 import torch
 from threadpoolctl import threadpool_limits
 
@@ -177,7 +178,9 @@ def simulate_sites(
 
             def workers_for(work: Trial | float) -> Workers:
                 gains = _gains_by_workers(experiment, work)
-                return running.enter_context(Workers((), in_process=not gains))
+                is_table = isinstance(work, Trial) and not work.has_costly_networks
+                workers = Workers((), in_process=not gains, fits_tables=is_table)
+                return running.enter_context(workers)
 
             findings = experiment.run(folder, workers_for, audience)
         tell_divergence(run_summaries(folder), warn_once)
