@@ -44,6 +44,11 @@ class Errors(BaseModel):
     surprise: _Size = Field(description="how far one unexpected label would move the difference")
     correlation: float | None = Field(ge=-1, le=1, description="of predictions and labels")
     shared: bool = Field(default=False, description="whether other peers have the same test rows")
+    luck: _Size = Field(
+        default=0.0,
+        exclude_if=lambda luck: not luck,
+        description="the deviation by the luck of training, which the standard error includes",
+    )
 
 
 @dataclass(frozen=True)
@@ -95,7 +100,7 @@ def of_federation(sites: Sequence[Errors]) -> Difference:
     """Return the difference between the means of at least one site's errors, each over its scale.
 
     A site's own error is no divisor: on few rows such ratios are biased, and it may be near 0. The
-    interval is about these sites and these models, so differences between sites do not widen it.
+    interval is about these sites, so differences between sites do not widen it.
     """
     return _weighted([*map(_scaled, sites)], _weights(sites))
 
@@ -179,6 +184,7 @@ class Overall(BaseModel):
                 "units": units,
                 "standard_error": (linear if own.shared else math.sqrt(variance)) / size,
                 "freedom": max(1, (linear**4 if own.shared else variance**2) / max(kurtic, 1e-9)),
+                "luck": 0.0,  # that of `own` must not leave
                 "surprise": math.sqrt(math.sqrt(surprise)) / size,
                 "correlation": None if own.correlation is None else max(-1, min(skill, 1)),
             }

@@ -161,7 +161,7 @@ class Verdict(BaseModel):
     @property
     def rows_needed(self) -> int | None:
         """About how many test rows would tell a difference of the measured size, four times in
-        five. None if the verdict tells already, or if the difference is near 0."""
+        five. None if the verdict tells already, or if the difference is near 0 or the luck."""
         error = self.deciding_error
         if error is None or self.is_apart or self.outcome in ("gain", "loss"):
             return None
@@ -174,7 +174,11 @@ class Verdict(BaseModel):
         if ONE_CLASS in self.warnings:  # the errors on the other classes are unknown
             return None
         # 2.8 standard errors are 1.96 for the interval, and 0.84 for a power of 80 %.
-        ratio = 2.8 * error.standard_error / max(abs(error.federated - error.alone), 1 / MAX_SCORE)
-        times = max(min(ratio, MOST_NEEDED) ** 2, 2, 2 * LEAST_UNITS / error.units)
+        wanted = abs(error.federated - error.alone) / 2.8
+        if wanted <= error.luck:  # more test rows do nothing about that
+            return None
+        by_rows = error.standard_error**2 - error.luck**2
+        ratio = by_rows / max(wanted**2 - error.luck**2, 1 / MAX_SCORE)
+        times = max(min(ratio, MOST_NEEDED**2), 2, 2 * LEAST_UNITS / error.units)
         rows = min(max(self.rows, 1) * times, MOST_NEEDED)
         return int(round(rows, 1 - int(math.log10(rows))))

@@ -1,4 +1,4 @@
-"""The rules of a tailored plan: groups that pay, the fair model alone, and one set of settings."""
+"""The rules of a tailored plan: groups that pay, and one set of settings."""
 
 import numpy as np
 import pytest
@@ -8,9 +8,6 @@ from torch import nn
 
 import panmesh
 from bootstrap.tickets.first_plan import Wishes, plan_text
-from peer.learning.blend.access import finishing_in
-from peer.learning.blend.alone.own_models import best_round
-from peer.learning.blend.progress import OWN
 from peer.learning.build import prepare
 from peer.learning.training.schedule import learning_rate
 from peer.learning.training.tailoring import Sizes, needs_prior, tailored
@@ -120,44 +117,6 @@ def test_a_site_takes_its_own_statistics_unless_they_are_frozen():
     assert np.array_equal(adapted[:weights], model[:weights])
     frozen = np.concatenate([model[:weights], away.initial()[weights:]])
     assert away.with_own_statistics(frozen, rows) is frozen
-
-
-@pytest.mark.parametrize("method", ["auto", "cfl"])
-def test_the_model_alone_stops_early_only_if_it_overfits(method):
-    torch.manual_seed(0)
-    noise = torch.randn(250, 5, 8), torch.randint(3, (250,))
-
-    def alone(data, inputs, **keys):
-        plan = fleet_plan(n=2, rounds=16, method=method, **{"final.verdict": True}, **keys)
-        learner = learner_of(plan, 0, data, lambda: network(inputs, 3))
-        own = finishing_in(learner).alone
-        own.train(plan.rounds)
-        return learner.progress.rounds[OWN], learner.whole.evaluate(own.network(OWN).vector).loss
-
-    rounds, loss = alone(noise, 40)
-    assert rounds < 6
-    assert loss < 0.8 * alone(noise, 40, tailored=False)[1]
-    assert alone(site(), 6)[0] == 16
-
-
-def test_early_stopping_is_the_same_round_by_round_and_spares_the_tuning():
-    torch.manual_seed(0)
-    noise = torch.randn(250, 5, 8), torch.randint(3, (250,))
-    plan = fleet_plan(n=2, rounds=16)
-    at_once, stepwise = (learner_of(plan, 0, noise, lambda: network(40, 3)).alone for _ in "ab")
-    at_once.train(16)
-    for t in range(1, 17):
-        stepwise.train(t)
-    assert stepwise.stopped_at is not None
-    assert np.array_equal(at_once.network(OWN).vector, stepwise.network(OWN).vector)
-    assert stepwise.tracks[OWN].plan.rounds == 16  # the tuned candidates follow this plan
-
-
-def test_chance_seldom_stops_a_training():
-    rng = np.random.default_rng(0)
-    curves = rng.normal(size=(200, 15, 30)) * 0.1 + np.linspace(1, 0.9, 15)[:, None]
-    stopped = [any(best_round(curve[:t]) for t in range(1, 16)) for curve in curves]
-    assert np.mean(stopped) < 0.05
 
 
 def step(module, batches, t):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
@@ -19,7 +19,8 @@ from peer.data.dataset.partition import PeerData
 from peer.data.encoding.moments import moments_of
 from peer.errors import UserError
 from peer.learning.blend.blend import LEAST_PROBABLE
-from peer.learning.blend.candidates import CANDIDATES, NETWORK
+from peer.learning.blend.candidates import CANDIDATES, MEAN, NETWORK
+from peer.learning.blend.constant import constant_answer
 from peer.learning.learner import UNTESTED, Scores, columns_of
 from peer.learning.training.scoring import Scorer, class_weights
 from peer.learning.training.tasks import (
@@ -48,6 +49,9 @@ _LEAST_BLOCKS = 5
 """[choice] Blocks of time at least. There are few, so that they outlast a run of like errors."""
 _UNEXPECTED = 3
 """[choice] What an unexpected number does to a difference of errors, in usual differences."""
+_LEAST_LUCK = 0.02
+"""[choice] The luck of training at least, as a share of the error alone. Two networks may score
+alike by chance."""
 
 
 def sample_losses(scorer: Scorer, outputs: Array, labels: Array) -> Array:
@@ -75,14 +79,29 @@ def evaluate(scorer: Scorer, outputs: Array, labels: Array) -> Scores:
 
 
 def compare(
-    scorer: Scorer, index: int, data: PeerData, federated: Array, alone: Array, *, kind: str
+    scorer: Scorer,
+    index: int,
+    data: PeerData,
+    federated: Array,
+    alone: Array,
+    *,
+    kind: str,
+    otherwise: Sequence[Array] = (),
 ) -> Verdict:
     """Return the verdict of peer `index` by two models' outputs [m, k] on the test rows of its
-    `data`. `kind` is that of the model alone."""
+    `data`. `kind` is that of the model alone, and `otherwise` are its outputs after other
+    trainings. Under a tailored plan, a constant answer is a second rival in each measure."""
     if is_uncertain(data.calling):
         return unmeasured(scorer.plan, data)
     plan, labels = scorer.plan, data.test_y
     score = partial(_score, scorer, labels)
+    if plan.tailored:
+        error = _errors_with_luck(scorer, data, federated, alone, otherwise)
+    else:
+        error = errors_of(scorer, data, federated, alone)
+    if (constant := better_constant(scorer, data, alone)) is not None:
+        alone = np.tile(constant, (len(labels), 1))
+        kind = MEAN
 
     def difference(rows: Array) -> float:
         ours, theirs = score(federated, rows), score(alone, rows)
@@ -100,10 +119,55 @@ def compare(
         alone_model=kind,
         interval=_interval(plan, index, data, difference),
         maximise=headline_of(plan).maximise,
-        error=errors_of(scorer, data, federated, alone),
+        error=error,
         positive=positive,
         metrics=metrics,
         warnings=_warnings(scorer, data, federated),
+    )
+
+
+def better_constant(scorer: Scorer, data: PeerData, alone: Array) -> Array | None:
+    """Return the outputs [k] of the constant answer, if the plan is tailored and they have a better
+    headline metric than the outputs [m, k] of the model `alone` on the test rows."""
+    labels = data.test_y
+    if not (scorer.plan.tailored and len(labels)) or is_uncertain(data.calling):
+        return None
+    if (constant := constant_answer(scorer, data)) is None:
+        return None
+    plain = _score(scorer, labels, np.tile(constant, (len(labels), 1)))
+    learned = _score(scorer, labels, alone)
+    if plain is None or learned is None:
+        return None
+    return constant if headline_of(scorer.plan).sign * (plain - learned) > 0 else None
+
+
+def _errors_with_luck(
+    scorer: Scorer, data: PeerData, federated: Array, alone: Array, otherwise: Sequence[Array]
+) -> Errors | None:
+    """Return `errors_of` against the model alone or a constant answer, whichever errs less, with a
+    standard error that includes the luck of training.
+
+    [choice] That luck is how far the best of the other trainings is from this one. It is the
+    difference of two trainings, and so it stands for the federated model's luck, too.
+    """
+    constants = []
+    if (constant := constant_answer(scorer, data)) is not None:
+        constants.append(np.tile(constant, (len(alone), 1)))
+    if scorer.task is CLASSIFICATION:  # few samples tell the shares worse than an even guess does
+        constants.append(np.zeros_like(alone))
+
+    def against_best(models: Sequence[Array]) -> Errors | None:
+        found = (errors_of(scorer, data, federated, rival) for rival in (*models, *constants))
+        return min(filter(None, found), key=lambda errors: errors.alone, default=None)
+
+    errors = against_best([alone])
+    if errors is None or errors.federated == errors.alone:  # the same model has the same luck
+        return errors
+    second = against_best(otherwise or [alone]) or errors
+    luck = math.hypot(second.alone - errors.alone, _LEAST_LUCK * errors.alone)
+    standard_error = min(math.hypot(errors.standard_error, luck), MAX_SCORE)
+    return errors.model_copy(
+        update={"standard_error": standard_error, "luck": min(luck, MAX_SCORE)}
     )
 
 

@@ -244,7 +244,7 @@ class Finishing(Wrapper):
         if t >= plan.last:
             progress.networks = {}
             progress.rounds = {}
-            progress.curve = None
+            progress.findings = {}
             self.alone.forget()
         return model
 
@@ -340,7 +340,13 @@ class Finishing(Wrapper):
         theirs = self.alone.tested()
         ours = self._tested(model)
         verdict = comparison.compare(
-            self._scorer, self._index, self._data, ours, theirs, kind=self.alone.kind
+            self._scorer,
+            self._index,
+            self._data,
+            ours,
+            theirs,
+            kind=self.alone.kind,
+            otherwise=self.alone.tested_otherwise(),
         )
         return with_chance(verdict, self._scorer, self._data, ours)
 

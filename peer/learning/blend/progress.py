@@ -25,6 +25,7 @@ TRIAL = "trial"
 """The networks that a peer trains alone beside the rounds. The own one learns from all samples, as
 the method `local` does. So the trial one, which never sees the validation samples, is measured in
 its place."""
+_FINDINGS = f"{TRIAL}.findings/"
 
 
 def plan_alone(plan: Plan) -> Plan:
@@ -72,10 +73,10 @@ class Progress:
     candidates' errors, and after the last round `blend` and `verdict`. `common` has the models from
     sums, and `checksum` is that of the rows which the peer had when it got them. Of a
     regression, `validated` has the errors [m, 1] that the summary is of; they never leave. `place`
-    is the site's among the groups, if the common models have looked for any. `curve` has
-    the trial network's errors [rounds, m] on validation samples, for early stopping. `in_use`
-    has the tensors of `peer.learning.blend.in_use`. In a rolling plan, `weighed` has the
-    candidates' residuals [m, k] until the end of the round that has measured them."""
+    is the site's among the groups, if the common models have looked for any. `findings` has what the
+    trial network of a user's module has shown of overfitting. `in_use` has the tensors of
+    `peer.learning.blend.in_use`. In a rolling plan, `weighed` has the candidates' residuals [m, k]
+    until the end of the round that has measured them."""
 
     networks: dict[str, Network] = field(default_factory=dict)
     rounds: dict[str, int] = field(default_factory=dict)
@@ -86,7 +87,7 @@ class Progress:
     checksum: int = 0
     validated: dict[str, Array] = field(default_factory=dict)
     place: Place | None = None
-    curve: Array | None = None
+    findings: LocalState = field(default_factory=dict)
     in_use: LocalState = field(default_factory=dict)
     weighed: dict[str, Array] = field(default_factory=dict)
 
@@ -110,8 +111,8 @@ class Progress:
         for name, network in self.networks.items() if with_networks else ():
             making |= under(f"{name}/", network.tensors(networks(own).learner.manifest))
             making[f"{name}.rounds"] = np.array([self.rounds[name]])
-        if making and self.curve is not None:
-            making["curve"] = self.curve
+        if making:
+            making |= under(_FINDINGS, self.findings)
         if making and own is not None:
             making["encoding"] = as_tensor(own)
         if self.summary is not None:
@@ -148,7 +149,7 @@ class Progress:
             for name in names
         }
         self.rounds = {name: int(making[f"{name}.rounds"].item()) for name in names}
-        self.curve = making.get("curve") if names else None
+        self.findings = within(_FINDINGS, making) if names else {}
         values = making.get("summary")
         named = within("summary/", making)
         self.summary = None if values is None else ErrorSummary.joined(values, named)

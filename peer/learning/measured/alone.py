@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import math
 from collections.abc import Callable, Iterator
 from typing import Final
@@ -53,9 +54,13 @@ class BestRound:
         self.network: Network | None = None
         self._merit = -math.inf
 
+    def is_beaten_by(self, merit: float) -> bool:
+        """Tell whether a network of this merit would be kept. Of equal ones the later is."""
+        return merit >= self._merit
+
     def offer(self, network: Network, merit: float) -> None:
-        """Keep a network if it is the best so far. Of equal ones the later is kept."""
-        if merit >= self._merit:
+        """Keep a network if it is the best so far."""
+        if self.is_beaten_by(merit):
             self.network = Network(network.vector.copy(), network.local)
             self._merit = merit
 
@@ -87,6 +92,7 @@ class Alone:
         self._network: Network | None = None  # with the state of its optimiser
         self._rounds = 0
         self._best = BestRound()
+        self._second = BestRound()
 
     def train(self, t: int) -> None:
         """Bring it up to round t. A peer that was absent has several rounds to train."""
@@ -100,7 +106,7 @@ class Alone:
             self._network = Network(network.vector, local_state(self._learner))
             self._rounds = now
             if self._measured.validates:
-                self._best.offer(network, self._measured.merit_of(network))
+                self._offer(network)
             if now == self._last:
                 self._learner = None
                 self._tune(network, self._network.local)
@@ -110,14 +116,30 @@ class Alone:
         gain of the federation."""
         if self._plan.blends and self._measured.validates:
             for _, tuned in tuned_forms(self._make, network, state, self._last, self._plan):
-                self._best.offer(tuned, self._measured.merit_of(tuned))
+                self._offer(tuned)
 
-    def take(self, network: Network) -> None:
+    def _offer(self, network: Network) -> None:
+        merit = self._measured.merit_of(network)
+        if self._best.is_beaten_by(merit):
+            self._second = copy.copy(self._best)
+            self._best.offer(network, merit)
+        else:
+            self._second.offer(network, merit)
+
+    @property
+    def runner_up(self) -> Network | None:
+        """The second best network on the validation loader, which might as well have been taken.
+        It shows the luck of training."""
+        return self._second.network
+
+    def take(self, network: Network, runner_up: Network | None = None) -> None:
         """Take a network that has had all its rounds elsewhere, and train no more."""
         self._network = network
         self._rounds = self._last
         self._learner = None
         self._best = BestRound()
+        self._second = BestRound()
+        self._second.network = runner_up
 
     def network(self) -> Network:
         """Return its best round or tuned form; without a validation loader, its last round."""
@@ -134,6 +156,7 @@ class Alone:
         tensors = under("own/", self._network.tensors(manifest))
         tensors["own.rounds"] = np.array([self._rounds])
         tensors["own.samples"] = np.array([self._measured.samples])
+        tensors |= under("own.second/", self._second.tensors(manifest))
         return tensors | under("own.best/", self._best.tensors(manifest))
 
     def restore(self, tensors: LocalState) -> None:
@@ -152,3 +175,4 @@ class Alone:
         self._rounds = rounds
         self._network = Network.of(within("own/", tensors), manifest) if rounds else None
         self._best.restore(within("own.best/", tensors), manifest)
+        self._second.restore(within("own.second/", tensors), manifest)

@@ -35,7 +35,7 @@ from peer.learning.measured.learner import Measured
 from peer.learning.opaque.loaders import samples_in
 from peer.learning.opaque.weights import model_part
 from peer.learning.renewals import renewal_warnings
-from peer.metrics.difference import MAX_SCORE
+from peer.metrics.difference import MAX_SCORE, student
 from peer.metrics.headline import headline_of
 from peer.metrics.verdict import Flaw, Verdict
 from peer.plan import Plan
@@ -170,7 +170,8 @@ class Choosing(Wrapper):
             elif math.isnan(lead.size):
                 flaw = "not-finite"
             elif lead.spread is not None and abs(lead.size) + lead.spread.margin <= MAX_SCORE:
-                margin = abs(to_score) * lead.spread.margin
+                luck = self._luck(lead.theirs.merit) if lead.size else 0.0
+                margin = abs(to_score) * math.hypot(lead.spread.margin, student(0) * luck)
                 interval = to_score * lead.size - margin, to_score * lead.size + margin
         has_common_tests = self._plan.data != OWN and self._plan.partition.kind != "sites"
         return Verdict(
@@ -186,6 +187,14 @@ class Choosing(Wrapper):
             shared=has_common_tests or None,
             flaw=flaw,
         )
+
+    def _luck(self, merit: float) -> float:
+        """Return how far the model alone, which has this `merit` on the test loader, is from its
+        runner-up there; 0 without one."""
+        if (other := self.alone.runner_up) is None:
+            return 0.0
+        distance = abs(self.whole.judge.result(other, self.whole.loaders.test).merit - merit)
+        return distance if distance <= MAX_SCORE else 0.0
 
     def evaluate(self, model: Vector) -> Scores:
         """Return the scores of `model` [e] on the test loader, and the verdict if there is one."""

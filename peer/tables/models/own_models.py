@@ -12,7 +12,7 @@ from peer.data.dataset.dataset import Array
 from peer.data.dataset.partition import PeerData
 from peer.data.encoding.own import OwnEncoding
 from peer.learning.blend.alone.own_models import OwnModels, residuals
-from peer.learning.blend.blend import LEAST_PROBABLE, Part
+from peer.learning.blend.blend import Part
 from peer.learning.blend.candidates import CANDIDATES, MEAN, NETWORK
 from peer.learning.blend.estimator import scores_of
 from peer.learning.blend.progress import TRIAL
@@ -44,11 +44,6 @@ class OwnTableModels(OwnModels):
     def encoding(self) -> OwnEncoding | None:
         """The site's own encoding; None for arrays, which have no columns."""
         return self._data.own
-
-    def tested(self) -> Array:
-        """Return the outputs [m, k] of the blend alone on the test rows."""
-        scores = self.scores(self.blend(self.shares), self.tests())
-        return np.log(scores.clip(LEAST_PROBABLE)) if self._classifies else scores
 
     @cached_property
     def shares(self) -> dict[str, float]:

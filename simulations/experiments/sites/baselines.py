@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import NamedTuple
 
 import numpy as np
@@ -11,7 +12,7 @@ from peer.data.dataset.dataset import Array, Dataset
 from peer.learning.blend.alone.own_models import OwnModels
 from peer.learning.blend.candidates import CANDIDATES, MEAN, NETWORK
 from peer.learning.blend.progress import OWN
-from peer.learning.training.tasks import Task, unscaled
+from peer.learning.training.tasks import CLASSIFICATION, Task, unscaled
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM
 
@@ -25,10 +26,13 @@ class Scored(NamedTuple):
     """A model's `scores` of its site's test rows, and then of those of the sites without a peer.
 
     A custom task's verdict needs the raw `outputs` of the former, which its scores may not tell.
+    A user's module alone has its `trainings`: the raw outputs that a device's verdict goes by, and
+    then those after other trainings.
     """
 
     scores: Array
     outputs: Array | None = None
+    trainings: Sequence[Array] = ()
 
 
 def alone(
@@ -38,6 +42,7 @@ def alone(
     alone, with that blend's kind. They are of its test rows, and then of the inputs `others`."""
     if NETWORK in own.shares:
         own.train(plan.last + plan.training.fine_tune, OWN)
+    trainings = [own.tested(), *own.tested_otherwise()] if plan.tailored else []
     if plan.task.kind == CUSTOM or dataset.is_tallied:  # such scores cannot be blended
         networks = own.networks(None)
         outputs = [networks.outputs(own.network(OWN), x) for x in (own.tests().shared, others)]
@@ -45,13 +50,16 @@ def alone(
             scores = task.scores(
                 np.concatenate(outputs if len(others) else outputs[:1]), dataset.target
             )
-        return {BEST: Scored(scores, outputs[0])}, own.kind
+        return {BEST: Scored(scores, outputs[0], trainings)}, own.kind
     found = {}
+    constant = own.better_constant(trainings[0]) if trainings else None
     kinds = {kind: {kind: 1.0} for kind in OWN_ESTIMATORS if kind in own.estimators}
     for name, shares in (kinds | {BEST: own.shares}).items():
         blend = own.blend(shares)
         scores = np.concatenate([own.scores(blend, x) for x in (own.tests(), own.behind(others))])
+        if name == BEST and constant is not None:  # as in the verdict
+            scores[:] = task.scores(constant[None]) if task is CLASSIFICATION else constant
         if dataset.target is not None:
             scores = unscaled(scores[:, 0], dataset.target)
-        found[name] = Scored(scores)
-    return found, own.kind
+        found[name] = Scored(scores, None, trainings if name == BEST else ())
+    return found, own.kind if constant is None else MEAN

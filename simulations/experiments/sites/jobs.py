@@ -69,6 +69,8 @@ class Trial(BaseTrial):
     scores: dict[str, Array] = field(default_factory=dict)
     outputs: dict[str, list[Array]] = field(default_factory=dict)
     """Of a custom task, the raw outputs of each site's test rows by method."""
+    trainings: list[Sequence[Array]] = field(default_factory=list)
+    """By site, the `Scored.trainings` of its model alone."""
     chosen: list[str] = field(default_factory=list)
     pooled: str = ""
     changes: Mapping[str, Any] = field(default_factory=dict)
@@ -230,6 +232,7 @@ def _fill(trial: Trial, methods: Sequence[str], found: _Found) -> None:
     if found.local:
         write_run(trial.plan_of(ALONE), trial.folder(ALONE), [found.local[i] for i in sites])
     trial.chosen = [found.chosen[i] for i in sites]
+    trial.trainings = [found.scored[BEST, i].trainings for i in sites]
     for name in dict.fromkeys([*methods, *(name for name, _ in found.scored)]):
         parts = [found.scored[name, i] for i in sites]
         trial.scores[name] = trial.joined([part.scores for part in parts])

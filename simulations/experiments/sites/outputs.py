@@ -145,9 +145,10 @@ def _verdicts_of(results: OutputResults, method: str) -> VerdictTable | None:
     pooled_errors = {}
     has_pooled = trial.pooled in trial.scores
     for index, kind in enumerate(trial.chosen):
-        pair = outputs(plan.method, index), outputs(BEST, index)
+        alone, *otherwise = trial.trainings[index] or [outputs(BEST, index)]
+        pair = outputs(plan.method, index), alone
         site = deal(data, plan, index, own=False)
-        verdict = compare(scorer, index, site, *pair, kind=kind)
+        verdict = compare(scorer, index, site, *pair, kind=kind, otherwise=otherwise)
         verdict = with_chance(verdict, scorer, site, pair[0])
         verdict = with_parts(verdict, shares_of(trial.tensors(plan.method, index)))
         rows.append(MetricRow(t=plan.rounds, index=index, verdict=verdict))

@@ -1,10 +1,13 @@
 """The user's measure decides the matching, the final network and the verdict."""
 
+import math
+
 import pytest
 import torch
 
 from peer.compute.lightning.datamodules import loaders_in
 from peer.errors import UserError
+from peer.learning.blend.access import concluding_in
 from peer.learning.measured.measure import Measure
 from peer.plan import Plan
 from tests.own_code.opaque.programs import federation, hits, last_scores, site, step
@@ -141,3 +144,21 @@ def test_samplers_may_divide_one_dataset_of_a_datamodule():
 
     assert loaders(32)[1] is not None
     assert loaders(24)[1] is None
+
+
+def test_the_interval_allows_for_the_runner_up_of_the_model_alone():
+    population = federation([site(i, train=12, validates=True) for i in range(3)])
+    widened = 0
+    for learner, scores, model in zip(
+        population.learners, last_scores(population), population.exported, strict=True
+    ):
+        choosing = concluding_in(learner)
+        judge, tests = choosing.whole.judge, choosing.whole.loaders.test
+        alone, runner_up = choosing.alone.network(), choosing.alone.runner_up
+        assert choosing.whole.merit_of(runner_up) <= choosing.whole.merit_of(alone)
+        lead = judge.lead(choosing.whole.network(model), alone, tests)
+        luck = judge.lead(runner_up, alone, tests).size if lead.size else 0
+        low, high = scores.verdict.interval
+        assert (high - low) / 2 == pytest.approx(math.hypot(lead.spread.margin, 1.96 * luck))
+        widened += luck != 0
+    assert widened

@@ -6,10 +6,9 @@ it is one candidate of the federated blend, which can thus fall back on it.
 
 from __future__ import annotations
 
-import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from functools import cached_property, partial
+from functools import cache, cached_property, partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import numpy as np
@@ -18,39 +17,51 @@ from peer.data.dataset.calling import is_uncertain
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.partition import PeerData, blank_inputs
 from peer.data.encoding.own import OwnEncoding
+from peer.learning.blend.alone import overfitting
 from peer.learning.blend.alone.reuse import KEPT, STORE
-from peer.learning.blend.blend import Blend, Inputs, Part, encoding_of
+from peer.learning.blend.blend import (
+    LEAST_PROBABLE,
+    Blend,
+    Inputs,
+    Part,
+    encoding_of,
+    under,
+    within,
+)
 from peer.learning.blend.bounds import Bounds, bounds_of
 from peer.learning.blend.candidates import CANDIDATES, NETWORK
-from peer.learning.blend.comparison import row_errors
+from peer.learning.blend.comparison import better_constant, row_errors
 from peer.learning.blend.networks import Network, Networks
 from peer.learning.blend.progress import OWN, TRIAL, Progress, plan_of_track
-from peer.learning.learner import MAKING, LocalState, local_state, restore
+from peer.learning.learner import LocalState, local_state, restore
 from peer.learning.training.schedule import Indices, validation
 from peer.learning.training.scoring import Scorer, class_weights
 from peer.learning.training.tallied_tasks import mean_losses
-from peer.learning.training.tasks import CLASSIFICATION
+from peer.learning.training.tasks import CLASSIFICATION, REGRESSION
 from peer.plan import Plan
+from peer.plan.catalog import HEAD
 
 if TYPE_CHECKING:
     from peer.learning.training.sklearn_learner import EstimatorLearner
     from peer.learning.training.torch_learner import TorchLearner
 
-_CURVE = f"{MAKING}curve"
 _LARGEST_ERROR = 1e12
 """Stands for the error of a network that has diverged."""
 _SHORT_TRIAL = 4
 """[choice] Beyond tables training is costly, so `auto` divides the trial's rounds by this. That
 underrates the own network; but its matcher already keeps a peer from models that are worse."""
 
-# Early stopping: how long the network alone should train.
 MOST_SAMPLES: Final = 200
-"""[choice] Validation samples that are scored after each round."""
-PATIENCE: Final = 3
-LEAST_SCORE: Final = 2.0
-"""[choice] Training has gone too far if so many rounds are behind the best one, on average by so
-many standard errors. With a dozen samples, the best round is mostly chance."""
-_FEWEST: Final = 10
+"""[choice] Validation samples that are scored at a checkpoint of the trial network."""
+
+# The names in `Progress.findings`.
+_BEST: Final = "best/"
+_BEST_ERROR: Final = "best.error"
+_BEST_ROUND: Final = "best.round"
+"""The trial network's best checkpoint so far, with its mean validation error and its round."""
+_FACTOR: Final = "factor"
+_STOP: Final = "stop"
+"""An ended trial has one of these: by what a network is softened, or at which round it stops."""
 
 MakeLearner = Callable[[Plan, PeerData], "TorchLearner | EstimatorLearner"]
 """Returns an unused learner of a peer's model, for another plan and inputs of another shape."""
@@ -68,22 +79,6 @@ def stopped_early(track: Track, best: int) -> Track:
     in nearly twice as many, since its mean rate is a half."""
     rounds = min(2 * best - 1 if track.plan.training.cosine else best, track.until)
     return Track(track.plan.model_copy(update={"rounds": rounds, "until": None}), rounds)
-
-
-def best_round(errors: Array) -> int | None:
-    """Return the round at which to stop, by the `errors` [rounds, m] of the validation samples
-    after each round so far; None while nothing shows that training on does harm."""
-    rounds, samples = errors.shape
-    if rounds <= PATIENCE or samples < _FEWEST:
-        return None
-    means = errors.mean(axis=1)
-    best = int(means.argmin())
-    if best >= rounds - PATIENCE:
-        return None
-    # The luckiest round would make any plateau look like a rise, so its neighbours count, too.
-    excess = errors[-PATIENCE:].mean(axis=0) - errors[max(0, best - 1) : best + 2].mean(axis=0)
-    is_sure = excess.mean() * math.sqrt(samples) > LEAST_SCORE * np.std(excess, ddof=1)
-    return best + 1 if is_sure else None
 
 
 def residuals(plan: Plan, data: PeerData, scores: Array, labels: Array) -> Array:
@@ -198,20 +193,23 @@ class OwnModels:
                 progress.rounds[name] = rounds[-1]
 
     def _try_out(self, t: int) -> None:
-        """Bring the trial network up to round t. If it overfits, it is trained again up to its
-        best round, and the own network begins anew with a shorter schedule."""
+        """Bring the trial network up to round t, unless it ends before. If it has overfitted, the
+        own network begins anew with a shorter schedule."""
         if is_uncertain(self._data.calling):  # nothing could tell that it overfits
             return
         progress = self._progress
-        rounds = range(progress.rounds.get(TRIAL, 0) + 1, min(t, self.tracks[TRIAL].until) + 1)
-        if rounds and self.stopped_at is None:
-            tensors = self._reused(f"{KEPT}{rounds[-1]}", partial(self._tried, rounds))
-            progress.networks[TRIAL] = Network.of(tensors, self._own_networks.learner.manifest)
-            progress.rounds[TRIAL] = rounds[-1]
-            progress.curve = tensors[_CURVE]
-            if best_round(progress.curve):
-                progress.networks.pop(OWN, None)
-                progress.rounds.pop(OWN, None)
+        until = self.tracks[TRIAL].until
+        rounds = range(progress.rounds.get(TRIAL, 0) + 1, min(t, until) + 1)
+        if not rounds:
+            return
+        tensors = self._reused(f"{KEPT}{rounds[-1]}", partial(self._tried, rounds))
+        progress.networks[TRIAL] = self._network_in(tensors, f"{TRIAL}/")
+        progress.findings = within("findings/", tensors)
+        has_ended = _FACTOR in progress.findings or _STOP in progress.findings
+        progress.rounds[TRIAL] = until if has_ended else rounds[-1]
+        if _STOP in progress.findings:
+            progress.networks.pop(OWN, None)
+            progress.rounds.pop(OWN, None)
 
     def _track(self, name: str) -> Track:
         """Return a track as early stopping has left it."""
@@ -219,26 +217,76 @@ class OwnModels:
         return self.tracks[name] if best is None else stopped_early(self.tracks[name], best)
 
     def _tried(self, rounds: range) -> LocalState:
-        """Return the trial network's tensors after some more rounds, and its errors so far."""
+        """Return the trial network's tensors after some more rounds, and its findings.
+
+        [choice] A classifier that is past its best after half of its rounds is spared the others.
+        """
         networks = self._own_networks
-        plan = self.tracks[TRIAL].plan
-        network = self.network(TRIAL)
-        rows = self.validation[-MOST_SAMPLES:]
-        curve = self._progress.curve
-        if curve is None or curve.shape[1] != len(rows):  # the samples may have changed
-            network = networks.initial()
-            rounds = range(1, rounds.stop)
-            curve = np.empty((0, len(rows)), np.float32)
+        manifest = networks.learner.manifest
+        plan, until = self.tracks[TRIAL]
+        checkpoints = overfitting.checkpoints(until)
+        network = self._as_trained(TRIAL)
+        findings = self._progress.findings
         for t in rounds:
             network = networks.trained(network, plan, range(t, t + 1))
-            curve = np.vstack([curve, self._sample_errors(network, rows)], dtype=np.float32)
-            if best := best_round(curve):
-                network = networks.trained(networks.initial(), plan, range(1, best + 1))
+            if t not in checkpoints:
+                continue
+            errors = self._validation_errors(network)
+            error = np.array([errors.mean() if len(errors) else 0.0])
+            is_best = bool(error <= findings.get(_BEST_ERROR, np.inf))
+            if is_best:
+                findings = under(_BEST, network.finished().tensors(manifest))
+                findings |= {_BEST_ERROR: error, _BEST_ROUND: np.array([t])}
+            if t == until or (t == checkpoints[-2] and self._can_soften and not is_best):
+                network, findings = self._ended(network, findings, is_best=is_best)
                 break
-        return network.tensors(networks.learner.manifest) | {_CURVE: curve}
+        return under(f"{TRIAL}/", network.tensors(manifest)) | under("findings/", findings)
 
-    def _sample_errors(self, network: Network, rows: Indices) -> Array:
-        """Return an own network's errors [m] on some training rows, as a verdict counts them."""
+    def _ended(
+        self, last: Network, findings: LocalState, *, is_best: bool
+    ) -> tuple[Network, LocalState]:
+        """Return the final trial network and findings, of the `last` checkpoint."""
+
+        @cache
+        def errors_at(factor: float) -> Array:
+            return self._validation_errors(self._softened(last, factor))
+
+        factor = overfitting.best_factor(errors_at) if self._can_soften else 1.0
+        softening = {_FACTOR: np.array([factor])}
+        if is_best:
+            return last, softening
+        best = self._network_in(findings, _BEST)
+        # [choice] After a later best round, a shorter schedule would cost much and change little.
+        is_early = 2 * findings[_BEST_ROUND].item() < self.tracks[TRIAL].until
+        if is_early and overfitting.is_clearly_worse(
+            errors_at(factor), self._validation_errors(best), is_softened=self._can_soften
+        ):
+            return best, {_STOP: findings[_BEST_ROUND]}
+        return last, findings | softening
+
+    @property
+    def _can_soften(self) -> bool:
+        """Whether the outputs are logits, and there are samples to judge by."""
+        calling = self._data.calling
+        has_many_classes = calling is not None and calling.label_kind in ("classes", "binary")
+        return (self._classifies or has_many_classes) and len(self.validation) > 0
+
+    def _softened(self, network: Network, factor: float) -> Network:
+        if factor == 1:
+            return network
+        manifest = self._own_networks.learner.manifest
+        return overfitting.softened(network, manifest, self._head, factor)
+
+    @cached_property
+    def _head(self) -> Sequence[str]:
+        return self._own_networks.learner.groups().get(HEAD, ())
+
+    def _network_in(self, tensors: LocalState, prefix: str) -> Network:
+        return Network.of(within(prefix, tensors), self._own_networks.learner.manifest)
+
+    def _validation_errors(self, network: Network) -> Array:
+        """Return an own network's errors [m] on validation rows, as a verdict counts them."""
+        rows = self.validation[-MOST_SAMPLES:]
         data = self._view if encoding_of(NETWORK, self.encoding) else self._data
         if not len(rows):
             return np.empty(0)
@@ -249,8 +297,8 @@ class OwnModels:
     @property
     def stopped_at(self) -> int | None:
         """The best round of a trial network that has overfitted; None if it has not."""
-        curve = self._progress.curve
-        return None if curve is None else best_round(curve)
+        stop = self._progress.findings.get(_STOP)
+        return None if stop is None else int(stop.item())
 
     def keep_up(self, t: int, *names: str) -> None:
         """Train beside round t, unless another learner may do that before it is needed."""
@@ -260,7 +308,7 @@ class OwnModels:
     def _trained(self, track: str, rounds: range) -> Network:
         """Return the network of a track after some more rounds."""
         networks = self._own_networks
-        train = partial(networks.trained, self.network(track), self._track(track).plan, rounds)
+        train = partial(networks.trained, self._as_trained(track), self._track(track).plan, rounds)
         if self._store is None:
             return train()
         manifest = networks.learner.manifest
@@ -314,10 +362,34 @@ class OwnModels:
         """What no standardised label seems to be below or above."""
         return bounds_of(self._data.train_y, self._data.target)
 
-    def tested(self) -> Array:
-        """Return the outputs [m, k] of the model alone on the test rows."""
-        # A custom task has no scores that could be blended.
-        return self._shared.outputs(self.network(OWN), self._data.test_x)
+    def tested(self, network: Network | None = None) -> Array:
+        """Return the outputs [m, k] of the model alone on the test rows, or those that it would
+        have with another own `network`."""
+        network = network or self.network(OWN)
+        has_bounds = self._plan.tailored and self._scorer.task is REGRESSION
+        if not (self.has_estimators or has_bounds):  # a custom task has no scores to blend
+            return self._shared.outputs(network, self._data.test_x)
+        blend = self.blend(self.shares)
+        if NETWORK in blend.parts:
+            blend = replace(blend, parts={**blend.parts, NETWORK: network})
+        scores = self.scores(blend, self.tests())
+        return np.log(scores.clip(LEAST_PROBABLE)) if self._classifies else scores
+
+    def tested_otherwise(self) -> list[Array]:
+        """Return what `tested` gives with the networks of the trial, which shows the luck of
+        training a user's module. The list is empty without such a trial."""
+        if not (
+            self._plan.tailored and NETWORK in self.shares and TRIAL in self._progress.networks
+        ):
+            return []
+        networks = [self.network(TRIAL)]
+        if _BEST_ROUND in self._progress.findings:
+            networks.append(self._network_in(self._progress.findings, _BEST))
+        return [*map(self.tested, networks)]
+
+    def better_constant(self, outputs: Array) -> Array | None:
+        """See `peer.learning.blend.comparison.better_constant`."""
+        return better_constant(self._scorer, self._data, outputs)
 
     @cached_property
     def shares(self) -> dict[str, float]:
@@ -346,7 +418,12 @@ class OwnModels:
         """Free what can be fitted again."""
 
     def network(self, track: str) -> Network:
-        """Return the network of a track, as far as it is trained."""
+        """Return the network of a track, as far as it is trained, and softened if need be."""
+        factor = self._progress.findings.get(_FACTOR)
+        network = self._as_trained(track)
+        return network if factor is None else self._softened(network, float(factor.item()))
+
+    def _as_trained(self, track: str) -> Network:
         return self._progress.networks.get(track) or self._own_networks.initial()
 
     @property

@@ -37,10 +37,12 @@ from simulations.running.run import Progress, changed, run_population
 
 
 class Baseline(NamedTuple):
-    """A site's best `network` alone, and a `row` with its scores on the test loader."""
+    """A site's best `network` alone, a `row` with its scores on the test loader, and the
+    `Alone.runner_up`."""
 
     network: Network
     row: MetricRow
+    runner_up: Network | None
 
 
 @dataclass
@@ -181,7 +183,8 @@ def _baseline(trial: MeasuredTrial, index: int) -> Baseline:
         choosing.alone.train(plan.rounds + plan.training.fine_tune)
         network = choosing.alone.network()
     scores = measured.scores_of(network, measured.loaders.test)
-    return Baseline(network, MetricRow(t=plan.rounds, index=index, **columns_of(scores)))
+    row = MetricRow(t=plan.rounds, index=index, **columns_of(scores))
+    return Baseline(network, row, choosing.alone.runner_up)
 
 
 def _choosing_in(learner: Learner) -> Choosing:
@@ -205,5 +208,5 @@ class _WithBaselines(PopulationMaker):
             assert isinstance(population, ReferencePopulation)
             learners = population.learners
         for learner, baseline in zip(learners, self._baselines, strict=False):
-            _choosing_in(learner).alone.take(baseline.network)
+            _choosing_in(learner).alone.take(baseline.network, baseline.runner_up)
         return population
