@@ -110,8 +110,9 @@ class SmallNetwork:
         if x.shape not in self._classes:
             self._classes[x.shape] = self._classes_of(*x.shape)
         labels = y.numpy()
-        are_classes = labels.shape == x.shape[:1] and labels.min() >= 0
-        if not (are_classes and labels.max() < self._classes[x.shape]):
+        classes = self._classes[x.shape]
+        are_numbers = labels.shape == x.shape[:1] and labels.dtype == np.int64
+        if not (classes and are_numbers and all(0 <= own < classes for own in labels.tolist())):
             return False
         with np.errstate(all="ignore"):  # the round finds out if a model has diverged
             self._set_gradient(x.numpy(force=True), labels)
@@ -121,6 +122,8 @@ class SmallNetwork:
     def _classes_of(self, samples: int, *shape: int) -> int:
         """Return the number of logits of a sample in a batch of some shape. It is 0 unless the
         batch is small, and every layer finds the samples on its first axis."""
+        if samples < 2 or samples * math.prod(shape) > _MOST_VALUES:  # one has no variance
+            return 0
         values = 0
         for part in (layer.module for layer in self._layers):
             if 1 + len(shape) not in KINDS[type(part)].axes or not all(shape):
@@ -137,7 +140,7 @@ class SmallNetwork:
             elif isinstance(part, nn.AdaptiveAvgPool1d | nn.AdaptiveAvgPool2d):
                 shape = (shape[0], *[1] * len(shape[1:]))
         has_logits = len(shape) == 1 and shape[0] > 1
-        return shape[0] if has_logits and samples > 1 and samples * values <= _MOST_VALUES else 0
+        return shape[0] if has_logits and samples * values <= _MOST_VALUES else 0
 
     def _set_gradient(self, inputs: Array, labels: Array) -> None:
         x = inputs.transpose(*range(1, inputs.ndim), 0).copy()
