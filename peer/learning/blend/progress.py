@@ -73,8 +73,8 @@ class Progress:
     candidates' errors, and after the last round `blend` and `verdict`. `common` has the models from
     sums, and `checksum` is that of the rows which the peer had when it got them. Of a
     regression, `validated` has the errors [m, 1] that the summary is of; they never leave. `place`
-    is the site's among the groups, if the common models have looked for any. `findings` has what the
-    trial network of a user's module has shown of overfitting. `in_use` has the tensors of
+    is the site's among the groups, if the common models have looked for any. `findings` has what
+    the trial network of a user's module has shown of overfitting. `in_use` has the tensors of
     `peer.learning.blend.in_use`. In a rolling plan, `weighed` has the candidates' residuals [m, k]
     until the end of the round that has measured them."""
 
