@@ -52,6 +52,9 @@ _UNEXPECTED = 3
 _LEAST_LUCK = 0.02
 """[choice] The luck of training at least, as a share of the error alone. Two networks may score
 alike by chance."""
+_LUCK_IN_LAG = 0.5
+"""[choice] The other trainings have had fewer samples and rounds. So where they are behind, only
+this share of their lag counts as luck."""
 
 
 def sample_losses(scorer: Scorer, outputs: Array, labels: Array) -> Array:
@@ -164,7 +167,8 @@ def _errors_with_luck(
     if errors is None or errors.federated == errors.alone:  # the same model has the same luck
         return errors
     second = against_best(otherwise or [alone]) or errors
-    luck = math.hypot(second.alone - errors.alone, _LEAST_LUCK * errors.alone)
+    behind = second.alone - errors.alone
+    luck = math.hypot(max(_LUCK_IN_LAG * behind, -behind), _LEAST_LUCK * errors.alone)
     standard_error = min(math.hypot(errors.standard_error, luck), MAX_SCORE)
     return errors.model_copy(
         update={"standard_error": standard_error, "luck": min(luck, MAX_SCORE)}
