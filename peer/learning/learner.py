@@ -21,6 +21,7 @@ import numpy.typing as npt
 
 from peer.base.user_code import user_code_errors
 from peer.errors import UserError
+from peer.learning.contrast import Contrast
 from peer.metrics.rows import METRICS, ByApp
 from peer.metrics.verdict import Verdict
 
@@ -373,6 +374,17 @@ def has_own_measure(learner: object) -> bool:
     return getattr(learner, "has_own_measure", False)
 
 
+def contrast_of(learner: Learner, model: Vector, rival: Vector, t: int, *, held: bool) -> Contrast:
+    """Compare a `model` [e] with a `rival` [e] on round t's draw of training samples, or on those
+    that are `held` out. A learner without a method `contrast` gives no standard error."""
+    if hasattr(learner, "contrast"):
+        found: Contrast = learner.contrast(model, rival, t, held=held)
+        return found
+    models = [model, rival, learner.initial()]
+    losses = learner.held_losses(models) if held else learner.train_losses(models, t)
+    return Contrast.of_losses(np.array(losses)[:, None])
+
+
 def app_in(learner: object) -> AppLearner | None:
     """Return the `AppLearner` that a learner is or wraps, if any."""
     learner = innermost(learner)
@@ -503,6 +515,10 @@ class Wrapper:
     def held_losses(self, models: list[Vector]) -> list[float]:
         """Return the loss of each model [e] on the samples held out."""
         return self.whole.held_losses(models)
+
+    def contrast(self, model: Vector, rival: Vector, t: int, *, held: bool) -> Contrast:
+        """See `contrast_of`."""
+        return contrast_of(self.whole, model, rival, t, held=held)
 
     def evaluate(self, model: Vector) -> Scores:
         """Return the scores of `model` [e] on the peer's own test set."""

@@ -17,6 +17,7 @@ import numpy.typing as npt
 from peer.base.names import MAX_SHOWN
 from peer.base.norms import model_norm
 from peer.errors import UserError
+from peer.learning.contrast import Contrast
 from peer.learning.learner import (
     Learner,
     LocalState,
@@ -26,6 +27,7 @@ from peer.learning.learner import (
     WithOtherTests,
     WithOutputs,
     Wrapper,
+    contrast_of,
     local_state,
     proximal,
     restore,
@@ -192,6 +194,10 @@ class PartlyPersonal(Wrapper):
     def held_losses(self, models: list[Vector]) -> list[float]:
         """Return the loss of each model [e] on the samples held out."""
         return [self.whole.held_losses([self.joined(model)])[0] for model in models]
+
+    def contrast(self, model: Vector, rival: Vector, t: int, *, held: bool) -> Contrast:
+        """See `peer.learning.learner.contrast_of`."""
+        return contrast_of(self.whole, self.joined(model), self.joined(rival), t, held=held)
 
     def evaluate(self, model: Vector) -> Scores:
         """Return the scores of `model` [e] on the peer's own test set."""

@@ -14,6 +14,8 @@ from peer.plan.tables.protection import DefencePlan
 
 LEAST_GATED = 4
 """Training samples from which on a peer can hold out one for the gate."""
+MODULE_QUANTISATION = 1.0
+"""[choice] That of `auto` for a user's module. With few samples, coarser steps cost accuracy."""
 
 
 class PlanMeaning(PlanKeys):
@@ -261,6 +263,13 @@ class PlanMeaning(PlanKeys):
         return self.tailored and self.blends and not self.has_noise
 
     @property
+    def keeps_optimiser(self) -> bool:
+        """Whether a user's module has one AdamW for its whole schedule, and not one a round."""
+        training = self.training
+        is_adamw = training.optimiser == "adamw" and not self.privacy.enabled
+        return self.tailored and training.cosine and is_adamw
+
+    @property
     def groups_by_gain(self) -> bool:
         """Whether the peers match by `peer.matching.auto.by_gain`, so that their bags are the
         groups that pay."""
@@ -317,7 +326,8 @@ class PlanMeaning(PlanKeys):
         if not self.traits.reads("network.quantisation") or self.network.precision != "float32":
             return 0.0
         given = self.network.quantisation
-        return self.traits.quantisation if given is None else given
+        own = MODULE_QUANTISATION if self.groups_by_gain else self.traits.quantisation
+        return own if given is None else given
 
     @property
     def options(self) -> dict[str, str | float]:

@@ -15,7 +15,7 @@ STEPS: Final = range(12, 101)
 """[choice] A round is an epoch, within these numbers of steps."""
 CAUTIOUS: Final = {"lr": 0.003, "lr_decay": 0.97, "weight_decay": 0.01}
 """[choice] The training of a network of unknown size, which the methods without a blend have."""
-_TAILORED: Final = {"lr": 0.01, "lr_decay": 1.0, "weight_decay": 0.2}
+_TAILORED: Final = {"lr": 0.02, "lr_decay": 1.0, "weight_decay": 0.15}
 """[choice] For AdamW only: under SGD, so much weight decay would stop the learning."""
 
 

@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import cached_property
+from functools import cached_property, partial
 from operator import methodcaller
 from typing import Any
 
 import numpy.typing as npt
 
+from peer.learning.contrast import Contrast
 from peer.learning.learner import (
     LocalState,
     Scores,
     Vector,
+    contrast_of,
     frozen_tensors,
     has_own_step,
     local_state,
@@ -62,6 +64,10 @@ class EngineLearner:
     def held_losses(self, models: list[Vector]) -> list[float]:
         """Return the loss of each model on the samples held out."""
         return self._engine.losses_of(self._i, models, 1, held=True)  # in whichever round
+
+    def contrast(self, model: Vector, rival: Vector, t: int, *, held: bool) -> Contrast:
+        """See `peer.learning.learner.contrast_of`."""
+        return self.at_learner(partial(contrast_of, held=held), model, rival, t)
 
     def evaluate(self, model: Vector) -> Scores:
         """Return the scores of `model` on the peer's own test set."""

@@ -14,6 +14,7 @@ from peer.base.logs import warn_once
 from peer.base.names import shown
 from peer.errors import EvaluationError, UserError
 from peer.learning.blend.networks import Network
+from peer.learning.contrast import Contrast
 from peer.learning.learner import (
     MAKING,
     UNTESTED,
@@ -184,6 +185,24 @@ class Measured(Wrapper):
         """Return the losses on the validation loader. Without one they are all equal, since a
         site's own network would always win on its training samples."""
         return self.train_losses(models, 0) if self.validates else [LEAST_LOSS] * len(models)
+
+    def contrast(self, model: Vector, rival: Vector, t: int, *, held: bool) -> Contrast:  # noqa: ARG002
+        """Compare two models [e] by the user's measure; see `contrast_of`."""
+        behind, ahead = self.network(model), self.network(rival)
+        merit, rivals = self.merit_of(behind), self.merit_of(ahead)
+        if not math.isfinite(rivals) or (held and not self.validates):
+            return Contrast(0.0, 0.0)
+        if not math.isfinite(merit):
+            return Contrast(math.inf, 0.0)
+        self.unit_beside(rivals)
+        assert self._scale is not None
+        first, deviation, _ = self._scale
+        excess = rivals - merit
+        scale = float(np.nanmax([0.0, rivals - first, deviation]))
+        spread = self.judge.lead(ahead, behind, self.for_choices).spread if excess > 0 else None
+        if spread is None:
+            return Contrast(excess, scale)
+        return Contrast.with_error(excess, scale, *spread)
 
     def unit_beside(self, *merits: float) -> float:
         """Note some finite merits, and return the difference that counts as one unit of loss."""

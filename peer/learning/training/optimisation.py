@@ -6,9 +6,13 @@ import math
 from dataclasses import dataclass
 from typing import Literal, Protocol
 
+import numpy as np
+import numpy.typing as npt
 import torch
 from torch import Tensor, nn
 
+from peer.base.user_code import user_code_errors
+from peer.learning.learner import STEP, LocalState
 from peer.learning.training.schedule import ADAM_BETA2, adam_eps
 from peer.learning.training.tallied_tasks import Tallied
 from peer.learning.training.tasks import (
@@ -20,6 +24,22 @@ from peer.learning.training.tasks import (
     loss_units,
 )
 from peer.plan import Plan
+
+SQUARES = f"{STEP}adamw.squares"
+STEPS_TAKEN = f"{STEP}adamw.steps"
+"""The names of a kept `AdamW` in a learner's local state."""
+MOST_KEPT = 1 << 20
+"""[choice] The trained weights of the largest network that keeps it. That costs one more copy of
+each network in memory, and in every checkpoint."""
+_FAILED = "the task's loss failed"
+
+
+def kept_optimiser(state: LocalState, trainable: int) -> LocalState:
+    """Return the part of a local state that `AdamW.go_on` takes; nothing if that does not fit so
+    many `trainable` weights."""
+    if SQUARES not in state or STEPS_TAKEN not in state or state[SQUARES].shape != (trainable,):
+        return {}
+    return {name: state[name] for name in (SQUARES, STEPS_TAKEN)}
 
 
 @dataclass(frozen=True)
@@ -38,12 +58,26 @@ class Loss:
             return nn.functional.cross_entropy(outputs, labels, reduction=reduction)
         if isinstance(self.task, Tallied) and reduction == "mean":  # of all values, as in torch
             return outputs[:, 0].sum() / outputs[:, 1].sum().clamp(min=1)
-        each = self.task.loss(outputs, labels)
-        if self.weights is not None:
-            each = each * (self.weights[labels] if labels.ndim == 1 else labels @ self.weights)
+        each = self._each(outputs, labels)
         if reduction == "mean" and self.task is NEXT_TOKEN:
             return each.sum() / loss_units(self.task, labels)
         return each.mean() if reduction == "mean" else each.sum()
+
+    def summed(self, outputs: Tensor, labels: Tensor) -> float:
+        """Return the sum of the losses of outputs [m, k], to score them. Raises UserError."""
+        with torch.inference_mode(), user_code_errors(_FAILED):
+            return float(self(outputs, labels, "sum"))
+
+    def of_samples(self, outputs: Tensor, labels: Tensor) -> npt.NDArray[np.float64]:
+        """Return the loss of each sample [m], to score outputs [m, k]. Raises UserError."""
+        with torch.inference_mode(), user_code_errors(_FAILED):
+            return self._each(outputs, labels).cpu().double().numpy()
+
+    def _each(self, outputs: Tensor, labels: Tensor) -> Tensor:
+        each = self.task.loss(outputs, labels)
+        if self.weights is None:
+            return each
+        return each * (self.weights[labels] if labels.ndim == 1 else labels @ self.weights)
 
 
 class MlpGradient:
@@ -115,6 +149,13 @@ class Sgd:
     def keep(self, count: int) -> None:
         """Go on with the first `count` of c models, which `flat` has from now on."""
 
+    def go_on(self, state: LocalState) -> None:
+        """Take nothing from an earlier round."""
+
+    def kept(self) -> LocalState:
+        """Return nothing for the next round."""
+        return {}
+
     def prepare(self) -> None:
         """Make `flat.velocity` ready for the next gradient to be added."""
         self._flat.velocity.mul_(self._plan.training.momentum)
@@ -136,7 +177,7 @@ class Sgd:
 
 
 class AdamW:
-    """One round of torch.optim.AdamW, whose beta_1 is the plan's momentum.
+    """A round of torch.optim.AdamW, whose beta_1 is the plan's momentum.
 
     torch's own class costs more per step than a small model does, and imports its compiler.
     """
@@ -146,6 +187,25 @@ class AdamW:
         self._mean, self._square = torch.zeros_like(flat.trained), torch.zeros_like(flat.trained)
         self._eps = flat.trained.new_tensor(adam_eps(plan))
         self._steps = 0
+        self._earlier_steps = 0
+        self._is_kept = plan.keeps_optimiser and flat.trained.numel() <= MOST_KEPT
+
+    def go_on(self, state: LocalState) -> None:
+        """Begin with the mean squared gradients of an earlier round's `state`, if it has them.
+
+        A new AdamW takes full steps even where a site knows its few samples by heart. The mean
+        gradient begins anew all the same: what was averaged in has no velocity.
+        """
+        if state and self._is_kept:
+            self._square.copy_(torch.tensor(state[SQUARES]))
+            self._earlier_steps = int(state[STEPS_TAKEN].item())
+
+    def kept(self) -> LocalState:
+        """Return what `go_on` takes, if the plan keeps it and all gradients were finite."""
+        if not (self._is_kept and self._square.isfinite().all()):
+            return {}
+        steps = np.array([self._earlier_steps + self._steps])
+        return {SQUARES: self._square.numpy(force=True), STEPS_TAKEN: steps}
 
     def keep(self, count: int) -> None:
         """Go on with the first `count` of c models, which `flat` has from now on."""
@@ -166,7 +226,8 @@ class AdamW:
         self._mean.lerp_(g, 1 - training.momentum)
         self._square.lerp_(g.mul_(g), 1 - ADAM_BETA2)
         # Both bias corrections go into scalars, and g's memory holds the denominator.
-        first, second = 1 - training.momentum**self._steps, math.sqrt(1 - ADAM_BETA2**self._steps)
+        first = 1 - training.momentum**self._steps
+        second = math.sqrt(1 - ADAM_BETA2 ** (self._earlier_steps + self._steps))
         # The root of 0, which inputs of absent categories give, takes seven times as long.
         torch.clamp_min(self._square, 1e-30, out=g).sqrt_().add_(self._eps, alpha=second)
         w.addcdiv_(self._mean, g, value=-self._lr * second / first)

@@ -13,8 +13,10 @@ from peer.plan.adjustment import OF_OPTIMISER
 from peer.plan.module_settings import STEPS
 
 FULL_RATE_UP_TO: Final = 10_000
-"""[choice] Beyond so many trained weights, the learning rate falls with the fourth root of their
-number. That is how the usual initial weights shrink when a network's layers are widened."""
+"""[choice] Beyond so many trained weights, the learning rate falls with the third root of their
+number. The usual initial weights shrink nearly so when a network's layers are widened."""
+RATE_OF_REGRESSION: Final = 1 / 3
+"""[choice] The factor of a regression's rate. Its loss never flattens, as cross-entropy does."""
 _CHANCE: Final = 0.01
 """[choice] The level of the test of whether a peer's classes are spread evenly."""
 
@@ -35,8 +37,10 @@ def tailored(plan: Plan, sizes: Sizes) -> Plan:
     if not training.tailor:
         return plan
     update: dict[str, Any] = {"tailor": ()}
-    if "lr" in training.tailor and sizes.weights > FULL_RATE_UP_TO:
-        update["lr"] = training.lr * (FULL_RATE_UP_TO / sizes.weights) ** 0.25
+    if "lr" in training.tailor:
+        by_size = (FULL_RATE_UP_TO / max(FULL_RATE_UP_TO, sizes.weights)) ** (1 / 3)
+        by_task = RATE_OF_REGRESSION if plan.task.kind == "regression" else 1.0
+        update["lr"] = training.lr * by_size * by_task
     if "steps" in training.tailor and training.steps is not None:
         epoch = round(sizes.samples / training.batch)
         update["steps"] = max(training.steps, min(epoch, STEPS[-1]))

@@ -29,6 +29,7 @@ from peer.data.dataset.dataset import is_text
 from peer.data.dataset.lazy_rows import unread
 from peer.data.dataset.partition import PeerData
 from peer.data.sources.own_module.batches import has_forward
+from peer.learning.contrast import Contrast
 from peer.learning.learner import UNTESTED, LocalState, Manifest, Scores, Vector
 from peer.learning.modules.calling import Given, InParts, first_tensor
 from peer.learning.modules.flat import FlatModule, tied_names, to_device
@@ -298,6 +299,7 @@ class TorchLearner:
         self._flat.load(model)
         in_training(self._module, self._resting)
         optimiser = OPTIMISERS[self._plan.training.optimiser](self._flat, self._plan, lr)
+        optimiser.go_on(self._beside.optimiser)
         in_numpy = small_network(self._flat, self._plan, self.caller, self._loss, self._prior)
         with self._seeded(t), self._flat.momentum(), in_numpy as network:
             written_out = self._written_out and MlpGradient(self._module, self._loss, self._prior)
@@ -309,6 +311,7 @@ class TorchLearner:
                 elif network is None or not network.took(parts):
                     self._add_gradient(parts)
                 optimiser.step(anchor)
+        self._beside.optimiser = optimiser.kept()
         if self._frozen is not None:
             self._frozen.check()
         return self._flat.vector()
@@ -376,10 +379,26 @@ class TorchLearner:
         """Return each model's mean loss on the samples held out; infinity as above."""
         if is_uncertain(self._calling):
             return self.train_losses(models, 1)
+        return self._losses(models, self._held())
+
+    def _held(self) -> npt.NDArray[np.int64]:
         held = judging(self._plan, self._index, self.samples, self._ties)
         if not len(held):
             raise ValueError("no samples are held out")
-        return self._losses(models, held)
+        return held
+
+    def contrast(self, model: Vector, rival: Vector, t: int, *, held: bool) -> Contrast:
+        """Compare two models [e] sample by sample; see `peer.learning.learner.contrast_of`."""
+        if is_uncertain(self._calling):
+            return Contrast(0.0, 0.0)
+        samples = self._held() if held else loss_sample(self._plan, self._index, t, self.samples)
+        x, y = self._feed.scored(samples)
+        losses = []
+        for vector in (model, rival, self._initial):
+            self._flat.load(vector)
+            with measuring(self._norms(vector)):
+                losses.append([self._loss.of_samples(*batch) for batch in self._with_labels(x, y)])
+        return Contrast.of_losses(np.array([*map(np.concatenate, losses)]))
 
     def _losses(self, models: list[Vector], samples: npt.NDArray[np.int64]) -> list[float]:
         if is_uncertain(self._calling):
@@ -422,7 +441,7 @@ class TorchLearner:
         self._flat.load(model)
         unweighted, total, parts = Loss(self._loss.task), 0.0, []
         for outputs, labels in self._with_labels(x, y):
-            total += _summed(unweighted, outputs, labels)
+            total += unweighted.summed(outputs, labels)
             parts.append(self._scorer.reduce(_array(outputs)))
         loss = total / loss_units(self._loss.task, y)
         return self._scorer.scores(y.cpu().numpy(), np.concatenate(parts), loss)
@@ -539,7 +558,7 @@ class TorchLearner:
         self._flat.load(model)
         total, weights = 0.0, self._loss.weights
         for outputs, labels in self._with_labels(x, y):
-            total += _summed(self._loss, outputs, labels)
+            total += self._loss.summed(outputs, labels)
         return total / (
             loss_units(self._loss.task, y) if weights is None else float(weights[y].sum())
         )
@@ -584,11 +603,6 @@ class TorchLearner:
             self._width, self._private, self.caller, self._blank,
             self._feed.at_once(is_private=self._private is not None),
         )  # fmt: skip
-
-
-def _summed(loss: Loss, outputs: torch.Tensor, labels: torch.Tensor) -> float:
-    with torch.inference_mode(), user_code_errors("the task's loss failed"):
-        return float(loss(outputs, labels, "sum"))
 
 
 def _array(outputs: torch.Tensor) -> npt.NDArray[Any]:

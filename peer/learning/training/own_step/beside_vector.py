@@ -8,12 +8,14 @@ from torch import nn
 
 from peer.learning.learner import ATTRIBUTES, STEP, LocalState
 from peer.learning.modules.flat import FlatModule
+from peer.learning.training.optimisation import kept_optimiser
 from peer.learning.training.own_step.attributes import Attributes
 from peer.learning.training.own_step.step import OwnStep
 
 
 class BesideVector:
     """What a learner's `module` has beside its vector: local tensors, and what a `step` has left.
+    Without a step, `optimiser` is what our own has kept for the next round.
 
     A learner that is built again to use a model has no step, and takes only the attributes.
     """
@@ -22,6 +24,7 @@ class BesideVector:
         self._module = module
         self._step = step
         self._without_step: LocalState = {}
+        self.optimiser: LocalState = {}
 
     @cached_property
     def _attributes(self) -> Attributes:
@@ -31,7 +34,7 @@ class BesideVector:
     @property
     def of_step(self) -> LocalState:
         """The part of the local state that a step has made."""
-        return self._without_step if self._step is None else self._step.state
+        return self._without_step | self.optimiser if self._step is None else self._step.state
 
     def restore(self, flat: FlatModule, state: LocalState) -> None:
         """Give the module a local `state`. Raises ValueError for that of another model."""
@@ -42,6 +45,7 @@ class BesideVector:
         flat.restore(tensors | _set_by_attributes(flat) if has_attributes else tensors)
         if self._step is None:
             self._without_step = {name: own for name, own in state.items() if name == ATTRIBUTES}
+            self.optimiser = kept_optimiser(state, flat.manifest.trainable)
         else:
             self._step.state = {name: own for name, own in state.items() if name.startswith(STEP)}
 
