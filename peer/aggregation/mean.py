@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from statistics import median
 
 import numpy as np
 import numpy.typing as npt
@@ -12,6 +13,8 @@ Vector = npt.NDArray[np.float32]
 
 BLOCK = 16_384
 """Values that are averaged at a time."""
+HEAVIEST = 3
+"""[choice] So many usual peers may one peer count for."""
 
 
 def average(
@@ -47,6 +50,15 @@ def average(
         total /= shares.sum()
         mean[block] = total
     return mean
+
+
+def bounded(counts: Sequence[int]) -> list[float]:
+    """Return weights by the `counts` of samples, of which none exceeds `HEAVIEST` times the median.
+
+    A device with a broken sensor may log far more samples than all others together.
+    """
+    most = HEAVIEST * median(counts)
+    return [min(count, most) or count for count in counts]
 
 
 def with_own_statistics(mixed: Vector, own: Vector, trainable: int) -> Vector:

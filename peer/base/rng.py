@@ -54,6 +54,7 @@ class Purpose(IntEnum):
     PRIVACY = 30
     AUGMENTATION = 31
     CHURN = 32
+    CIRCLES = 33
 
 
 def generator(

@@ -9,6 +9,7 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from typing import Protocol, TypeGuard
 
+from peer.learning.contrast import Contrast
 from peer.matching.base import Matcher, PulledModels, Vector
 
 Mixer = Callable[[Sequence[int], Collection[int]], Vector]
@@ -21,14 +22,16 @@ class Networks:
     `PulledModels`, since users' methods may unpack its five.
 
     `trainable` is the number of a vector's first values that are weights; None for all. The round
-    will average by `mixer`; without one, only whole networks are shared. Losses that are
-    `of_own_measure` come from the user's `evaluate`, in a unit that is as telling as a nat.
+    will average by `mixer`; without one, only whole networks are shared. `contrast` compares a
+    model [e] with a rival [e], on the round's training samples or on those that are held out.
+    `head` is where a vector has its last layer, if that is known.
     """
 
     model: Callable[[int], Vector]
     trainable: int | None = None
     mixer: Mixer | None = None
-    of_own_measure: bool = False
+    contrast: Callable[[Vector, Vector, bool], Contrast] | None = None
+    head: Sequence[slice] = ()
 
     def __call__(self, j: int) -> Vector:
         """Return the model [e] of peer j."""

@@ -8,8 +8,17 @@ from functools import cached_property, partial
 from typing import Any
 
 from peer.aggregation import defence
-from peer.aggregation.mean import average, with_own_statistics
-from peer.learning.learner import Learner, Vector, has_own_measure, local_state, proximal, restore
+from peer.aggregation.mean import average, bounded, with_own_statistics
+from peer.learning.contrast import Contrast
+from peer.learning.learner import (
+    Learner,
+    Vector,
+    contrast_of,
+    has_own_step,
+    local_state,
+    proximal,
+    restore,
+)
 from peer.matching.abilities import Networks, seeks_groups
 from peer.matching.base import Choice, Matcher, PulledModels
 from peer.network.wire.vectors import is_sound
@@ -154,6 +163,15 @@ class LocalWork:
         state.previous = self._set_aside(done.start) if plan.outer_momentum else None
         return rules.Divergence(done.diverged, done.went_back), encoded
 
+    def start_of(self, t: int, model: Vector) -> Vector:
+        """Return the vector [e] at which the training of a `model` [e] in round t begins."""
+        # Without a previous model, the peer's own last one has no part in this one.
+        if not self.plan.groups_by_gain or self.state.previous is None:
+            return model
+        if has_own_step(self.learner):
+            return model
+        return rules.against_drift(self.plan, t, model, self.state.own, self._trainable)
+
     def as_sent(self, t: int, before: Vector, model: Vector) -> tuple[Vector, memoryview | None]:
         """Return a `model` [e] made of `before` [e] as it is sent, and its bytes if quantised."""
         if not self.plan.quantisation:
@@ -175,7 +193,8 @@ class LocalWork:
         model: Callable[[int], Vector] = self._models.__getitem__
         if seeks_groups(self.matcher):
             mixer = self._mean_of if self._shares_bodies else None
-            model = Networks(model, self._trainable, mixer, has_own_measure(self.learner))
+            head = [] if self._head == [slice(None)] else self._head
+            model = Networks(model, self._trainable, mixer, partial(self._contrast, t), head)
         return PulledModels([*models], [], model, losses, held)
 
     def consulted(self, summaries: Mapping[int, Experience]) -> list[Experience]:
@@ -226,11 +245,12 @@ class LocalWork:
     def _mean_of(self, peers: Sequence[int], bag: Collection[int]) -> Vector:
         """Return the mean [e] of these peers' models, with the head of those in the `bag`."""
         samples = {**self._samples, self.index: self.learner.samples}
+        weights = dict(zip(samples, bounded([*samples.values()]), strict=True))
         by_samples = self.plan.matching.weighting == "samples"
 
         def mean(of: Sequence[int], part: slice) -> Vector:
             first, *others = (self._models[j][part] for j in of)
-            return average(first, others, [samples[j] for j in of] if by_samples else None)
+            return average(first, others, [weights[j] for j in of] if by_samples else None)
 
         mixed = mean(peers, slice(None))
         members = [j for j in peers if j in bag]
@@ -250,7 +270,11 @@ class LocalWork:
     def _train_losses(self, t: int, models: list[Vector]) -> list[float]:
         return self.learner.train_losses(models, t)
 
+    def _contrast(self, t: int, model: Vector, rival: Vector, held: bool) -> Contrast:
+        return contrast_of(self.learner, model, rival, t, held=held)
+
     def _fit(self, t: int, model: Vector) -> Vector:
+        model = self.start_of(t, model)
         model = rules.model_to_train(self.plan, t, self.learner, model, self.initial)
         return self.learner.fit(model, t)
 

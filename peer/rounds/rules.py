@@ -36,6 +36,10 @@ Fit = Callable[[Vector], Vector]
 """Trains a model [e] for the round in question."""
 SKETCH_PRECISION: Precision = "float32"
 """Sketches are small: they travel as they are, whatever the plan says of models."""
+RELAXATION = 0.4
+MOST_MOMENTUM = 0.5
+"""[choice] The factor of `against_drift`, and the most outer momentum that goes with it. The two
+add up, and training is unstable with a factor of 0.9, or with a momentum of 0.7."""
 
 
 class Divergence(NamedTuple):
@@ -114,6 +118,25 @@ def model_to_train(plan: Plan, t: int, learner: Learner, model: Vector, initial:
     if has_own_step(learner):
         return model
     return faded(plan, t, model, initial, learner.manifest.trainable)
+
+
+def against_drift(plan: Plan, t: int, model: Vector, own: Vector, trainable: int) -> Vector:
+    """Return where `auto` begins to train a user's module in round t: beyond the mean, `model` [e],
+    as seen from the peer's `own` last model [e].
+
+    Each round pulls a network towards the same few samples. From this start, that path passes the
+    mean instead of leaving it, so its steps are those that the mean needs. It is the relaxed
+    initialisation of Y. Sun, L. Shen and D. Tao, "Understanding how consistency works in federated
+    learning via stage-wise relaxed initialization", 2023. [choice] Like outer momentum, it has no
+    part in the rounds that merge. The round that weighs a blend must get the mean itself.
+    """
+    weighs = t == plan.validated_until + 1
+    is_stable = 0 < plan.outer_momentum_in(t) <= MOST_MOMENTUM
+    if weighs or not is_stable:
+        return model
+    start = model.copy()
+    start[:trainable] += np.float32(RELAXATION) * (model[:trainable] - own[:trainable])
+    return start
 
 
 def quantised(

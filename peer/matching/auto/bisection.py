@@ -13,6 +13,8 @@ from peer.matching.base import Vector
 
 BLOCK = 1 << 14
 """Values of each model that are copied at a time."""
+STRAY = 3.0
+"""[choice] A network lies far off from so many times the usual distance between networks."""
 
 
 class Bisection:
@@ -43,6 +45,15 @@ class Bisection:
     def outlier(self, peers: Sequence[int]) -> int:
         """Return the peer whose model is farthest from their mean."""
         return peers[int(self._centred(peers).diagonal().argmax())]
+
+    def strays(self) -> set[int]:
+        """Return the peers whose models lie far from most others. Of two, neither does."""
+        squares = self._products.diagonal()
+        distances = np.sqrt((squares + squares[:, None] - 2 * self._products).clip(0))
+        # The least distance within which a model has half of the others.
+        reaches = np.sort(distances)[:, len(distances) // 2]
+        limit = STRAY * np.median(reaches)
+        return {j for j, place in self._places.items() if reaches[place] > limit}
 
     def _centred(self, peers: Sequence[int]) -> np.typing.NDArray[np.float64]:
         places = [self._places[j] for j in peers]

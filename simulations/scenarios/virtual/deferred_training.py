@@ -46,6 +46,11 @@ class Training:
     epsilon: float | None = None
     encoded: memoryview | None = None
 
+    @property
+    def start(self) -> Vector:
+        """The vector [e] that a learner gets."""
+        return self.before if self.work is None else self.work.start_of(self.t, self.before)
+
 
 @dataclass(eq=False)
 class Judgement:
@@ -139,7 +144,7 @@ class EngineLearning:
         """Those of one round together: they share a learning rate."""
         engine = self._engine
         for own in trainings:
-            engine.set_model(own.index, own.before)
+            engine.set_model(own.index, own.start)
         rounds: dict[int, list[int]] = {}
         for own in trainings:
             rounds.setdefault(own.t, []).append(own.index)

@@ -62,7 +62,7 @@ class MeasuredLearning:
     def train(self, trainings: Sequence[Training]) -> None:
         """Fill in the trained models."""
         for own in trainings:
-            own.after = self.learners[own.index].fit(own.before, own.t)
+            own.after = self.learners[own.index].fit(own.start, own.t)
 
     def judge(self, judgements: Sequence[Judgement]) -> None:
         """Fill in the scores. They are the common ones, too, where all peers have one test set."""

@@ -1,0 +1,108 @@
+"""The tests by which a peer leaves others: paired differences of two means on its own samples.
+
+No bound is in the unit of a loss, so they hold for any measure and any number of samples.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from typing import Final
+
+import numpy as np
+
+from peer.matching.abilities import Networks
+from peer.matching.base import PulledModels, Vector
+
+ON_TRIAL: Final = 0.05
+LEAVING: Final = 0.005
+STAYING: Final = 0.1
+"""[choice] The one-sided levels of Student's test: to leave a side in the early rounds, to leave it
+later, and to stay apart from it."""
+SUSPECT: Final = 0.12
+LASTING: Final = 0.25
+"""[choice] By which share of the `Contrast.scale` a side must be behind; `LASTING` is for a side
+that is newly left after the early rounds. With enough samples, a test alone would find the luck of
+one round, and differences that tuning mends."""
+RUINOUS: Final = 0.5
+"""[choice] The same for bodies, which cost a little at first and pay later."""
+OUTNUMBERED: Final = 3
+"""[choice] A bag that is over so many times as large as the rest does without their bodies. These
+would add little, and may be those of a broken device."""
+
+
+class Harm:
+    """Tests the networks that peer `me` has `pulled`. If it `validates`, its own network has not
+    been trained on the validation samples yet. While it `is_early`, sides part on trial: a conflict
+    then grows, whereas a side that was left by chance keeps taking the others' networks, and so
+    passes the next test.
+
+    The own network has just been trained on all other samples, so it is no part of any mean. Where
+    nobody is near, it stands in for the near side, on the validation samples.
+    """
+
+    def __init__(self, pulled: PulledModels, me: int, *, validates: bool, is_early: bool) -> None:
+        self._pulled = pulled
+        self._networks = Networks.of(pulled)
+        self._me = me
+        self._validates = validates
+        self._level = ON_TRIAL if is_early else LEAVING
+        self._share = SUSPECT if is_early else LASTING
+
+    def of_side(self, far: Sequence[int], near: Sequence[int], *, were_apart: bool) -> bool:
+        """Tell whether it pays to leave the peers `far`, and to keep those that are `near`.
+
+        The mean of all must be worse than that of the near side, and the far side clearly so. The
+        mean of few networks is worse than that of many even among equals, so a small far side is
+        compared with as many of the near one.
+        """
+        if not (near or were_apart or self._validates):
+            return False
+        kept = near or [self._me]
+        if not (were_apart or self._is_worse(self._mean([*kept, *far]), self._mean(kept), near)):
+            return False
+        level, share = (STAYING, SUSPECT) if were_apart else (self._level, self._share)
+        # Each halving of the peer's company has to be paid for.
+        halvings = math.log2((1 + len(self._pulled.accepted)) / (1 + len(near)))
+        ours = self._mean(kept[: len(far)])
+        return self._shows(self._mean(far), ours, near, level, share * max(1.0, halvings))
+
+    def of_strays(self, far: Sequence[int], near: Sequence[int]) -> bool:
+        """Tell whether the mean is worse with the peers `far`. Their networks lie so far from all
+        others that they get no benefit of the doubt."""
+        kept = near or [self._me]
+        return self._is_worse(self._mean([*kept, *far]), self._mean(kept), near)
+
+    def of_bodies(self, others: Sequence[int], bag: Sequence[int]) -> bool:
+        """Tell whether the bodies of some `others` are not worth averaging with those of a bag."""
+        mixer = self._networks.mixer
+        if mixer is None or len(bag) + 1 > OUTNUMBERED * len(others):
+            return True
+        ours = self._mean(bag or [self._me])
+        return self._shows(mixer([*bag, *others], bag), ours, bag, STAYING, RUINOUS)
+
+    def _is_worse(self, model: Vector, ours: Vector, near: Sequence[int]) -> bool:
+        pulled = self._pulled
+        if not near and pulled.held_losses is pulled.train_losses:
+            return False
+        loss, our_loss = (pulled.train_losses if near else pulled.held_losses)([model, ours])
+        return loss > our_loss
+
+    def _shows(
+        self, model: Vector, ours: Vector, near: Sequence[int], level: float, share: float
+    ) -> bool:
+        """Tell whether a `model` [e] is worse than `ours` [e] at a `level`, and by a `share` of
+        the scale."""
+        pulled = self._pulled
+        contrast = self._networks.contrast
+        if contrast is None or (not near and pulled.held_losses is pulled.train_losses):
+            return False
+        found = contrast(model, ours, not near)
+        if found.chance is None:  # without a standard error, only a large difference is one
+            return found.excess > RUINOUS * found.scale
+        return found.chance < level and found.excess > share * found.scale
+
+    def _mean(self, peers: Sequence[int]) -> Vector:
+        if (mixer := self._networks.mixer) is not None:
+            return mixer(peers, peers)
+        return np.asarray(sum(map(self._networks, peers)) / np.float32(len(peers)))
