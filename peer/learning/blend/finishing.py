@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from peer.base.logs import warn_once
-from peer.base.rng import Purpose, generator
 from peer.data.dataset.calling import is_uncertain
 from peer.data.dataset.dataset import Array, is_text
 from peer.data.dataset.partition import PeerData
@@ -60,9 +59,6 @@ from peer.plan.catalog import CUSTOM
 if TYPE_CHECKING:
     from peer.learning.training.sklearn_learner import EstimatorLearner
     from peer.learning.training.torch_learner import TorchLearner
-
-_STATISTICS_SAMPLES = 400
-"""[choice] Training samples on which BatchNorm's statistics are measured."""
 
 
 def _heaviest_network(blend: Blend) -> tuple[str, Network] | None:
@@ -171,6 +167,7 @@ class Finishing(Wrapper):
             errors[name] = self.alone.errors(candidate, rows)
             if self._choice is not None:
                 for_choice |= self._choice.errors(name, candidate)
+        candidates.forget()
         units = self.alone.units(rows)
         errors |= candidates.further_errors(rows) | for_choice
         self.progress.summary = replace(summarise(errors), folds=candidates.folds())
@@ -231,6 +228,7 @@ class Finishing(Wrapper):
                     blend = Blend({name: 1.0}, {name: network})
                     shares = {name: 1.0}
                 blend = replace(blend, single=single)
+            self.candidates.forget()
             self._keep(blend, name, network)
             model = network.vector
             parts = blend.weights
@@ -330,11 +328,7 @@ class Finishing(Wrapper):
     def _federated(self, model: Vector) -> Network:
         """Return the network of the federated `model` [e], as a candidate has it."""
         network = self._networks.current(model)
-        if not self._plan.tailors_blend:
-            return network
-        rng = generator(self._plan.seed, Purpose.LOSS_SAMPLES, index=self._index)
-        samples = rng.permutation(self.samples)[:_STATISTICS_SAMPLES]
-        return self._networks.with_own_statistics(network, samples)
+        return self.candidates.with_own_statistics(network) if self._plan.tailors_blend else network
 
     def _verdict(self, model: Vector) -> Verdict:
         theirs = self.alone.tested()

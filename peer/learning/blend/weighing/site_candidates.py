@@ -10,6 +10,7 @@ from typing import Any, Final
 
 import numpy as np
 
+from peer.base.rng import Purpose, generator
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.partition import PeerData
 from peer.learning.blend.alone.own_models import MakeLearner, OwnModels
@@ -36,11 +37,13 @@ from peer.plan import Plan
 
 TUNING_RATE: Final = 0.3
 """[choice] The learning rate of a candidate's tuning, as a share of that of round 1."""
-HEAVY_RATE: Final = 0.5
-HEAVY_STEPS: Final = 96
+HEAVY_RATE: Final = 0.4
+HEAVY_STEPS: Final = 72
 HEAVY_ROUNDS: Final = range(2, 11)
 """[choice] A user's module is tuned heavily for about so many steps, in whole rounds. Its rate
 begins at this share of that of round 1, and falls evenly."""
+_STATISTICS_SAMPLES: Final = 400
+"""[choice] Training samples on which BatchNorm's statistics are measured."""
 
 Made = Callable[[str], Blend]
 """Returns the candidate of a name, which has learned from all training rows."""
@@ -90,6 +93,7 @@ class SiteCandidates:
         self._networks = networks
         self._skips_blend = skips_blend
         self.next_round = self._plan.validated_until + 1
+        self._heavy: tuple[Network, Network] | None = None  # before and after the tuning
 
     @property
     def gives_rows(self) -> bool:
@@ -120,13 +124,36 @@ class SiteCandidates:
         if not isinstance(entry, NetworkCandidate):
             return self.alone.blend({name: 1.0}, track)
         plan = plan_of_track(self._plan, track)
-        if self._plan.tailors_blend and name == TUNED_HEAVILY:
-            federated = tuned_heavily(self._networks, federated, plan)
-        elif entry.tuning == 1 and has_own_step(self._networks.learner):
+        if entry.tuning == 1 and has_own_step(self._networks.learner):
             federated = tuned_by_step(self._networks, federated, plan, self.next_round)
+        elif entry.tuning and self._plan.tailors_blend:
+            heavy = self._tuned_heavily(federated, plan)
+            federated = heavy if name == TUNED_HEAVILY else self._halfway(federated, heavy)
         elif entry.tuning:
             federated = tuned(self._networks, federated, plan, entry.tuning)
         return Blend({name: 1.0}, {name: federated})
+
+    def _tuned_heavily(self, federated: Network, plan: Plan) -> Network:
+        """Return `tuned_heavily`. Two candidates come of it, so it is kept until `forget`."""
+        if self._heavy is None or self._heavy[0] is not federated:
+            self._heavy = federated, tuned_heavily(self._networks, federated, plan)
+        return self._heavy[1]
+
+    def _halfway(self, federated: Network, heavy: Network) -> Network:
+        """Return the mean of a network's weights before and after its tuning, which costs no
+        training (M. Wortsman et al., "Robust fine-tuning of zero-shot models", 2022)."""
+        mean = Network((federated.vector + heavy.vector) / np.float32(2), heavy.local)
+        return self.with_own_statistics(mean)
+
+    def with_own_statistics(self, network: Network) -> Network:
+        """Return a network with this site's BatchNorm statistics, where these help."""
+        rng = generator(self._plan.seed, Purpose.LOSS_SAMPLES, index=self._index)
+        samples = rng.permutation(self._networks.learner.samples)[:_STATISTICS_SAMPLES]
+        return self._networks.with_own_statistics(network, samples)
+
+    def forget(self) -> None:
+        """Free the networks that only the making of the candidates has needed."""
+        self._heavy = None
 
     def further_errors(self, _rows: Indices, /) -> dict[str, Array]:
         """Return the residuals [m, k] of the other candidates on some training rows [m]."""

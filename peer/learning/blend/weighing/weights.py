@@ -19,11 +19,9 @@ BORROWED = 300
 RIDGE = 0.02
 """[choice] Pull towards the mean of the default candidates, as a share of the least error. It
 decides where the candidates hardly differ yet, because the model learns late."""
-TAILORED_SHARES = {"federated": 0.45, "tuned-lightly": 0.1, "tuned-heavily": 0.45}
-TAILORED_RIDGE = 0.1
-TAILORED_ROWS = 40
-"""[choice] The usual weights for a user's module, and the pull towards them: a share of the least
-error, and so many rows' errors more. The mean of the two ends tends to beat each of them."""
+TAILORED_RIDGE = 0.2
+"""[choice] The same for a user's module, towards equal weights of all that come of the federation.
+Candidates are measured halfway, which underrates those that are nearest to the federated one."""
 FAR_WORSE = 1.5, 3.0
 """[choice] A factor, and a margin of a few wholly wrong rows."""
 COIN = 0.5
@@ -109,12 +107,11 @@ def blend_weights(
             pull = SUMS_ROWS * COIN
     ridge = RIDGE
     if tailored and not wary:
-        usual = np.array([TAILORED_SHARES.get(name, 0.0) for name in own.names])
-        rows = own.rows + (0 if pooled is None else min(BORROWED, pooled.rows))
-        ridge = TAILORED_RIDGE + TAILORED_ROWS / max(rows, TAILORED_ROWS)
+        usual = np.array([name != NETWORK for name in own.names], float)
+        ridge = TAILORED_RIDGE
         leaning = _weights(borrowed, allowed, usual, ridge * errors.min(), least)
         # The usual weights must not keep a site from falling back on its model alone.
-        if leaning @ borrowed @ leaning > errors[own.names.index(NETWORK)]:
+        if is_worse(leaning @ borrowed @ leaning, errors[own.names.index(NETWORK)]):
             ridge = RIDGE
     alone, advised = (
         _weights(q, allowed, usual, pull if wary else ridge * q.diagonal().min(), least)
