@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -30,6 +30,7 @@ from simulations.experiments.sites.jobs import Trial, run_trial
 from simulations.experiments.sites.outputs import OutputResults
 from simulations.experiments.sites.own_training import usual_k
 from simulations.experiments.sites.page import write_report
+from simulations.experiments.sites.pilots import chosen_settings
 from simulations.experiments.sites.planning import (
     REPORT,
     SCORES,
@@ -97,6 +98,7 @@ class Experiment:
         self._device = device
         changes = {"seed": self.seeds[0], **changes}
         self._changes = changes
+        self._settings: Mapping[str, float] = {}
         self.planned = plan_sites(
             sources, roles, sources.texts.task, methods, changes, device=device
         )
@@ -137,11 +139,26 @@ class Experiment:
                 self._begin(trial, data)
                 audience.introduce(results.introduction)
                 workers = workers_for(trial)
+                if settings := chosen_settings(trial, self.methods, workers):
+                    trial = self._with_settings(trial, settings)
+                    results = OutputResults(self.planned, trial, self.methods)
+                    self._begin(trial, data)
+                    keys = " and ".join(f"{key} = {value:g}" for key, value in settings.items())
+                    audience.introduce([f"The validation samples of all sites chose {keys}."])
             run_trial(trial, self.methods, workers, partial(show, place))
             results.add(trial, data)
             write_scores(results)
         assert results is not None
         return conclude(results, audience, self.planned.plan)
+
+    def _with_settings(self, trial: Trial, settings: Mapping[str, float]) -> Trial:
+        """Return the first trial with the keys that pilots have chosen, and keep them."""
+        self._settings = settings
+        if not self._plan.tailors_blend:
+            return replace(trial, settings=settings)
+        self._plan = changed(self._plan, settings)
+        self.planned = self.planned._replace(plan=changed(self.planned.plan, settings))
+        return replace(trial, plan=changed(trial.plan, settings), settings=settings)
 
     def _trial(self, seed: int, out: Path) -> tuple[Trial, SiteData]:
         how = (self.planned.task, self._device)
@@ -149,6 +166,7 @@ class Experiment:
         data = read_sites(self._sources, plan, *how)
         trial = Trial(plan, data.dataset(), self.compute, out, sums=self._sums)
         trial.changes = self._changes
+        trial.settings = self._settings
         trial.dialects = data.dialects()
         if trial.dataset.base is not None:
             trial.dataset = trial.dataset.in_memory()

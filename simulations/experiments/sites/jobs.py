@@ -75,6 +75,8 @@ class Trial(BaseTrial):
     pooled: str = ""
     changes: Mapping[str, Any] = field(default_factory=dict)
     """The user's dotted keys of the plan."""
+    settings: Mapping[str, float] = field(default_factory=dict)
+    """The dotted keys that pilots have chosen, for the methods that blend a user's module."""
 
     def plan_of(self, method: str) -> Plan:
         """Return the plan of a method. `local` is the plain network, whatever the others blend; the
@@ -83,7 +85,8 @@ class Trial(BaseTrial):
         plan = simulated(with_sums(plan, self.sums))
         if method != ALONE:
             is_module = plan.tailored and method != self.plan.method and not self.dataset.features
-            return with_training(plan, self.dataset, self.changes) if is_module else plan
+            plan = with_training(plan, self.dataset, self.changes) if is_module else plan
+            return changed(plan, self.settings) if plan.tailors_blend else plan
         calling = self.dataset.calling
         has_own_loss = calling is not None and (calling.has_step or calling.returns_loss)
         takes_prior = not (has_own_loss or self.compute.step or self.dataset.is_tallied)

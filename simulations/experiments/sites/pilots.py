@@ -1,0 +1,172 @@
+"""Lets the validation samples of all sites choose the rate and the weight decay of a trial.
+
+A *pilot* is a short federated run with one setting. It is noisy, so the plan's own setting stays
+unless another one is clearly better. No test sample has a part in this.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from functools import partial
+from itertools import cycle, islice
+from typing import Final, NamedTuple
+
+import numpy as np
+
+from peer.aggregation.mean import average
+from peer.base.rng import Purpose, generator
+from peer.data.dataset.calling import is_uncertain
+from peer.data.dataset.dataset import Array
+from peer.learning.blend.access import finishing_in
+from peer.learning.blend.blend import Blend
+from peer.learning.blend.candidates import FEDERATED
+from peer.learning.blend.finishing import Finishing
+from peer.learning.blend.networks import Network
+from peer.learning.blend.progress import TRIAL, plan_of_track
+from peer.learning.contrast import Contrast
+from peer.plan import Plan
+from peer.plan.module_settings import STEPS
+from simulations.experiments.sites.jobs import Trial, with_notes
+from simulations.experiments.sites.workers import Workers
+from simulations.running.run import changed
+
+RATE: Final = "training.lr"
+DECAY: Final = "training.weight_decay"
+ROUNDS: Final = 10
+SITES_IN_A_ROUND: Final = 3
+MOMENTUM: Final = 0.5
+"""[choice] A pilot has so many rounds, in which the sites take turns, and this outer momentum."""
+MOST_MOVES: Final = 3
+LEVEL: Final = 0.002
+LEAST_GAIN: Final = 0.05
+"""[choice] A setting must save this share of the error, at this level of a paired test."""
+
+
+class Setting(NamedTuple):
+    """A learning rate and a weight decay, as a plan has them."""
+
+    rate: float
+    decay: float
+
+    def times(self, factors: Setting) -> Setting:
+        """Return it with both numbers multiplied, and rounded for a plan's file."""
+        return Setting(*(float(f"{a * b:.2g}") for a, b in zip(self, factors, strict=True)))
+
+
+def chosen_settings(trial: Trial, methods: Sequence[str], workers: Workers) -> dict[str, float]:
+    """Return the dotted keys that the pilots have changed, if any. Raises UserError."""
+    plan = next((plan for plan in map(trial.plan_of, methods) if plan.tailors_blend), None)
+    if plan is None or not _can_choose(trial, plan):
+        return {}
+    first = best = Setting(plan.training.lr, plan.training.weight_decay)
+    moves = _moves(trial)
+    errors: dict[Setting, Array] = {}
+    for _ in range(MOST_MOVES if moves else 0):
+        others = {best.times(move): move for move in moves}
+        errors |= _piloted(
+            trial, plan, [own for own in (best, *others) if own not in errors], workers
+        )
+        better = [own for own in others if _is_clearly_better(errors[own], errors[best])]
+        if not better:
+            break
+        best = min(better, key=lambda own: errors[own].mean())
+        moves = [others[best]]
+    return {} if best == first else {RATE: best.rate, DECAY: best.decay}
+
+
+def _can_choose(trial: Trial, plan: Plan) -> bool:
+    """Tell whether panmesh's own AdamW trains, for long enough that pilots are short beside it."""
+    calling = trial.dataset.calling
+    has_step = trial.compute.step is not None or (calling is not None and calling.has_step)
+    is_ours = plan.training.optimiser == "adamw" and not (has_step or is_uncertain(calling))
+    return is_ours and plan.rounds >= 2 * ROUNDS
+
+
+def _moves(trial: Trial) -> list[Setting]:
+    """Return the factors that may be tried on the keys that the user has left open. AdamW decays
+    by the product of both, so another rate keeps that product where it may."""
+    may_decay = DECAY not in trial.changes
+    moves = [Setting(1, 1 / 4), Setting(1, 4)] if may_decay else []
+    if RATE not in trial.changes:
+        moves += [Setting(factor, 1 / factor if may_decay else 1) for factor in (1 / 3, 3)]
+    return moves
+
+
+def _is_clearly_better(errors: Array, of_best: Array) -> bool:
+    if not len(errors):
+        return False
+    found = Contrast.of_losses(np.array([of_best, errors, of_best]))
+    if math.isinf(found.excess):
+        return True
+    is_sure = found.chance is not None and found.chance < LEVEL
+    return is_sure and bool(found.excess > LEAST_GAIN * of_best.mean())
+
+
+def _piloted(
+    trial: Trial, plan: Plan, settings: Sequence[Setting], workers: Workers
+) -> dict[Setting, Array]:
+    """Return the errors [m] that each setting has on the validation samples of all sites."""
+    if not trial.suits_workers:
+        workers = Workers((), in_process=True)
+    count = 1 if workers.in_process else min(2, len(settings))  # each job builds all learners
+    jobs = {
+        f"pilots {part}": partial(with_notes, partial(_pilots, trial, plan, settings[part::count]))
+        for part in range(count)
+    }
+    return {own: errors for _, (found, _) in workers.run(jobs) for own, errors in found.items()}
+
+
+def _pilots(trial: Trial, plan: Plan, settings: Sequence[Setting]) -> dict[Setting, Array]:
+    # The rounds of a rolling plan never train on the validation samples.
+    short = plan.model_copy(update={"rounds": ROUNDS, "until": None, "rolling": True})
+    learners = (finishing_in(trial.prepare(short, index)[0]) for index in range(plan.n))
+    sites = [site for site in learners if site is not None]
+    turns = generator(plan.seed, Purpose.PARTICIPANTS).permutation(len(sites))
+    in_turn = [sites[index] for index in turns]
+    found = {}
+    for setting in settings:
+        network = _trained(
+            in_turn, changed(short, {RATE: setting.rate, DECAY: setting.decay}), plan
+        )
+        found[setting] = np.concatenate([_errors(site, network) for site in sites])
+    return found
+
+
+def _trained(sites: Sequence[Finishing], short: Plan, whole: Plan) -> Network:
+    """Return the network of a pilot, which FedAvg with momentum trains by the `short` plan."""
+    network = sites[0].alone.networks(None).initial()
+    trainable = sites[0].manifest.trainable
+    before = network.vector
+    optimisers = [network.local] * min(SITES_IN_A_ROUND, len(sites))
+    turns = cycle(sites)
+    for t in range(1, ROUNDS + 1):
+        trained = []
+        for site, local in zip(islice(turns, len(optimisers)), optimisers, strict=True):
+            networks = site.alone.networks(None)
+            plan = _compressed(networks.plan_in_use(plan_of_track(short, TRIAL)), whole.rounds)
+            trained.append(networks.trained(Network(network.vector, local), plan, range(t, t + 1)))
+        optimisers = [own.local for own in trained]
+        mean = average(trained[0].vector, [own.vector for own in trained[1:]])
+        if t < ROUNDS:
+            mean[:trainable] += np.float32(MOMENTUM) * (network.vector - before)[:trainable]
+        before, network = network.vector, Network(mean, trained[0].finished().local)
+    return network
+
+
+def _compressed(plan: Plan, rounds: int) -> Plan:
+    """Return a site's plan with short rounds, which decay as much as so many whole ones."""
+    training = plan.training
+    steps = training.steps and min(training.steps, STEPS[0])
+    shortened = rounds / ROUNDS * (training.steps / steps if training.steps and steps else 1)
+    update = {"steps": steps, "weight_decay": shortened * training.weight_decay}
+    return plan.model_copy(update={"training": training.model_copy(update=update)})
+
+
+def _errors(site: Finishing, network: Network) -> Array:
+    """Return the squared errors [m] of a site's validation samples, as its blend counts them."""
+    rows = site.alone.validation
+    if not len(rows):
+        return np.empty(0)
+    candidate = Blend({FEDERATED: 1.0}, {FEDERATED: site.candidates.with_own_statistics(network)})
+    return np.asarray(np.square(site.alone.errors(candidate, rows)).sum(axis=1), np.float64)
