@@ -50,8 +50,9 @@ class Setting(NamedTuple):
     decay: float
 
     def times(self, factors: Setting) -> Setting:
-        """Return it with both numbers multiplied, and rounded for a plan's file."""
-        return Setting(*(float(f"{a * b:.2g}") for a, b in zip(self, factors, strict=True)))
+        """Return it with both numbers multiplied, and rounded for a plan's file if they change."""
+        pairs = zip(self, factors, strict=True)
+        return Setting(*(a if b == 1 else float(f"{a * b:.2g}") for a, b in pairs))
 
 
 def chosen_settings(trial: Trial, methods: Sequence[str], workers: Workers) -> dict[str, float]:
@@ -72,7 +73,8 @@ def chosen_settings(trial: Trial, methods: Sequence[str], workers: Workers) -> d
             break
         best = min(better, key=lambda own: errors[own].mean())
         moves = [others[best]]
-    return {} if best == first else {RATE: best.rate, DECAY: best.decay}
+    keys = zip((RATE, DECAY), first, best, strict=True)
+    return {key: chosen for key, before, chosen in keys if chosen != before}
 
 
 def _can_choose(trial: Trial, plan: Plan) -> bool:
@@ -119,7 +121,9 @@ def _piloted(
 
 def _pilots(trial: Trial, plan: Plan, settings: Sequence[Setting]) -> dict[Setting, Array]:
     # The rounds of a rolling plan never train on the validation samples.
-    short = plan.model_copy(update={"rounds": ROUNDS, "until": None, "rolling": True})
+    matching = plan.matching.model_copy(update={"t1": None})  # it may be more than these rounds
+    update = {"rounds": ROUNDS, "until": None, "rolling": True, "matching": matching}
+    short = plan.model_copy(update=update)
     learners = (finishing_in(trial.prepare(short, index)[0]) for index in range(plan.n))
     sites = [site for site in learners if site is not None]
     turns = generator(plan.seed, Purpose.PARTICIPANTS).permutation(len(sites))
