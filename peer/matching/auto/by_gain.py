@@ -72,7 +72,7 @@ class ByGain(BaseMatcher):
         members = among(sorted(self._bag), now.known)
         if not self._searches:
             pulled = circle(s, now.t, members, s.k + s.l if merges else s.k)
-            count = max(DONORS, s.k - len(pulled))
+            count = min(max(DONORS, s.k - len(pulled)), s.k + s.l - len(pulled))
             return sorted(pulled + draw(among(self._donors, now.known), count, now.rng))
         # A member may have slipped through, so half of a search is for the members.
         pulled = circle(s, now.t, members, max(s.k, (s.k + s.l) // 2))
