@@ -47,6 +47,10 @@ class PlanMeaning(PlanKeys):
         every = self.renew or (RENEWAL if self.rolls else self.rounds)
         return Periods(self.rounds, every, self.last)
 
+    def is_between_renewals(self, t: int) -> bool:
+        """Tell whether round t lies between two usable models."""
+        return self.rounds < t < self.last and not self.periods.ends(t)
+
     @property
     def t1(self) -> int:
         """T1: rounds of stage 1; the method's share of the rounds unless the plan says."""

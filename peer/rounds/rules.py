@@ -128,11 +128,12 @@ def against_drift(plan: Plan, t: int, model: Vector, own: Vector, trainable: int
     mean instead of leaving it, so its steps are those that the mean needs. It is the relaxed
     initialisation of Y. Sun, L. Shen and D. Tao, "Understanding how consistency works in federated
     learning via stage-wise relaxed initialization", 2023. [choice] Like outer momentum, it has no
-    part in the rounds that merge. The round that weighs a blend must get the mean itself.
+    part in the rounds that merge. The round that weighs a blend must get the mean itself. It ends
+    with round T, after which a resting device does not store its `own` model.
     """
     weighs = t == plan.validated_until + 1
     is_stable = 0 < plan.outer_momentum_in(t) <= MOST_MOMENTUM
-    if weighs or not is_stable:
+    if weighs or t >= plan.rounds or not is_stable:
         return model
     start = model.copy()
     start[:trainable] += np.float32(RELAXATION) * (model[:trainable] - own[:trainable])

@@ -1,7 +1,8 @@
 """How a resting device spares its disk: a checkpoint leaves out what another file has already.
 
-That is the model of the round before, and the common models of the usable checkpoint. Its own
-model is always in it. On any device, the usable checkpoint is the only copy of the model in use.
+That is the model of the round before, and the common models and the kept AdamW of the usable
+checkpoint. Its own model is always in it. On any device, the usable checkpoint is the only copy of
+the model in use.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from pathlib import Path
 
 import numpy as np
 
-from peer.learning.learner import MAKING, LocalState, Vector
+from peer.learning.learner import KEPT_ADAMW, MAKING, LocalState, Vector
 from peer.learning.renewals import IN_USE, MODEL, STANDING, Standing, stored_model
 from peer.metrics.verdict import Verdict
 from peer.plan import Plan
@@ -54,7 +55,9 @@ class Sparing:
         self._saved_digests = {checkpoint.t: vector_digest(checkpoint.model)}
         if before is None or has_diverged:
             return checkpoint
-        return referring_back(checkpoint, before)
+        # See `peer.rounds.rules.against_drift`.
+        needs_own = plan.groups_by_gain and checkpoint.t < plan.rounds
+        return referring_back(checkpoint, before, needs_own=needs_own)
 
 
 def _without_model_in_use(checkpoint: Checkpoint, *, is_usable: bool) -> Checkpoint:
@@ -93,7 +96,8 @@ def with_model_in_use(checkpoint: Checkpoint, plan: Plan, path: Path) -> Checkpo
 
 
 def _common_models(checkpoint: Checkpoint) -> LocalState:
-    prefix = f"{MAKING}common/"
+    """Return them with the kept AdamW, which also changes only when a period ends."""
+    prefix = (f"{MAKING}common/", KEPT_ADAMW)
     return {name: value for name, value in checkpoint.local.items() if name.startswith(prefix)}
 
 
@@ -114,24 +118,25 @@ def vector_digest(vector: Vector) -> str:
     return checksum("", {"model": vector})
 
 
-def referring_back(checkpoint: Checkpoint, before: str) -> Checkpoint:
+def referring_back(checkpoint: Checkpoint, before: str, *, needs_own: bool) -> Checkpoint:
     """Return a checkpoint without the vectors for which the model of the round before can serve.
 
     That model has the digest `before`, and its training has not diverged. It usually is `previous`,
-    bit for bit. It also stands in for `own`, which was trained from it: that vector is read only
-    if the first training after a restart diverges.
+    bit for bit. It also stands in for `own`, which was trained from it, unless the next round
+    `needs_own`: that vector is then read only if the first training after a restart diverges.
     """
     previous = checkpoint.previous
     from_before = FromRoundBefore(
         digest=before,
-        own=not np.array_equal(checkpoint.own, checkpoint.model),
+        own=not (needs_own or np.array_equal(checkpoint.own, checkpoint.model)),
         previous=previous is not None and vector_digest(previous) == before,
     )
     if not (from_before.own or from_before.previous):
         return checkpoint
     if from_before.previous:
         previous = None
-    return replace(checkpoint, own=checkpoint.model, previous=previous, from_before=from_before)
+    own = checkpoint.model if from_before.own else checkpoint.own
+    return replace(checkpoint, own=own, previous=previous, from_before=from_before)
 
 
 def with_all_vectors(checkpoint: Checkpoint, path: Path) -> Checkpoint:

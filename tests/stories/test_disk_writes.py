@@ -98,10 +98,10 @@ async def test_a_round_at_rest_writes_at_most_one_and_a_half_models(tmp_path, me
     assert 1 < min(models) <= max(models) <= 1.5
 
 
-async def final_models(folder, *, kill_after=None):
+async def final_models(folder, rounds, *, kill_after=None):
     """Return the models of a paced run with outer momentum, whose devices may all be killed."""
     folder.mkdir()
-    keys = {"pace": 30, "until": 8, "rolling": True, "n": 2}
+    keys = {"pace": 30, "n": 2, **rounds}
     async with World(folder, model="custom", keys=keys) as world:
         sites = world.join("a", "b")
         if kill_after:
@@ -115,9 +115,16 @@ async def final_models(folder, *, kill_after=None):
     return [newest_checkpoint(site.state).model for site in sites]
 
 
-def test_a_run_that_resumes_at_rest_repeats_in_every_bit(tmp_path):
-    resumed = simulate(lambda: final_models(tmp_path / "resumed", kill_after=6))
-    np.testing.assert_array_equal(resumed, simulate(lambda: final_models(tmp_path / "whole")))
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("rounds", "t"),
+    [({"until": 8, "rolling": True}, 6), ({"rounds": 8, "until": 8, "rolling": False}, 3)],
+    ids=["after the first model", "before it"],
+)
+def test_a_run_that_resumes_at_rest_repeats_in_every_bit(tmp_path, rounds, t):
+    resumed = simulate(lambda: final_models(tmp_path / "resumed", rounds, kill_after=t))
+    whole = simulate(lambda: final_models(tmp_path / "whole", rounds))
+    np.testing.assert_array_equal(resumed, whole)
 
 
 @pytest.mark.in_ci("None")

@@ -311,7 +311,8 @@ class TorchLearner:
                 elif network is None or not network.took(parts):
                     self._add_gradient(parts)
                 optimiser.step(anchor)
-        self._beside.optimiser = optimiser.kept()
+        if not self._plan.is_between_renewals(t):  # a resting device then need not write it again
+            self._beside.optimiser = optimiser.kept()
         if self._frozen is not None:
             self._frozen.check()
         return self._flat.vector()
