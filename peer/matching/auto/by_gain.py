@@ -100,11 +100,16 @@ class ByGain(BaseMatcher):
     def _check_strays(self, pulled: PulledModels, bisection: Bisection) -> None:
         """Between two searches, leave those whose networks lie far off and do harm."""
         strays = bisection.strays()
-        far = [j for j in pulled.accepted if j in strays]
-        near = [j for j in pulled.accepted if j not in strays and j not in self._apart]
-        if far and self._harm(pulled).of_strays(far, near):
+        harm = self._harm(pulled)
+        members = [j for j in pulled.accepted if j not in self._apart]
+        far = [j for j in members if j in strays]
+        near = [j for j in members if j not in strays]
+        if far and harm.of_strays(far, near):
             self._sort(far, bag=[], donors=[])
             self._is_unsettled = True
+        donors = [j for j in pulled.accepted if j in strays and j in self._donors]
+        if donors and harm.of_bodies(donors, near):
+            self._sort(donors, bag=[], donors=[])
 
     def _search(self, pulled: PulledModels, bisection: Bisection) -> None:
         """Sort the peers that were heard into the bag, the donors of a body, and the rest."""

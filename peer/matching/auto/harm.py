@@ -68,10 +68,10 @@ class Harm:
         return self._shows(self._mean(far), ours, near, level, share * max(1.0, halvings))
 
     def of_strays(self, far: Sequence[int], near: Sequence[int]) -> bool:
-        """Tell whether the mean is worse with the peers `far`. Their networks lie so far from all
-        others that they get no benefit of the doubt."""
+        """Tell whether the mean is worse with the peers `far`, whose networks lie far from all
+        others. That may be a training that has blown up, so little evidence is enough."""
         kept = near or [self._me]
-        return self._is_worse(self._mean([*kept, *far]), self._mean(kept), near)
+        return self._shows(self._mean([*kept, *far]), self._mean(kept), near, STAYING, 0.0)
 
     def of_bodies(self, others: Sequence[int], bag: Sequence[int]) -> bool:
         """Tell whether the bodies of some `others` are not worth averaging with those of a bag."""
