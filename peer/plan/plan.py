@@ -179,6 +179,9 @@ class Plan(PlanMeaning):
             table[part][key] = getattr(self, key)
             if not table[part][key]:
                 del table[part][key]
+        # A module's finer steps are the sender's affair, and releases with the method's read them.
+        if self.quantisation and self.network.quantisation is None:
+            table["network"]["quantisation"] = self.traits.quantisation
         return digest_of(table)
 
     def to_toml(self) -> str:
