@@ -24,7 +24,8 @@ class Networks:
     `trainable` is the number of a vector's first values that are weights; None for all. The round
     will average by `mixer`; without one, only whole networks are shared. `contrast` compares a
     model [e] with a rival [e], on the round's training samples or on those that are held out.
-    `head` is where a vector has its last layer, if that is known.
+    `head` is where a vector has its last layer, if that is known. Losses that `read_statistics`
+    depend on the values behind the weights, whereas panmesh's own measure takes these anew.
     """
 
     model: Callable[[int], Vector]
@@ -32,6 +33,7 @@ class Networks:
     mixer: Mixer | None = None
     contrast: Callable[[Vector, Vector, bool], Contrast] | None = None
     head: Sequence[slice] = ()
+    read_statistics: bool = False
 
     def __call__(self, j: int) -> Vector:
         """Return the model [e] of peer j."""

@@ -14,6 +14,7 @@ from peer.learning.learner import (
     Learner,
     Vector,
     contrast_of,
+    has_own_measure,
     has_own_step,
     local_state,
     proximal,
@@ -194,7 +195,8 @@ class LocalWork:
         if seeks_groups(self.matcher):
             mixer = self._mean_of if self._shares_bodies else None
             head = [] if self._head == [slice(None)] else self._head
-            model = Networks(model, self._trainable, mixer, partial(self._contrast, t), head)
+            reads = has_own_measure(self.learner) and self.plan.training.statistics == "average"
+            model = Networks(model, self._trainable, mixer, partial(self._contrast, t), head, reads)
         return PulledModels([*models], [], model, losses, held)
 
     def consulted(self, summaries: Mapping[int, Experience]) -> list[Experience]:

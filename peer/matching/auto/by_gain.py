@@ -16,7 +16,7 @@ import numpy as np
 from peer.matching.abilities import Networks
 from peer.matching.auto.bisection import Bisection
 from peer.matching.auto.circles import circle
-from peer.matching.auto.harm import OUTNUMBERED, Harm
+from peer.matching.auto.harm import OUTNUMBERED, Harm, blown_up
 from peer.matching.base import Choice, MatcherSettings, PulledModels
 from peer.matching.common import BaseMatcher, Round
 from peer.matching.indices import Without, among
@@ -83,10 +83,12 @@ class ByGain(BaseMatcher):
 
     def weigh(self, pulled: PulledModels, rng: np.random.Generator) -> Choice:  # noqa: ARG002
         """Return the peers to average with. Those outside the bag give only their bodies."""
-        self._sort(pulled.refused, bag=[], donors=[])
-        heard = pulled.accepted
+        me = self._settings.index
+        refused = [*pulled.refused, *blown_up(pulled, me)]
+        self._sort(refused, bag=[], donors=[])
+        heard = [j for j in pulled.accepted if j not in refused]
         if heard:
-            me = self._settings.index
+            pulled = pulled._replace(accepted=heard)
             networks = Networks.of(pulled)
             bisection = Bisection({j: networks(j) for j in (me, *heard)}, me, networks.trainable)
             if self._searches:

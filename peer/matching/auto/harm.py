@@ -7,10 +7,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
+from statistics import median_low
 from typing import Final
 
 import numpy as np
 
+from peer.base.norms import model_norm
 from peer.matching.abilities import Networks
 from peer.matching.base import PulledModels, Vector
 
@@ -29,6 +31,24 @@ RUINOUS: Final = 0.5
 OUTNUMBERED: Final = 3
 """[choice] A bag that is over so many times as large as the rest does without their bodies. These
 would add little, and may be those of a broken device."""
+BLOWN_UP: Final = 30
+"""[choice] A network of over so many times the usual norm is left without a test. It may well be
+right on a few samples, and then has no loss at all, but it would swamp any mean."""
+
+
+def blown_up(pulled: PulledModels, me: int) -> list[int]:
+    """Return the accepted peers whose weights have `BLOWN_UP`, or whose statistics have where the
+    losses read them. BatchNorm keeps the weights usual beside inputs of any size."""
+    networks = Networks.of(pulled)
+    parts = [slice(networks.trainable)]
+    if networks.read_statistics:
+        parts.append(slice(networks.trainable, None))
+    found: set[int] = set()
+    for part in parts:
+        norms = {j: model_norm(networks(j)[part]) for j in (me, *pulled.accepted)}
+        usual = max(norms[me], median_low(norms.values()))
+        found.update(j for j in pulled.accepted if 0 < BLOWN_UP * usual < norms[j])
+    return sorted(found)
 
 
 class Harm:
