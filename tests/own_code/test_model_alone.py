@@ -113,7 +113,8 @@ def test_the_model_alone_is_the_same_round_by_round_and_after_restarts(task):
 
 def test_a_trial_that_overfits_at_once_spares_half_of_its_rounds(monkeypatch):
     torch.manual_seed(0)
-    learner = learner_at(site_of(40), rounds=30)
+    # Decay would make the network less sure, and so a little better, in each round.
+    learner = learner_at(site_of(40), rounds=30, **{"training.weight_decay": 0})
     fit, rounds = type(learner.whole).fit, []
     monkeypatch.setattr(
         type(learner.whole), "fit", lambda own, model, t: rounds.append(t) or fit(own, model, t)

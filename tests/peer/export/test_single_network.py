@@ -46,14 +46,15 @@ def step(module, batches, _round):
         optimiser.step()
 
 
-def sites_of(classes=3, shape=(2, 3), names=("north", "south")):
-    """Return sites with shifted inputs and uneven classes; with no classes, of a number."""
+def sites_of(classes=3, shape=(2, 3), names=("north", "south"), *, agree=False):
+    """Return sites with shifted inputs and uneven classes; with no classes, of a number. If they
+    `agree`, all favour the same class."""
     generator = torch.Generator().manual_seed(0)
 
     def loader(count, site):
         x = torch.randn(count, 6, generator=generator)
         noisy = x + 0.5 * torch.randn(count, 6, generator=generator)
-        noisy[:, site] += 1.2
+        noisy[:, 0 if agree else site] += 1.2
         y = noisy[:, :classes].argmax(1) if classes else 500 + 40 * noisy[:, 0]
         return DataLoader(TensorDataset(x.reshape(-1, *shape) + site, y), 20)
 
@@ -192,7 +193,7 @@ def test_a_site_without_test_samples_is_told_validation_errors(kind, monkeypatch
 @pytest.mark.system
 @pytest.mark.parametrize("method", ["auto", "fedavg"])
 def test_a_device_exports_its_network_and_a_common_one(method, tmp_path):
-    sites = sites_of()
+    sites = sites_of(agree=True)  # auto parts sites whose labels conflict
     file = tmp_path / "model.safetensors"
     common = []
     for result in live(sites, NORMALISED, tmp_path / "run", method=method, task={"metric": "loss"}):
