@@ -8,6 +8,7 @@ import pytest
 import torch
 
 from panmesh import Plan
+from peer.storage.checkpoint import newest_checkpoint
 from peer.storage.runs.rows import read_metrics
 from tests.releases.archives import assert_same_weights, files_in, unpack
 from tests.releases.write_own_code import (
@@ -31,6 +32,9 @@ pytestmark = [
 ]
 
 STAGES = ["finished", "interrupted"]
+BLENDED = [case for case, own in CASES.items() if own.method == "auto"]
+RESUMED = [(case, "finished") for case in CASES]
+RESUMED += [(case, "interrupted") for case in CASES if case not in BLENDED]
 
 
 @pytest.fixture(autouse=True)
@@ -93,13 +97,26 @@ def resumed(case, stage):
     return results
 
 
-@pytest.mark.parametrize("stage", STAGES)
-@pytest.mark.parametrize("case", CASES)
+@pytest.mark.parametrize(("case", "stage"), RESUMED)
 def test_a_federation_resumes_to_the_same_models(case, stage, answers):
     """A step and a LightningModule get there only with their stored optimisers and schedules."""
     for result in resumed(case, stage):
         theirs = answers["models"][case][f"finished/{case}/{result.state.name}"]
         assert_same_answers(case, result.state, theirs)
+
+
+@pytest.mark.parametrize("case", BLENDED)
+def test_a_blend_that_was_not_made_yet_comes_of_the_same_federated_network(case, answers):
+    """Today's rules tune and weigh its candidates, so its answers are only close."""
+    for result in resumed(case, "interrupted"):
+        finished = Path("finished", case, result.state.name)
+        models = (newest_checkpoint(state).model for state in (result.state, finished))
+        assert_close(*models)
+        ours = answers_of(case, result.state)
+        theirs = answers["models"][case][finished.as_posix()]
+        assert (ours["plan"], ours["round"]) == (theirs["plan"], theirs["round"])
+        for key in ("predict", "scores"):
+            np.testing.assert_allclose(ours[key], theirs[key], rtol=0.005, atol=0.005)
 
 
 def test_the_state_of_a_flower_app_exports_the_same_arrays():
