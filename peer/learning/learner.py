@@ -39,8 +39,6 @@ STEP = "step/"
 """Prefix of the state of the optimisers that a user's training step keeps."""
 ATTRIBUTES = f"{STEP}attributes"
 """The bytes of what that step has set on the module beside its tensors."""
-KEPT_ADAMW = f"{STEP}adamw."
-"""Prefix of what panmesh's own AdamW keeps from round to round."""
 TRAINED_TWICE = 1 << 22
 """[choice] Values of the largest model that is trained alone, too, without being asked for."""
 THAWED = f"{STEP}thawed/"

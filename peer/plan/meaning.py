@@ -47,10 +47,6 @@ class PlanMeaning(PlanKeys):
         every = self.renew or (RENEWAL if self.rolls else self.rounds)
         return Periods(self.rounds, every, self.last)
 
-    def is_between_renewals(self, t: int) -> bool:
-        """Tell whether round t lies between two usable models."""
-        return self.rounds < t < self.last and not self.periods.ends(t)
-
     @property
     def t1(self) -> int:
         """T1: rounds of stage 1; the method's share of the rounds unless the plan says."""
@@ -268,7 +264,7 @@ class PlanMeaning(PlanKeys):
 
     @property
     def keeps_optimiser(self) -> bool:
-        """Whether a user's module has one AdamW for its whole schedule, and not one a round."""
+        """Whether a user's module has one AdamW for its first T rounds, and not one a round."""
         training = self.training
         is_adamw = training.optimiser == "adamw" and not self.privacy.enabled
         return self.tailored and training.cosine and is_adamw

@@ -1,8 +1,7 @@
 """How a resting device spares its disk: a checkpoint leaves out what another file has already.
 
-That is the model of the round before, and the common models and the kept AdamW of the usable
-checkpoint. Its own model is always in it. On any device, the usable checkpoint is the only copy of
-the model in use.
+That is the model of the round before, and the common models of the usable checkpoint. Its own
+model is always in it. On any device, the usable checkpoint is the only copy of the model in use.
 """
 
 from __future__ import annotations
@@ -12,7 +11,7 @@ from pathlib import Path
 
 import numpy as np
 
-from peer.learning.learner import KEPT_ADAMW, MAKING, LocalState, Vector
+from peer.learning.learner import MAKING, LocalState, Vector
 from peer.learning.renewals import IN_USE, MODEL, STANDING, Standing, stored_model
 from peer.metrics.verdict import Verdict
 from peer.plan import Plan
@@ -96,8 +95,7 @@ def with_model_in_use(checkpoint: Checkpoint, plan: Plan, path: Path) -> Checkpo
 
 
 def _common_models(checkpoint: Checkpoint) -> LocalState:
-    """Return them with the kept AdamW, which also changes only when a period ends."""
-    prefix = (f"{MAKING}common/", KEPT_ADAMW)
+    prefix = f"{MAKING}common/"
     return {name: value for name, value in checkpoint.local.items() if name.startswith(prefix)}
 
 

@@ -12,7 +12,7 @@ import torch
 from torch import Tensor, nn
 
 from peer.base.user_code import user_code_errors
-from peer.learning.learner import KEPT_ADAMW, LocalState
+from peer.learning.learner import STEP, LocalState
 from peer.learning.training.schedule import ADAM_BETA2, adam_eps
 from peer.learning.training.tallied_tasks import Tallied
 from peer.learning.training.tasks import (
@@ -25,8 +25,8 @@ from peer.learning.training.tasks import (
 )
 from peer.plan import Plan
 
-SQUARES = f"{KEPT_ADAMW}squares"
-STEPS_TAKEN = f"{KEPT_ADAMW}steps"
+SQUARES = f"{STEP}adamw.squares"
+STEPS_TAKEN = f"{STEP}adamw.steps"
 """The names of a kept `AdamW` in a learner's local state."""
 MOST_KEPT = 1 << 20
 """[choice] The trained weights of the largest network that keeps it. That costs one more copy of

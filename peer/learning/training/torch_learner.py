@@ -311,8 +311,8 @@ class TorchLearner:
                 elif network is None or not network.took(parts):
                     self._add_gradient(parts)
                 optimiser.step(anchor)
-        if not self._plan.is_between_renewals(t):  # a resting device then need not write it again
-            self._beside.optimiser = optimiser.kept()
+        # After round T, a resting device would have to write it in every round, for years.
+        self._beside.optimiser = optimiser.kept() if t < self._plan.rounds else {}
         if self._frozen is not None:
             self._frozen.check()
         return self._flat.vector()
