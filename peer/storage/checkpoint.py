@@ -112,8 +112,8 @@ class Checkpoint(PeerState, _Owner):
     `is_version_1`: release f270cb2 wrote it. `has_former_split`: 4d309dc or an earlier one did,
     which split the data as `#version=3` does. `frozen` is the digest of the model's frozen tensors,
     which its factory makes again. `from_before` names the vectors that it lacks. If it
-    `lacks_common`, its common models and its kept AdamW are those of the `USABLE` checkpoint. A
-    user's module has `probes` of its code, unless release 0.6.0 or an earlier one wrote it.
+    `lacks_common`, its common models are those of the `USABLE` checkpoint. A user's module has
+    `probes` of its code, unless release 0.6.0 or an earlier one wrote the checkpoint.
     """
 
     counters: dict[str, int]
