@@ -69,6 +69,11 @@ def net():
     return nn.Sequential(nn.Flatten(), nn.Linear(80, 24), nn.ReLU(), nn.Linear(24, CLASSES))
 
 
+def normalised():
+    first, last = nn.Linear(80, 24), nn.Linear(24, CLASSES)
+    return nn.Sequential(nn.Flatten(), first, nn.BatchNorm1d(24), nn.ReLU(), last)
+
+
 def step(module, batches, t, rate=0.1):
     optimiser = torch.optim.SGD(module.parameters(), lr=rate)
     for x, y in batches:
@@ -98,7 +103,7 @@ def site(code, seed, index, fault):
     return (train, validation, test) if code in ("evaluate", "both") else (train, test)
 
 
-def planned(sites, code, seed, rate=None):
+def planned(sites, code, seed, model, rate=None):
     """Return the plan that a trial has for `auto`, and what makes the learner of a site."""
     train = None
     changes = {"model": CUSTOM}
@@ -107,7 +112,7 @@ def planned(sites, code, seed, rate=None):
     elif rate is not None:
         changes["training.lr"] = rate
     measure = evaluate if code in ("evaluate", "both") else None
-    sources = sources_of(sites, {}, model=net, task=None, step=train, evaluate=measure)
+    sources = sources_of(sites, {}, model=model, task=None, step=train, evaluate=measure)
     sources = with_measure(sources, metric=None, device="cpu", names_metric=True)
     changes = measure_changes(sources, None, changes, "cpu")
     kind = Experiment if measure is None else MeasuredExperiment
@@ -119,17 +124,17 @@ def planned(sites, code, seed, rate=None):
 
 
 @cache
-def accuracy_of_the_healthy(code, seed, name=None):
+def accuracy_of_the_healthy(code, seed, name, model):
     """Return their mean accuracy in percent, beside a site with the fault of that name, if any."""
     faults = [Fault()] * HEALTHY + ([FAULTS[name]] if name else [])
     sites = {f"site {i}": site(code, seed, i, fault) for i, fault in enumerate(faults)}
     with python_call(frozenset()), warnings.catch_warnings():
         warnings.simplefilter("ignore")
-        plan, learner_of = planned(sites, code, seed)
+        plan, learner_of = planned(sites, code, seed, model)
         learners = [*map(learner_of, range(HEALTHY))]
         if name:
             if rate := faults[-1].rate:
-                _, learner_of = planned(sites, code, seed, rate)
+                _, learner_of = planned(sites, code, seed, model, rate)
             learners.append(learner_of(HEALTHY))
         population = ReferencePopulation(plan, "auto", learners=learners)
         for _ in range(plan.rounds):
@@ -138,9 +143,24 @@ def accuracy_of_the_healthy(code, seed, name=None):
         return 100 * fmean(learner.evaluate(model).accuracy for learner, model in finals)
 
 
-def points_lost(code, name, seeds=SEEDS):
-    pairs = [[accuracy_of_the_healthy(code, seed, *own) for own in ((), (name,))] for seed in seeds]
-    return fmean(without - beside for without, beside in pairs)
+def points_lost(code, name, seeds=SEEDS, model=net):
+    accuracy = partial(accuracy_of_the_healthy, code)
+    return fmean(accuracy(s, None, model) - accuracy(s, name, model) for s in seeds)
+
+
+@pytest.mark.long
+@pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")
+@pytest.mark.parametrize("fault", ["inputs x 30", "large and noisy"])
+def test_the_others_lose_at_most_a_point_in_one_run_of_a_users_step(fault):
+    assert points_lost("step", fault, SEEDS[:1]) <= MOST_LOST
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+@pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")
+@pytest.mark.parametrize("code", CODES)
+def test_huge_statistics_of_batchnorm_cost_the_others_at_most_a_point(code):
+    assert points_lost(code, "inputs x 1000", model=normalised) <= MOST_LOST
 
 
 @pytest.mark.slow
@@ -161,8 +181,11 @@ def print_table(words):
     def show(title, figure):
         print(f"{title:<24}", *(f"{figure(code):>9.2f}" for code in codes), flush=True)
 
+    def without(code):
+        return fmean(accuracy_of_the_healthy(code, seed, None, net) for seed in seeds)
+
     print(" " * 24, *(f"{code:>9}" for code in codes))
-    show("accuracy without it, %", lambda c: fmean(accuracy_of_the_healthy(c, s) for s in seeds))
+    show("accuracy without it, %", without)
     for name in [name for name in FAULTS if name in words] or FAULTS:
         show(f"lost to {name}", partial(points_lost, name=name, seeds=seeds))
 

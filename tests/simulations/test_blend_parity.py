@@ -1,9 +1,13 @@
 """Prior, blend and verdict: the same bits in every driver, with and without a restart."""
 
+from functools import partial
+
 import numpy as np
 import pytest
 
 from peer.plan.methods import METHODS
+from peer.plan.module_settings import module_training
+from peer.rounds import rules
 from peer.storage.runs.rows import read_metrics
 from simulations.engine.sharded import ShardedEngine
 from simulations.running.maker import ComputeOptions
@@ -53,6 +57,25 @@ def test_live_peers_do_the_same_with_and_without_a_restart(method, changes, tmp_
     check_live(four(method, KEYS | changes), tmp_path)
     expected = verdicts(tmp_path / "reference")
     assert verdicts(tmp_path / "live") == verdicts(tmp_path / "restarted") == expected
+
+
+@pytest.mark.in_ci("shared")
+@pytest.mark.parametrize("personal", [[], ["head"]], ids=["shared", "a personal head"])
+def test_all_drivers_follow_the_rules_for_a_users_module(personal, tmp_path, monkeypatch):
+    training = module_training({}) | {"steps": 2, "personal": personal}
+    keys = {f"training.{key}": value for key, value in training.items()}
+    keys |= {"tailored": True, "rounds": 6, "matching.merge_rounds": 1, "matching.tau": 3}
+    plan = four("auto", keys)
+    losses, _ = check_live(plan, tmp_path)
+    # The round after the restart has begun against the drift.
+    monkeypatch.setattr(rules, "against_drift", partial(plain_in_round_3, rules.against_drift))
+    others, _ = laboratory(plan, tmp_path / "plain")
+    assert others[2, 0] == losses[2, 0]
+    assert others[3, 0] != losses[3, 0]
+
+
+def plain_in_round_3(against_drift, plan, t, model, *more):
+    return model if t == 3 else against_drift(plan, t, model, *more)
 
 
 @pytest.mark.parametrize("second", [0.5, 2.5, 3.5])

@@ -6,6 +6,7 @@ from safetensors.numpy import load_file
 from torch import nn
 
 from peer import Plan, load_model
+from peer.learning.blend.blend import SINGLE
 from peer.plan.methods import METHODS
 from peer.storage.runs.rows import read_metrics
 from simulations.engine.sharded import ShardedEngine
@@ -77,7 +78,8 @@ def check_live(plan, folder):
     for name in ("live", "restarted"):
         np.testing.assert_equal(outcome(folder / name), expected)
         arrays = load_model(folder / name / "peer-1").arrays
-        np.testing.assert_equal(arrays, expected[1]["peer-001.safetensors"])
+        tensors = expected[1]["peer-001.safetensors"]
+        np.testing.assert_equal(arrays, {key: tensors[key] for key in tensors.keys() - {SINGLE}})
     return expected
 
 

@@ -1,0 +1,127 @@
+"""The validation samples of all sites choose a trial's rate and weight decay."""
+
+from pathlib import Path
+
+import pytest
+import torch
+from torch import nn
+
+import panmesh
+from bootstrap.cli.tickets import init
+from peer.plan import Plan
+from peer.plan.module_settings import module_training
+from peer.plan.tables.data import TablePlan
+from peer.runtime.python.objects import sources_of
+from simulations.experiments.sites import workers
+from simulations.experiments.sites.experiment import Experiment
+from simulations.experiments.sites.pilots import DECAY, RATE, chosen_settings
+from simulations.experiments.sites.workers import Workers
+from tests.own_code.made_up import clouds, loaders
+
+pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")]
+USUAL = module_training({})
+SHORT = {"rounds": 20, "training.steps": 4}
+
+
+class Touchy(nn.Module):
+    """Its weights act `gain` times as strongly as usual, and so does any rate."""
+
+    def __init__(self, gain=10_000):
+        super().__init__()
+        self.gain = gain
+        self.layer = nn.Linear(4, 1)
+        for weights in self.parameters():
+            nn.init.zeros_(weights)
+
+    def forward(self, x):
+        return self.gain * self.layer(x.flatten(1))
+
+
+def line(count):
+    x = torch.randn(count, 4)
+    return x.view(-1, 2, 2), x.sum(1) + 0.3 * torch.randn(count)
+
+
+def trial_of(sites, model=Touchy, **keys):
+    sources = sources_of(sites, {}, model=model)
+    changes = {"model": "custom", **SHORT, **keys}
+    changes = {key: value for key, value in changes.items() if value is not None}
+    experiment = Experiment(sources, TablePlan(), methods=["auto"], seeds=[0], changes=changes)
+    return experiment._trial(0, Path("unused"))[0]
+
+
+def chosen(trial):
+    return chosen_settings(trial, ["auto"], Workers((), in_process=True))
+
+
+def test_a_rate_that_is_far_too_high_is_lowered_and_a_fleet_takes_that_over(tmp_path):
+    sites = loaders(line, train=200)
+    result = panmesh.simulate_sites(
+        sites, model=Touchy, methods="auto", plan=SHORT, out=tmp_path / "trial"
+    )
+    assert result.plan.training.lr < USUAL["lr"] / 5
+    init(tmp_path / "fleet", listen="127.0.0.1:7700", plan=tmp_path / "trial" / "plan.toml")
+    assert Plan.load(tmp_path / "fleet" / "plan.toml").training == result.plan.training
+
+
+@pytest.mark.parametrize(
+    ("given", "changed"),
+    [
+        ({DECAY: 0.0, "matching.t1": 15}, {RATE}),
+        ({RATE: 0.0125, DECAY: 0.1234}, set()),
+        ({"training.optimiser": "sgd"}, set()),
+        ({"rounds": 19}, set()),
+    ],
+)
+def test_only_keys_that_the_user_has_left_open_are_chosen(given, changed):
+    assert chosen(trial_of(loaders(line, train=200), **given)).keys() == changed
+
+
+def test_a_rate_of_the_users_stays_to_its_last_digit_while_the_decay_moves():
+    # The usual decay keeps the weights from growing as large as this module needs them.
+    trial = trial_of(loaders(line, train=200), lambda: Touchy(0.05), **{RATE: 1.234})
+    found = chosen(trial)
+    assert found.keys() == {DECAY}
+    assert found[DECAY] < USUAL["weight_decay"]
+
+
+def test_no_test_sample_is_given_to_a_pilot(monkeypatch):
+    sites = loaders(line, train=200)
+    tests = torch.cat([test.dataset.tensors[0] for _, test in sites.values()])
+    trial = trial_of(sites)
+    seen = []
+    forward = Touchy.forward
+    monkeypatch.setattr(Touchy, "forward", lambda own, x: forward(own, seen.append(x) or x))
+    assert chosen(trial)
+    values = torch.cat(seen)[:, 0, 0]
+    assert torch.isin(sites["north"][0].dataset.tensors[0][:, 0, 0], values).float().mean() > 0.9
+    assert not torch.isin(tests[:, 0, 0], values).any()
+
+
+@pytest.mark.in_ci("no validation samples", "findings")
+@pytest.mark.parametrize(
+    ("draw", "samples", "keys"),
+    [
+        (clouds, 4, {}),
+        (clouds, 40, {"training.steps": None, "training.epochs": 1, "defence.gate": True}),
+        (clouds, 40, {"share": "sums", "training.personal": ["head"]}),
+        (lambda count: (x := clouds(count)[0], (x[:, 0] > 0).float()), 40, {}),
+    ],
+    ids=["no validation samples", "epochs and a gate", "sums and a personal head", "findings"],
+)
+def test_a_usual_module_keeps_about_the_usual_rate(draw, samples, keys):
+    def model():
+        return nn.Sequential(nn.Flatten(), nn.Linear(6, 8), nn.ReLU(), nn.Linear(8, 3))
+
+    assert chosen(trial_of(loaders(draw, samples), model, **keys)).get(RATE, 1) >= USUAL["lr"]
+
+
+@pytest.mark.slow
+def test_workers_make_the_same_choice(monkeypatch):
+    monkeypatch.setattr(workers, "cores", lambda: 2)
+    monkeypatch.setattr(workers, "MOST_WORKERS", 2)
+    trial = trial_of(loaders(line, train=200))
+    with Workers((), fits_tables=False) as pool:
+        assert chosen_settings(trial, ["auto"], pool) == chosen(trial) != {}
+        assert trial.suits_workers
+        assert not pool.in_process
