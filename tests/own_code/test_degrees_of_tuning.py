@@ -20,10 +20,10 @@ def mean_weights(seed, inputs, samples, difference):
     """Return the sites' mean weight of each candidate. Their labels are noisy linear functions,
     whose slopes have so large a `difference`. No matching can part these sites."""
     torch.manual_seed(seed)
+    training = module_training({}) | {"tailor": [], "steps": 4, "lr": 0.1}
     plan = Plan(
         n=8, seed=seed, rounds=12, method="random", data="own", model="custom", tailored=True,
-        task={"kind": "regression"}, training=module_training({}) | {"tailor": [], "steps": 4, "lr": 0.1},
-        final={"blend": True},
+        task={"kind": "regression"}, training=training, final={"blend": True},
     )  # fmt: skip
     common = torch.randn(inputs)
 
