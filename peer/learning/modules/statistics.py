@@ -17,7 +17,7 @@ from torch.nn.modules.batchnorm import _BatchNorm
 
 from peer.learning.learner import Manifest, Vector
 
-_FEWEST: Final = 8
+FEWEST_VALUES: Final = 8
 """[choice] Values of a channel from which on a batch has statistics of its own."""
 
 
@@ -45,7 +45,7 @@ def measuring(layers: Sequence[_BatchNorm]) -> Iterator[None]:
 
     def before_batch(layer: _BatchNorm, inputs: tuple[Any, ...]) -> None:
         values = inputs[0].numel() // layer.num_features if inputs else 0
-        layer.training = values >= _FEWEST
+        layer.training = values >= FEWEST_VALUES
         if layer.training:
             seen[layer] += values
             layer.momentum = values / seen[layer]

@@ -160,6 +160,12 @@ class Sgd:
         """Make `flat.velocity` ready for the next gradient to be added."""
         self._flat.velocity.mul_(self._plan.training.momentum)
 
+    def step_by(self, gradient: Tensor, anchor: Tensor | None) -> None:
+        """Take a whole step by a `gradient` [trainable]."""
+        self.prepare()
+        self._flat.velocity.add_(gradient)
+        self.step(anchor)
+
     def step(self, anchor: Tensor | None, damping: Tensor | None = None) -> None:
         """Take a step, with the proximal term towards `anchor` [trainable] if there is one.
 
@@ -202,7 +208,7 @@ class AdamW:
 
     def kept(self) -> LocalState:
         """Return what `go_on` takes, if the plan keeps it and all gradients were finite."""
-        if not (self._is_kept and self._square.isfinite().all()):
+        if not (self._is_kept and math.isfinite(self._square.max())):
             return {}
         steps = np.array([self._earlier_steps + self._steps])
         return {SQUARES: self._square.numpy(force=True), STEPS_TAKEN: steps}
@@ -217,7 +223,11 @@ class AdamW:
 
     def step(self, anchor: Tensor | None) -> None:
         """Take a step, with the proximal term towards `anchor` [trainable] if there is one."""
-        w, g, training = self._flat.trained, self._flat.velocity, self._plan.training
+        self.step_by(self._flat.velocity, anchor)
+
+    def step_by(self, gradient: Tensor, anchor: Tensor | None) -> None:
+        """Take a whole step by a `gradient` [trainable], which is overwritten."""
+        w, g, training = self._flat.trained, gradient, self._plan.training
         if anchor is not None:
             g.add_(w - anchor, alpha=self._plan.proximal)
         if training.weight_decay:

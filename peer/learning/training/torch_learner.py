@@ -9,7 +9,7 @@ from __future__ import annotations
 import copy
 import math
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Any, Literal, Self
 
 import numpy as np
@@ -64,7 +64,7 @@ from peer.learning.training.schedule import (
 )
 from peer.learning.training.scoring import Scorer, class_weights
 from peer.learning.training.small_mlp import SmallMlp
-from peer.learning.training.small_network.network import small_network
+from peer.learning.training.small_network.network import SmallNetwork, small_network
 from peer.learning.training.streamed import Inputs, on_device
 from peer.learning.training.tailoring import (
     Sizes,
@@ -300,15 +300,22 @@ class TorchLearner:
         in_training(self._module, self._resting)
         optimiser = OPTIMISERS[self._plan.training.optimiser](self._flat, self._plan, lr)
         optimiser.go_on(self._beside.optimiser)
-        in_numpy = small_network(self._flat, self._plan, self.caller, self._loss, self._prior)
+        in_numpy = nullcontext() if self._written_out else self._in_numpy(trains=True)
         with self._seeded(t), self._flat.momentum(), in_numpy as network:
             written_out = self._written_out and MlpGradient(self._module, self._loss, self._prior)
+            arrays = network and self._feed.arrays()
             for draw, rows in enumerate(self._batches(t), t * STEPS):
+                if network and arrays and network.took_arrays(arrays[0][rows], arrays[1][rows]):
+                    optimiser.step_by(network.gradient, anchor)
+                    continue
                 parts = self._feed.parts(rows, draw, is_private=self._private is not None)
+                if network and network.took(parts):
+                    optimiser.step_by(network.gradient, anchor)
+                    continue
                 optimiser.prepare()
                 if written_out:
                     written_out(first_tensor(parts[0][0]), parts[0][1])
-                elif network is None or not network.took(parts):
+                else:
                     self._add_gradient(parts)
                 optimiser.step(anchor)
         # After round T, a resting device would have to write it in every round, for years.
@@ -316,6 +323,10 @@ class TorchLearner:
         if self._frozen is not None:
             self._frozen.check()
         return self._flat.vector()
+
+    def _in_numpy(self, *, trains: bool) -> AbstractContextManager[SmallNetwork | None]:
+        flat, plan = self._flat, self._plan
+        return small_network(flat, plan, self.caller, self._loss, self._prior, trains=trains)
 
     def _fit_by_step(self, step: OwnStep, model: Vector, t: int) -> Vector:
         before = step.state
@@ -394,22 +405,37 @@ class TorchLearner:
             return Contrast(0.0, 0.0)
         samples = self._held() if held else loss_sample(self._plan, self._index, t, self.samples)
         x, y = self._feed.scored(samples)
-        losses = []
-        for vector in (model, rival, self._initial):
-            self._flat.load(vector)
-            with measuring(self._norms(vector)):
-                losses.append([self._loss.of_samples(*batch) for batch in self._with_labels(x, y)])
+        losses = self._judged([model, rival, self._initial], x, y, self._loss.of_samples)
         return Contrast.of_losses(np.array([*map(np.concatenate, losses)]))
 
     def _losses(self, models: list[Vector], samples: npt.NDArray[np.int64]) -> list[float]:
         if is_uncertain(self._calling):
             return [1.0] * len(models)
         x, y = self._feed.scored(samples)
-        losses = []
-        for model in models:
-            with measuring(self._norms(model) if self._plan.groups_by_gain else ()):
-                losses.append(self._mean_loss(model, x, y))
+        if self._plan.groups_by_gain:
+            sums = self._judged(models, x, y, self._loss.summed)
+            losses = [sum(parts) / self._units(y) for parts in sums]
+        else:
+            losses = [self._mean_loss(model, x, y) for model in models]
         return [loss if math.isfinite(loss) else math.inf for loss in losses]
+
+    def _judged(
+        self, models: list[Vector], x: Inputs, y: torch.Tensor, score: Callable[..., Any]
+    ) -> list[list[Any]]:
+        """Return by model the `score` of each batch's outputs and labels, for which BatchNorm takes
+        that batch's statistics. Only comparisons come of them, so numpy's rounding will do."""
+        found = []
+        with self._in_numpy(trains=False) as network:
+            for model in models:
+                self._flat.load(model)
+                norms = self._norms(model)
+                logits = network.logits(x, norms) if network and len(y) <= self._chunk else None
+                if logits is not None:
+                    found.append([score(logits, y)])
+                    continue
+                with measuring(norms):
+                    found.append([score(*batch) for batch in self._with_labels(x, y)])
+        return found
 
     def with_own_statistics(self, model: Vector, samples: npt.NDArray[np.int64]) -> Vector:
         """Return `model` [e] with BatchNorm's statistics of some training samples [m], if that
@@ -557,12 +583,14 @@ class TorchLearner:
 
     def _mean_loss(self, model: Vector, x: Inputs, y: torch.Tensor) -> float:
         self._flat.load(model)
-        total, weights = 0.0, self._loss.weights
+        total = 0.0
         for outputs, labels in self._with_labels(x, y):
             total += self._loss.summed(outputs, labels)
-        return total / (
-            loss_units(self._loss.task, y) if weights is None else float(weights[y].sum())
-        )
+        return total / self._units(y)
+
+    def _units(self, y: torch.Tensor) -> float:
+        weights = self._loss.weights
+        return loss_units(self._loss.task, y) if weights is None else float(weights[y].sum())
 
     def _tensors(self, x: npt.NDArray[Any], y: npt.NDArray[Any]) -> tuple[Inputs, torch.Tensor]:
         return on_device(x, self._device, self.caller.calling), torch.from_numpy(y).to(self._device)

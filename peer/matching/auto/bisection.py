@@ -39,8 +39,11 @@ class Bisection:
         products = self._centred(peers)
         lengths = np.sqrt(products.diagonal().clip(1e-30))
         cosines = (products / np.outer(lengths, lengths))[np.triu_indices(len(peers), 1)]
-        tree = hierarchy.to_tree(hierarchy.linkage(np.sqrt((1 - cosines).clip(0)), "ward"))
-        return {peers[place] for place in tree.get_left().pre_order()}
+        merges = hierarchy.linkage(np.sqrt((1 - cosines).clip(0)), "ward")[:, :2].astype(int)
+        clusters = [{j} for j in peers]
+        for left, right in merges:
+            clusters.append(clusters[left] | clusters[right])
+        return clusters[int(merges[-1, 0])]
 
     def outlier(self, peers: Sequence[int]) -> int:
         """Return the peer whose model is farthest from their mean."""

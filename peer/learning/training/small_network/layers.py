@@ -107,9 +107,11 @@ def _batch_norm(layer: Layer, x: Array) -> tuple[Array, Backward]:
     scale = (values["weight"] * inverse)[:, None]
     y = centred * scale
     y += values["bias"][:, None]
-    values["running_mean"] += momentum * (mean - values["running_mean"])
-    values["running_var"] += momentum * (variance * (count / (count - 1)) - values["running_var"])
-    values["num_batches_tracked"] += 1
+    if "running_mean" in values:
+        unbiased = variance * (count / (count - 1))
+        values["running_mean"] += momentum * (mean - values["running_mean"])
+        values["running_var"] += momentum * (unbiased - values["running_var"])
+        values["num_batches_tracked"] += 1
 
     def backward(dy: Array) -> Array:
         dy = dy.reshape(rows.shape)

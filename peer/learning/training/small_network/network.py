@@ -7,8 +7,8 @@ only tailored plans use it.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Collection, Iterator
+from contextlib import ExitStack, contextmanager
 from functools import cache
 from typing import Final
 
@@ -21,8 +21,9 @@ from peer.base.rng import GLOBAL_RNG
 from peer.data.dataset.dataset import Array
 from peer.learning.modules.calling import Caller, Given
 from peer.learning.modules.flat import FlatModule
+from peer.learning.modules.statistics import FEWEST_VALUES
 from peer.learning.training.optimisation import Loss
-from peer.learning.training.small_network.layers import KINDS, Backward, Layer, places_of
+from peer.learning.training.small_network.layers import KINDS, Backward, Layer, Sizes, places_of
 from peer.learning.training.tasks import CLASSIFICATION
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM
@@ -31,6 +32,8 @@ _MOST_WEIGHTS: Final = 1 << 16
 _MOST_VALUES: Final = 1 << 18
 """[choice] Torch is as fast beyond so many weights, or so many values that the layers of a forward
 pass take."""
+_BUFFER: Final = 256
+"""Values of numpy's buffers. It copies shorter rows into them, which costs more than it saves."""
 _HOOKS: Final = ("_forward_hooks", "_forward_pre_hooks", "_backward_hooks", "_backward_pre_hooks")
 
 _thread_pools = cache(ThreadpoolController)
@@ -38,20 +41,22 @@ _thread_pools = cache(ThreadpoolController)
 
 @contextmanager
 def small_network(
-    flat: FlatModule, plan: Plan, caller: Caller, loss: Loss, prior: Tensor | None
+    flat: FlatModule, plan: Plan, caller: Caller, loss: Loss, prior: Tensor | None, *, trains: bool
 ) -> Iterator[SmallNetwork | None]:
-    """Yield, for one round of a module in training mode, what may replace autograd; None unless
-    that surely computes the same. The `prior` [classes] is added to the logits."""
+    """Yield what may replace torch for one round that `trains` a module, or else to compare some
+    models; None unless that surely computes the same. The `prior` [classes] adds to the logits."""
     is_allowed = plan.tailored and plan.model == CUSTOM and not plan.privacy.enabled
     is_small = flat.flat.is_cpu and flat.manifest.trainable <= _MOST_WEIGHTS
     has_usual_loss = loss.task is CLASSIFICATION and loss.weights is None
     is_plain = has_usual_loss and not (caller.fields or caller.calling.gives_probabilities)
-    if not (is_allowed and is_small and is_plain and _has_usual_layers(flat)):
+    is_fit = is_allowed and is_small and is_plain and _has_usual_layers(flat)
+    if not is_fit or (trains and not all(part.training for part in flat.module.modules())):
         yield None
         return
     # Threads would change the rounding. Their number is the process's, and so is the lock.
-    with GLOBAL_RNG, _thread_pools().limit(limits=1, user_api="blas"):
-        yield SmallNetwork(flat, prior)
+    with GLOBAL_RNG, _thread_pools().limit(limits=1, user_api="blas"), ExitStack() as stack:
+        stack.callback(np.setbufsize, np.setbufsize(_BUFFER))
+        yield SmallNetwork(flat, prior, trains=trains)
 
 
 def _has_usual_layers(flat: FlatModule) -> bool:
@@ -65,9 +70,8 @@ def _has_usual_layers(flat: FlatModule) -> bool:
 
 
 def _is_usual(part: nn.Module) -> bool:
-    """Tell whether a module does what its class of torch does in training, and nothing else."""
-    is_changed = any(getattr(part, name) for name in _HOOKS) or "forward" in vars(part)
-    if is_changed or not part.training:
+    """Tell whether a module does what its class of torch does, and nothing else."""
+    if any(getattr(part, name) for name in _HOOKS) or "forward" in vars(part):
         return False
     if isinstance(part, nn.Sequential):  # a subclass may only name its layers
         calls = ("__call__", "forward", "__iter__")
@@ -78,22 +82,29 @@ def _is_usual(part: nn.Module) -> bool:
 
 
 class SmallNetwork:
-    """Computes a module in numpy, on the memory of its tensors."""
+    """Computes a module in numpy, on the memory of its tensors. Unless it `trains`, it skips
+    dropout and leaves the running statistics alone.
 
-    def __init__(self, flat: FlatModule, prior: Tensor | None) -> None:
-        self._velocity = flat.velocity
-        self._gradient = torch.empty_like(flat.trained)  # numpy would pin the velocity's memory
+    Attributes:
+        gradient: [trainable], of the mean loss of the batch that was taken last.
+    """
+
+    def __init__(self, flat: FlatModule, prior: Tensor | None, *, trains: bool) -> None:
+        self.gradient = torch.empty_like(flat.trained)  # numpy would pin the velocity's memory
+        self._trains = trains
         self._prior = None if prior is None else prior.numpy()[:, None]
         self._layers = [*self._layers_of(flat.module)]
-        self._classes: dict[torch.Size, int] = {}
+        self._classes: dict[Sizes, int] = {}
 
     def _layers_of(self, module: nn.Module) -> Iterator[Layer]:
-        rest = self._gradient.numpy()
+        rest = self.gradient.numpy()
+        size = len(rest)
         for _, part in module.named_modules(remove_duplicate=False):
-            if isinstance(part, nn.Sequential):
+            is_skipped = isinstance(part, nn.Dropout) and not self._trains
+            if is_skipped or isinstance(part, nn.Sequential):
                 continue
-            is_first = len(rest) == len(self._gradient)
-            tensors = part._parameters | part._buffers
+            is_first = len(rest) == size
+            tensors = part._parameters | (part._buffers if self._trains else {})
             values = {key: own.detach().numpy() for key, own in tensors.items() if own is not None}
             gradients = {}
             for key in filter(values.__contains__, part._parameters):
@@ -101,23 +112,38 @@ class SmallNetwork:
             yield Layer(part, values, gradients, is_first)
 
     def took(self, parts: list[tuple[Given, Tensor]]) -> bool:
-        """Add the gradient of a batch's mean loss to the velocity. Return False, and do nothing,
-        for a batch that is large, comes in several `parts`, or has an unusual form."""
+        """Set the `gradient` of a batch. Return False, and do nothing, for a batch that is large,
+        comes in several `parts`, or has an unusual form."""
         (given, y), *others = parts
         x, *further = [given] if isinstance(given, Tensor) else given.inputs.values()
         if others or further or type(x) is not Tensor or x.dtype != torch.float32:
             return False
+        return self.took_arrays(x.numpy(force=True), y.numpy())
+
+    def took_arrays(self, x: Array, labels: Array) -> bool:
+        """Do what `took` does with float32 inputs x [m, ...] and their labels."""
         if x.shape not in self._classes:
             self._classes[x.shape] = self._classes_of(*x.shape)
-        labels = y.numpy()
         classes = self._classes[x.shape]
         are_numbers = labels.shape == x.shape[:1] and labels.dtype == np.int64
-        if not (classes and are_numbers and all(0 <= own < classes for own in labels.tolist())):
+        # Without its sign, a negative label is a huge one.
+        if not (classes and are_numbers and labels.view(np.uint64).max() < classes):
             return False
         with np.errstate(all="ignore"):  # the round finds out if a model has diverged
-            self._set_gradient(x.numpy(force=True), labels)
-        self._velocity.add_(self._gradient)
+            self._set_gradient(x, labels)
         return True
+
+    def logits(self, x: object, measuring: Collection[nn.Module]) -> Tensor | None:
+        """Return the logits [m, classes] of inputs x [m, ...] as one batch. None for a large or
+        unusual one, and unless every BatchNorm is `measuring` that batch's own statistics."""
+        if type(x) is not Tensor or x.dtype != torch.float32 or len(x) < FEWEST_VALUES:
+            return None
+        parts = (layer.module for layer in self._layers)
+        norms = (part for part in parts if isinstance(part, nn.BatchNorm1d | nn.BatchNorm2d))
+        if not (all(norm in measuring for norm in norms) and self._classes_of(*x.shape)):
+            return None
+        with np.errstate(all="ignore"):
+            return torch.from_numpy(self._forward(x.numpy(force=True))[0].T)
 
     def _classes_of(self, samples: int, *shape: int) -> int:
         """Return the number of logits of a sample in a batch of some shape. It is 0 unless the
@@ -142,14 +168,17 @@ class SmallNetwork:
         has_logits = len(shape) == 1 and shape[0] > 1
         return shape[0] if has_logits and samples * values <= _MOST_VALUES else 0
 
-    def _set_gradient(self, inputs: Array, labels: Array) -> None:
+    def _forward(self, inputs: Array) -> tuple[Array, list[Backward]]:
         x = inputs.transpose(*range(1, inputs.ndim), 0).copy()
         backwards: list[Backward] = []
         for layer in self._layers:
             x, backward = KINDS[type(layer.module)].forward(layer, x)
             if layer.gradients or not layer.is_first:
                 backwards.append(backward)
-        logits = x if self._prior is None else x + self._prior
+        return x if self._prior is None else x + self._prior, backwards
+
+    def _set_gradient(self, inputs: Array, labels: Array) -> None:
+        logits, backwards = self._forward(inputs)
         dy = np.exp(logits - logits.max(axis=0))
         dy /= dy.sum(axis=0)
         dy[labels, np.arange(dy.shape[1])] -= 1
