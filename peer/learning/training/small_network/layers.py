@@ -2,6 +2,7 @@
 
 A layer takes x [*shape, m], with the samples last: a convolution is then one product, and a
 channel is one row. It returns its outputs, and the function that takes the gradient by these.
+A layer may overwrite x, which keeps its arrays in the cache; so that function serves only once.
 """
 
 from __future__ import annotations
@@ -101,7 +102,7 @@ def _batch_norm(layer: Layer, x: Array) -> tuple[Array, Backward]:
     rows = x.reshape(len(x), -1)
     count = rows.shape[1]
     mean = np.einsum("ij->i", rows) / count
-    centred = rows - mean[:, None]
+    centred = np.subtract(rows, mean[:, None], out=rows)
     variance = np.einsum("ij,ij->i", centred, centred) / count
     inverse = (variance + layer.module.eps) ** -0.5
     scale = (values["weight"] * inverse)[:, None]
@@ -118,7 +119,7 @@ def _batch_norm(layer: Layer, x: Array) -> tuple[Array, Backward]:
         by_bias = np.einsum("ij->i", dy, out=layer.gradients["bias"])
         along = np.einsum("ij,ij->i", dy, centred)
         by_weight = np.multiply(along, inverse, out=layer.gradients["weight"])
-        dx: Array = centred * (by_weight * inverse / -count)[:, None]
+        dx: Array = np.multiply(centred, (by_weight * inverse / -count)[:, None], out=centred)
         dx += dy
         dx -= (by_bias / count)[:, None]
         dx *= scale
@@ -127,18 +128,17 @@ def _batch_norm(layer: Layer, x: Array) -> tuple[Array, Backward]:
     return y.reshape(x.shape), backward
 
 
-def _times(x: Array, factors: Array) -> tuple[Array, Backward]:
-    return x * factors, lambda dy: dy * factors
-
-
 def _relu(_: Layer, x: Array) -> tuple[Array, Backward]:
-    return _times(x, (x > 0).astype(np.float32))
+    factors = (x > 0).astype(np.float32)
+    x *= factors
+    return x, lambda dy: np.multiply(dy, factors, out=factors)
 
 
 def _dropout(layer: Layer, x: Array) -> tuple[Array, Backward]:
     """Torch draws the mask, as it would for the layer itself."""
     mask = nn.functional.dropout(torch.ones(x.shape[-1], *x.shape[:-1]), layer.module.p)
-    return _times(x, np.moveaxis(mask.numpy(), 0, -1))
+    factors = np.moveaxis(mask.numpy(), 0, -1)
+    return x * factors, lambda dy: dy * factors
 
 
 def _flatten(_: Layer, x: Array) -> tuple[Array, Backward]:
