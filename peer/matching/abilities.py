@@ -26,6 +26,7 @@ class Networks:
     model [e] with a rival [e], on the round's training samples or on those that are held out.
     `head` is where a vector has its last layer, if that is known. Losses that `read_statistics`
     depend on the values behind the weights, whereas panmesh's own measure takes these anew.
+    `fixed_losses` of a model are the same in every call of a round.
     """
 
     model: Callable[[int], Vector]
@@ -34,6 +35,7 @@ class Networks:
     contrast: Callable[[Vector, Vector, bool], Contrast] | None = None
     head: Sequence[slice] = ()
     read_statistics: bool = False
+    fixed_losses: bool = False
 
     def __call__(self, j: int) -> Vector:
         """Return the model [e] of peer j."""

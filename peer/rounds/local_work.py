@@ -195,8 +195,10 @@ class LocalWork:
         if seeks_groups(self.matcher):
             mixer = self._mean_of if self._shares_bodies else None
             head = [] if self._head == [slice(None)] else self._head
-            reads = has_own_measure(self.learner) and self.plan.training.statistics == "average"
-            model = Networks(model, self._trainable, mixer, partial(self._contrast, t), head, reads)
+            is_ours = not has_own_measure(self.learner)
+            reads = not is_ours and self.plan.training.statistics == "average"
+            contrast = partial(self._contrast, t)
+            model = Networks(model, self._trainable, mixer, contrast, head, reads, is_ours)
         return PulledModels([*models], [], model, losses, held)
 
     def consulted(self, summaries: Mapping[int, Experience]) -> list[Experience]:

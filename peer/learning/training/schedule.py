@@ -226,8 +226,10 @@ def batches(order: Indices, size: int, *, fewest: int = 1) -> list[Indices]:
     [choice] The last batch, however small, is used too, except that fewer than `fewest` samples
     join the batch before it (BatchNorm cannot train on one).
     """
+    if len(order) <= size:
+        return [order]
     cuts = list(range(size, len(order), size))
-    if cuts and len(order) - cuts[-1] < fewest:
+    if len(order) - cuts[-1] < fewest:
         cuts.pop()
     return [order[start:stop] for start, stop in pairwise([0, *cuts, len(order)])]
 

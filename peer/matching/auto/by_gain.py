@@ -117,7 +117,8 @@ class ByGain(BaseMatcher):
         """Sort the peers that were heard into the bag, the donors of a body, and the rest."""
         heard = pulled.accepted
         harm = self._harm(pulled)
-        strays = [j for j in heard if j in bisection.strays()]
+        far_off = bisection.strays()
+        strays = [j for j in heard if j in far_off]
         bag = [j for j in heard if j not in strays]
         if not (strays and harm.of_strays(strays, bag)):
             strays, bag = [], heard

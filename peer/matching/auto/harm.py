@@ -68,6 +68,7 @@ class Harm:
         self._validates = validates
         self._level = ON_TRIAL if is_early else LEAVING
         self._share = SUSPECT if is_early else LASTING
+        self._losses: dict[frozenset[int], float] = {}  # of means, on the training samples
 
     def of_side(self, far: Sequence[int], near: Sequence[int], *, were_apart: bool) -> bool:
         """Tell whether it pays to leave the peers `far`, and to keep those that are `near`.
@@ -79,7 +80,7 @@ class Harm:
         if not (near or were_apart or self._validates):
             return False
         kept = near or [self._me]
-        if not (were_apart or self._is_worse(self._mean([*kept, *far]), self._mean(kept), near)):
+        if not (were_apart or self._is_worse_with(far, near)):
             return False
         level, share = (STAYING, SUSPECT) if were_apart else (self._level, self._share)
         # Each halving of the peer's company has to be paid for.
@@ -101,12 +102,18 @@ class Harm:
         ours = self._mean(bag or [self._me])
         return self._shows(mixer([*bag, *others], bag), ours, bag, STAYING, RUINOUS)
 
-    def _is_worse(self, model: Vector, ours: Vector, near: Sequence[int]) -> bool:
+    def _is_worse_with(self, far: Sequence[int], near: Sequence[int]) -> bool:
         pulled = self._pulled
         if not near and pulled.held_losses is pulled.train_losses:
             return False
-        loss, our_loss = (pulled.train_losses if near else pulled.held_losses)([model, ours])
-        return loss > our_loss
+        kept = near or [self._me]
+        sides = {frozenset(peers): peers for peers in ([*kept, *far], kept)}
+        # Every division of the same peers has the same mean of all.
+        known = self._losses if near and self._networks.fixed_losses else {}
+        if new := [side for side in sides if side not in known]:
+            measure = pulled.train_losses if near else pulled.held_losses
+            known.update(zip(new, measure([self._mean(sides[side]) for side in new]), strict=True))
+        return known[frozenset([*kept, *far])] > known[frozenset(kept)]
 
     def _shows(
         self, model: Vector, ours: Vector, near: Sequence[int], level: float, share: float

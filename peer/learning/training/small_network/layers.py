@@ -108,11 +108,9 @@ def _batch_norm(layer: Layer, x: Array) -> tuple[Array, Backward]:
     scale = (values["weight"] * inverse)[:, None]
     y = centred * scale
     y += values["bias"][:, None]
-    if "running_mean" in values:
-        unbiased = variance * (count / (count - 1))
-        values["running_mean"] += momentum * (mean - values["running_mean"])
-        values["running_var"] += momentum * (unbiased - values["running_var"])
-        values["num_batches_tracked"] += 1
+    values["running_mean"] += momentum * (mean - values["running_mean"])
+    values["running_var"] += momentum * (variance * (count / (count - 1)) - values["running_var"])
+    values["num_batches_tracked"] += 1
 
     def backward(dy: Array) -> Array:
         dy = dy.reshape(rows.shape)
@@ -150,6 +148,22 @@ def _mean(_: Layer, x: Array) -> tuple[Array, Backward]:
     count = x[0, ..., 0].size
     y = x.sum(axis=axes, keepdims=True) / count
     return y, lambda dy: np.broadcast_to(dy / count, x.shape)
+
+
+def evaluated(layer: Layer, x: Array, *, is_measuring: bool) -> Array:
+    """Return a layer's outputs in evaluation mode. A BatchNorm that `is_measuring` takes the
+    statistics of x, and does not keep them."""
+    values = layer.values
+    if isinstance(layer.module, nn.Dropout):
+        return x
+    if "running_mean" not in values:
+        return KINDS[type(layer.module)].forward(layer, x)[0]
+    rows = x.reshape(len(x), -1)
+    rows -= (rows.mean(axis=1) if is_measuring else values["running_mean"])[:, None]
+    variance = np.square(rows).mean(axis=1) if is_measuring else values["running_var"]
+    rows *= (values["weight"] / np.sqrt(variance + layer.module.eps))[:, None]
+    rows += values["bias"][:, None]
+    return rows.reshape(x.shape)
 
 
 class Kind(NamedTuple):

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from functools import cache
 from typing import Final
 
@@ -23,7 +23,14 @@ from peer.learning.modules.calling import Caller, Given
 from peer.learning.modules.flat import FlatModule
 from peer.learning.modules.statistics import FEWEST_VALUES
 from peer.learning.training.optimisation import Loss
-from peer.learning.training.small_network.layers import KINDS, Backward, Layer, Sizes, places_of
+from peer.learning.training.small_network.layers import (
+    KINDS,
+    Backward,
+    Layer,
+    Sizes,
+    evaluated,
+    places_of,
+)
 from peer.learning.training.tasks import CLASSIFICATION
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM
@@ -32,8 +39,6 @@ _MOST_WEIGHTS: Final = 1 << 16
 _MOST_VALUES: Final = 1 << 18
 """[choice] Torch is as fast beyond so many weights, or so many values that the layers of a forward
 pass take."""
-_BUFFER: Final = 256
-"""Values of numpy's buffers. It copies shorter rows into them, which costs more than it saves."""
 _HOOKS: Final = ("_forward_hooks", "_forward_pre_hooks", "_backward_hooks", "_backward_pre_hooks")
 
 _thread_pools = cache(ThreadpoolController)
@@ -54,9 +59,8 @@ def small_network(
         yield None
         return
     # Threads would change the rounding. Their number is the process's, and so is the lock.
-    with GLOBAL_RNG, _thread_pools().limit(limits=1, user_api="blas"), ExitStack() as stack:
-        stack.callback(np.setbufsize, np.setbufsize(_BUFFER))
-        yield SmallNetwork(flat, prior, trains=trains)
+    with GLOBAL_RNG, _thread_pools().limit(limits=1, user_api="blas"):
+        yield SmallNetwork(flat, prior)
 
 
 def _has_usual_layers(flat: FlatModule) -> bool:
@@ -82,29 +86,25 @@ def _is_usual(part: nn.Module) -> bool:
 
 
 class SmallNetwork:
-    """Computes a module in numpy, on the memory of its tensors. Unless it `trains`, it skips
-    dropout and leaves the running statistics alone.
+    """Computes a module in numpy, on the memory of its tensors.
 
     Attributes:
         gradient: [trainable], of the mean loss of the batch that was taken last.
     """
 
-    def __init__(self, flat: FlatModule, prior: Tensor | None, *, trains: bool) -> None:
+    def __init__(self, flat: FlatModule, prior: Tensor | None) -> None:
         self.gradient = torch.empty_like(flat.trained)  # numpy would pin the velocity's memory
-        self._trains = trains
         self._prior = None if prior is None else prior.numpy()[:, None]
         self._layers = [*self._layers_of(flat.module)]
-        self._classes: dict[Sizes, int] = {}
+        self._classes: dict[Sizes, set[int]] = {}
 
     def _layers_of(self, module: nn.Module) -> Iterator[Layer]:
         rest = self.gradient.numpy()
-        size = len(rest)
         for _, part in module.named_modules(remove_duplicate=False):
-            is_skipped = isinstance(part, nn.Dropout) and not self._trains
-            if is_skipped or isinstance(part, nn.Sequential):
+            if isinstance(part, nn.Sequential):
                 continue
-            is_first = len(rest) == size
-            tensors = part._parameters | (part._buffers if self._trains else {})
+            is_first = len(rest) == len(self.gradient)
+            tensors = part._parameters | part._buffers
             values = {key: own.detach().numpy() for key, own in tensors.items() if own is not None}
             gradients = {}
             for key in filter(values.__contains__, part._parameters):
@@ -123,27 +123,27 @@ class SmallNetwork:
     def took_arrays(self, x: Array, labels: Array) -> bool:
         """Do what `took` does with float32 inputs x [m, ...] and their labels."""
         if x.shape not in self._classes:
-            self._classes[x.shape] = self._classes_of(*x.shape)
+            self._classes[x.shape] = set(range(self._classes_of(*x.shape)))
         classes = self._classes[x.shape]
         are_numbers = labels.shape == x.shape[:1] and labels.dtype == np.int64
-        # Without its sign, a negative label is a huge one.
-        if not (classes and are_numbers and labels.view(np.uint64).max() < classes):
+        if not (classes and are_numbers and classes.issuperset(labels.tolist())):
             return False
         with np.errstate(all="ignore"):  # the round finds out if a model has diverged
             self._set_gradient(x, labels)
         return True
 
     def logits(self, x: object, measuring: Collection[nn.Module]) -> Tensor | None:
-        """Return the logits [m, classes] of inputs x [m, ...] as one batch. None for a large or
-        unusual one, and unless every BatchNorm is `measuring` that batch's own statistics."""
+        """Return the logits [m, classes] of inputs x [m, ...] as one batch; None for a large or
+        unusual one. Only the BatchNorms that are `measuring` take the batch's own statistics."""
         if type(x) is not Tensor or x.dtype != torch.float32 or len(x) < FEWEST_VALUES:
             return None
-        parts = (layer.module for layer in self._layers)
-        norms = (part for part in parts if isinstance(part, nn.BatchNorm1d | nn.BatchNorm2d))
-        if not (all(norm in measuring for norm in norms) and self._classes_of(*x.shape)):
+        if not self._classes_of(*x.shape):
             return None
+        values = _samples_last(x.numpy(force=True))
         with np.errstate(all="ignore"):
-            return torch.from_numpy(self._forward(x.numpy(force=True))[0].T)
+            for layer in self._layers:
+                values = evaluated(layer, values, is_measuring=layer.module in measuring)
+            return torch.from_numpy((values if self._prior is None else values + self._prior).T)
 
     def _classes_of(self, samples: int, *shape: int) -> int:
         """Return the number of logits of a sample in a batch of some shape. It is 0 unless the
@@ -168,20 +168,21 @@ class SmallNetwork:
         has_logits = len(shape) == 1 and shape[0] > 1
         return shape[0] if has_logits and samples * values <= _MOST_VALUES else 0
 
-    def _forward(self, inputs: Array) -> tuple[Array, list[Backward]]:
-        x = inputs.transpose(*range(1, inputs.ndim), 0).copy()
+    def _set_gradient(self, inputs: Array, labels: Array) -> None:
+        x = _samples_last(inputs)
         backwards: list[Backward] = []
         for layer in self._layers:
             x, backward = KINDS[type(layer.module)].forward(layer, x)
             if layer.gradients or not layer.is_first:
                 backwards.append(backward)
-        return x if self._prior is None else x + self._prior, backwards
-
-    def _set_gradient(self, inputs: Array, labels: Array) -> None:
-        logits, backwards = self._forward(inputs)
+        logits = x if self._prior is None else x + self._prior
         dy = np.exp(logits - logits.max(axis=0))
         dy /= dy.sum(axis=0)
         dy[labels, np.arange(dy.shape[1])] -= 1
         dy /= dy.shape[1]
         for backward in reversed(backwards):
             dy = backward(dy)
+
+
+def _samples_last(x: Array) -> Array:
+    return x.transpose(*range(1, x.ndim), 0).copy()

@@ -56,8 +56,7 @@ def vectors():
     )
 
 
-def trained(make, shape, *, tailored=True):
-    """Return the vector and the local state after a round, and how often autograd has run."""
+def learner_of(make, shape, *, tailored):
     rng = np.random.default_rng(0)
     x = rng.normal(size=(40, *shape)).astype(np.float32)
     y = rng.choice(CLASSES, 40, p=[0.7, 0.2, 0.1])
@@ -66,7 +65,12 @@ def trained(make, shape, *, tailored=True):
     plan = Plan(n=2, model="custom", data="own", tailored=tailored, training=training)
     with torch.random.fork_rng():
         torch.manual_seed(0)
-        learner = TorchLearner(make(), data, plan, 0)
+        return TorchLearner(make(), data, plan, 0)
+
+
+def trained(make, shape, *, tailored=True):
+    """Return the vector and the local state after a round, and how often autograd has run."""
+    learner = learner_of(make, shape, tailored=tailored)
     passes = []
     backward = torch.Tensor.backward
     with pytest.MonkeyPatch.context() as patch:
@@ -89,6 +93,21 @@ def test_it_differs_from_autograd_only_by_rounding_and_not_by_threads(make, shap
     np.testing.assert_equal(state, usual_state)
     with threadpool_limits(2, "blas"):
         assert np.array_equal(trained(make, shape)[0], vector)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("make", "shape"), [(images, (2, 7, 8)), (signals, (2, 17)), (vectors, (7,))]
+)
+def test_models_are_compared_as_by_torch_and_no_state_changes(make, shape, monkeypatch):
+    learner = learner_of(make, shape, tailored=True)
+    rival = learner.fit(learner.initial(), 1)
+    model = learner.fit(rival, 2)
+    state = learner.local_state()
+    usual = learner_of(make, shape, tailored=False).contrast(rival, model, 1, held=False)
+    monkeypatch.setattr(nn.functional, "linear", None)
+    assert learner.contrast(rival, model, 1, held=False) == pytest.approx(usual, rel=1e-3)
+    np.testing.assert_equal(learner.local_state(), state)
 
 
 class Doubled(nn.Linear):
