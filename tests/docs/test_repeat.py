@@ -71,6 +71,14 @@ def test_samples_dealt_at_random_are_tested_for_groups(command):
     assert "Groups were reported in 0 of 1 dealings." in output
 
 
+def test_both_matchers_are_compared_on_planted_groups(command):
+    lines = [line for line in command("--deal 4 --plant 2").splitlines() if "precision" in line]
+    assert [line.split(": ")[0] for line in lines] == [
+        "roles, 4 sites, seed 0, auto",
+        "roles, 4 sites, seed 0, NSMC and NAEM with that gate",
+    ]
+
+
 def made_up_sites(script, sizes):
     """Return sites with signals [1, 16] whose level is their class, 0 or 1, plus some noise."""
     sites = script("device_sites")

@@ -6,8 +6,9 @@ Finished runs are kept in --out and are not run again, so take a new folder for 
 
 import argparse
 import warnings
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from functools import partial
+from itertools import product
 from pathlib import Path
 from statistics import fmean
 from typing import Any
@@ -15,6 +16,7 @@ from typing import Any
 import torch
 from device_baselines import BASELINES
 from device_data import DATA_SETS, INDEPENDENT, TUNING
+from device_matching import MATCHERS, matched, precision_and_recall, with_groups
 from device_modules import module_for
 from device_search import Choice, answers_by_ending, chosen
 from device_sites import Sites, dealt, fingerprint
@@ -76,9 +78,8 @@ def searched(baseline: str, sites: Sites) -> dict[str, Any]:
     return chosen(baseline, module_for(sites), [*sites.values()])._asdict()
 
 
-def groups_in(sites: Sites, seed: int) -> list[list[str]]:
-    groups: list[list[str]] = simulated("auto", sites, seed).groups
-    return groups
+def groups_in(sites: Sites, seed: int) -> tuple[tuple[int, ...], ...]:
+    return matched(sites, seed).groups
 
 
 def prepared(data: str, downloads: Path) -> Sites:
@@ -120,7 +121,23 @@ def count_false_groups(options: argparse.Namespace, results: Results) -> None:
     print(f"\nGroups were reported in {sum(have_groups)} of {len(have_groups)} dealings.")
 
 
-def _said(groups: list[list[str]]) -> str:
+def compare_matchers(options: argparse.Namespace) -> None:
+    """Print how well each matcher finds groups that are planted among the sites."""
+    for data in options.data:
+        natural = prepared(data, options.downloads)
+        for count, seed, name in product(options.deal or [None], options.seeds, MATCHERS):
+            sites = with_groups(dealt(natural, count, seed) if count else natural, options.plant)
+            found = matched(sites, seed, MATCHERS[name])
+            error = error_of(map(torch.as_tensor, found.answers), sites)
+            precision, recall = precision_and_recall(found.bags, options.plant)
+            print(
+                f"{data}, {len(sites)} sites, seed {seed}, {name}: error {error:.1f}, "
+                f"precision {precision:.2f}, recall {recall:.2f}, {_said(found.groups)}",
+                flush=True,
+            )
+
+
+def _said(groups: Sequence[Sequence[int]]) -> str:
     if len(groups) > 1:
         return f"groups of {', '.join(str(len(group)) for group in groups)} sites"
     return "no groups" if groups else "no test for groups was possible, so this does not count"
@@ -142,12 +159,21 @@ def main(arguments: list[str] | None = None) -> None:
         metavar="N",
         help="deal each set's samples at random to N sites, and count the false groups of auto",
     )
+    parser.add_argument(
+        "--plant",
+        type=int,
+        metavar="GROUPS",
+        help="give so many groups of sites other labels, and compare auto with NSMC and NAEM",
+    )
     options = parser.parse_args(arguments)
     results = Results(options.out)
 
+    if options.deal and min(options.deal) < 2:
+        parser.error("--deal needs at least 2 sites")
+    if options.plant:
+        compare_matchers(options)
+        return
     if options.deal:
-        if min(options.deal) < 2:
-            parser.error("--deal needs at least 2 sites")
         count_false_groups(options, results)
         return
     if not options.table:
