@@ -1,5 +1,6 @@
 """The validation samples of all sites choose a trial's rate and weight decay."""
 
+import copy
 from pathlib import Path
 
 import pytest
@@ -83,6 +84,21 @@ def test_a_rate_of_the_users_stays_to_its_last_digit_while_the_decay_moves():
     found = chosen(trial)
     assert found.keys() == {DECAY}
     assert found[DECAY] < USUAL["weight_decay"]
+
+
+def test_a_pretrained_network_gets_a_gentler_rate_even_from_few_samples():
+    torch.manual_seed(0)
+    network = nn.Sequential(nn.Flatten(), nn.Linear(6, 32), nn.ReLU(), nn.Linear(32, 3))
+    x, y = clouds(3000, spread=3.0)
+    optimiser = torch.optim.Adam(network.parameters(), 0.01)
+    for _ in range(100):
+        optimiser.zero_grad()
+        nn.functional.cross_entropy(network(x), y).backward()
+        optimiser.step()
+    sites = loaders(lambda count: clouds(count, spread=3.0), 40)
+    found = chosen(trial_of(sites, lambda: copy.deepcopy(network), **{"training.steps": 12}))
+    assert found.keys() == {RATE}
+    assert found[RATE] < USUAL["lr"] / 2
 
 
 def test_no_test_sample_is_given_to_a_pilot(monkeypatch):

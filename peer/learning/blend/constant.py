@@ -18,7 +18,7 @@ def constant_answer(scorer: Scorer, data: PeerData) -> Array | None:
         return np.asarray(data.train_y.mean(keepdims=True))
     if scorer.task is not CLASSIFICATION:
         return None
-    counts = np.bincount(data.train_y, minlength=data.classes)
+    counts = np.bincount(data.train_y, minlength=data.classes).astype(np.float64)
     if (weights := class_weights(scorer.plan, data)) is not None:
         counts = counts * weights
     return np.asarray(np.log((counts / counts.sum()).clip(LEAST_PROBABLE)))

@@ -143,8 +143,6 @@ class Experiment:
                     trial = self._with_settings(trial, settings)
                     results = OutputResults(self.planned, trial, self.methods)
                     self._begin(trial, data)
-                    keys = " and ".join(f"{key} = {value:g}" for key, value in settings.items())
-                    audience.introduce([f"The validation samples of all sites chose {keys}."])
             run_trial(trial, self.methods, workers, partial(show, place))
             results.add(trial, data)
             write_scores(results)

@@ -110,7 +110,14 @@ class Findings:
         for method, table in () if self.best == AUTO else self.tables.items():
             plan = self.results.first.plan_of(method)
             advice += remedy_lines(plan, table.verdicts, is_trial=True)
-        return advice + self._network_costs
+        return advice + self._chosen_settings + self._network_costs
+
+    @property
+    def _chosen_settings(self) -> list[str]:
+        """A sentence on what pilots have chosen, if anything."""
+        settings = self.results.first.settings
+        keys = " and ".join(f"{key} = {value:g}" for key, value in settings.items())
+        return [f"The validation samples of all sites chose {keys}."] if settings else []
 
     @cached_property
     def _network_costs(self) -> list[str]:

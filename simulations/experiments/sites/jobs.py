@@ -76,7 +76,6 @@ class Trial(BaseTrial):
     changes: Mapping[str, Any] = field(default_factory=dict)
     """The user's dotted keys of the plan."""
     settings: Mapping[str, float] = field(default_factory=dict)
-    """The dotted keys that pilots have chosen, for the methods that blend a user's module."""
 
     def plan_of(self, method: str) -> Plan:
         """Return the plan of a method. `local` is the plain network, whatever the others blend; the

@@ -55,6 +55,10 @@ class Setting(NamedTuple):
         return Setting(*(a if b == 1 else float(f"{a * b:.2g}") for a, b in pairs))
 
 
+_UNTRAINED: Final = Setting(0.0, 0.0)
+"""Stands for the initial weights."""
+
+
 def chosen_settings(trial: Trial, methods: Sequence[str], workers: Workers) -> dict[str, float]:
     """Return the dotted keys that the pilots have changed, if any. Raises UserError."""
     plan = next((plan for plan in map(trial.plan_of, methods) if plan.tailors_blend), None)
@@ -65,13 +69,18 @@ def chosen_settings(trial: Trial, methods: Sequence[str], workers: Workers) -> d
     errors: dict[Setting, Array] = {}
     for _ in range(MOST_MOVES if moves else 0):
         others = {best.times(move): move for move in moves}
-        errors |= _piloted(
-            trial, plan, [own for own in (best, *others) if own not in errors], workers
-        )
+        untried = [own for own in (best, *others, _UNTRAINED) if own not in errors]
+        errors |= _piloted(trial, plan, untried, workers)
+        if RATE not in trial.changes and _mean(errors[_UNTRAINED]) < _mean(errors[first]):
+            # The plan's rate does harm, as to a pretrained network, so it gets no benefit of doubt.
+            gentler = [first.times(Setting(3**-move, 1)) for move in range(1, MOST_MOVES + 1)]
+            errors |= _piloted(trial, plan, gentler, workers)
+            best = min([first, *gentler], key=lambda own: _mean(errors[own]))
+            break
         better = [own for own in others if _is_clearly_better(errors[own], errors[best])]
         if not better:
             break
-        best = min(better, key=lambda own: errors[own].mean())
+        best = min(better, key=lambda own: _mean(errors[own]))
         moves = [others[best]]
     keys = zip((RATE, DECAY), first, best, strict=True)
     return {key: chosen for key, before, chosen in keys if chosen != before}
@@ -93,6 +102,11 @@ def _moves(trial: Trial) -> list[Setting]:
     if RATE not in trial.changes:
         moves += [Setting(factor, 1 / factor if may_decay else 1) for factor in (1 / 3, 3)]
     return moves
+
+
+def _mean(errors: Array) -> float:
+    """Return the mean of errors [m]; infinity if there are none, or if some are not finite."""
+    return float(errors.mean()) if len(errors) and np.isfinite(errors).all() else math.inf
 
 
 def _is_clearly_better(errors: Array, of_best: Array) -> bool:
@@ -130,9 +144,10 @@ def _pilots(trial: Trial, plan: Plan, settings: Sequence[Setting]) -> dict[Setti
     in_turn = [sites[index] for index in turns]
     found = {}
     for setting in settings:
-        network = _trained(
-            in_turn, changed(short, {RATE: setting.rate, DECAY: setting.decay}), plan
-        )
+        network = sites[0].alone.networks(None).initial()
+        if setting != _UNTRAINED:
+            keys = {RATE: setting.rate, DECAY: setting.decay}
+            network = _trained(in_turn, changed(short, keys), plan)
         found[setting] = np.concatenate([_errors(site, network) for site in sites])
     return found
 

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import re
 from abc import ABC, abstractmethod
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from pathlib import Path
+from types import MappingProxyType
 
 from peer.data.dataset.dataset import Array
 from peer.export.model import LearnedModel
@@ -26,6 +27,8 @@ class BaseTrial(ABC):
     out: Path
     pooled: str = ""
     """The name of the best model of all sites' rows; empty if there is none."""
+    settings: Mapping[str, float] = MappingProxyType({})
+    """The dotted keys that pilots have chosen, for the methods that blend a user's module."""
 
     @abstractmethod
     def plan_of(self, method: str) -> Plan:

@@ -111,7 +111,7 @@ def blend_weights(
         ridge = TAILORED_RIDGE
         leaning = _weights(borrowed, allowed, usual, ridge * errors.min(), least)
         # The usual weights must not keep a site from falling back on its model alone.
-        if is_worse(leaning @ borrowed @ leaning, errors[own.names.index(NETWORK)]):
+        if is_worse(float(leaning @ borrowed @ leaning), errors[own.names.index(NETWORK)]):
             ridge = RIDGE
     alone, advised = (
         _weights(q, allowed, usual, pull if wary else ridge * q.diagonal().min(), least)
