@@ -53,6 +53,8 @@ underrates the own network; but its matcher already keeps a peer from models tha
 
 MOST_SAMPLES: Final = 200
 """[choice] Validation samples that are scored at a checkpoint of the trial network."""
+_LEAST_PROGRESS: Final = 0.1
+"""[choice] A trial has stalled unless twice the rounds have saved this share of its error."""
 
 # The names in `Progress.findings`.
 _BEST: Final = "best/"
@@ -219,7 +221,7 @@ class OwnModels:
     def _tried(self, rounds: range) -> LocalState:
         """Return the trial network's tensors after some more rounds, and its findings.
 
-        [choice] A classifier that is past its best after half of its rounds is spared the others.
+        [choice] A classifier that has stalled after half of its rounds is spared the others.
         """
         networks = self._own_networks
         manifest = networks.learner.manifest
@@ -233,11 +235,13 @@ class OwnModels:
                 continue
             errors = self._validation_errors(network)
             error = np.array([errors.mean() if len(errors) else 0.0])
-            is_best = bool(error <= findings.get(_BEST_ERROR, np.inf))
+            least = findings.get(_BEST_ERROR, np.inf)
+            is_best = bool(error <= least)
+            has_stalled = bool(error > (1 - _LEAST_PROGRESS) * least)
             if is_best:
                 findings = under(_BEST, network.finished().tensors(manifest))
                 findings |= {_BEST_ERROR: error, _BEST_ROUND: np.array([t])}
-            if t == until or (t == checkpoints[-2] and self._can_soften and not is_best):
+            if t == until or (t == checkpoints[-2] and self._can_soften and has_stalled):
                 network, findings = self._ended(network, findings, is_best=is_best)
                 break
         return under(f"{TRIAL}/", network.tensors(manifest)) | under("findings/", findings)
