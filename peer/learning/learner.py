@@ -19,9 +19,9 @@ from typing import Any, NamedTuple, Protocol, Self, runtime_checkable
 import numpy as np
 import numpy.typing as npt
 
+from peer.base.contrast import Contrast
 from peer.base.user_code import user_code_errors
 from peer.errors import UserError
-from peer.learning.contrast import Contrast
 from peer.metrics.rows import METRICS, ByApp
 from peer.metrics.verdict import Verdict
 

@@ -14,10 +14,10 @@ from typing import Any, Protocol, cast, runtime_checkable
 import numpy as np
 import numpy.typing as npt
 
+from peer.base.contrast import Contrast
 from peer.base.names import MAX_SHOWN
 from peer.base.norms import model_norm
 from peer.errors import UserError
-from peer.learning.contrast import Contrast
 from peer.learning.learner import (
     Learner,
     LocalState,

@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from typing import Protocol, TypeGuard
 
-from peer.learning.contrast import Contrast
+from peer.base.contrast import Contrast
 from peer.matching.base import Matcher, PulledModels, Vector
 
 Mixer = Callable[[Sequence[int], Collection[int]], Vector]

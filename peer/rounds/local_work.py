@@ -9,7 +9,7 @@ from typing import Any
 
 from peer.aggregation import defence
 from peer.aggregation.mean import average, bounded, with_own_statistics
-from peer.learning.contrast import Contrast
+from peer.base.contrast import Contrast
 from peer.learning.learner import (
     Learner,
     Vector,

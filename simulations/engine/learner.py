@@ -9,7 +9,7 @@ from typing import Any
 
 import numpy.typing as npt
 
-from peer.learning.contrast import Contrast
+from peer.base.contrast import Contrast
 from peer.learning.learner import (
     LocalState,
     Scores,

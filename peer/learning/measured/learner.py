@@ -10,11 +10,11 @@ from typing import Any, Final
 import numpy as np
 from torch import nn
 
+from peer.base.contrast import Contrast
 from peer.base.logs import warn_once
 from peer.base.names import shown
 from peer.errors import EvaluationError, UserError
 from peer.learning.blend.networks import Network
-from peer.learning.contrast import Contrast
 from peer.learning.learner import (
     MAKING,
     UNTESTED,

@@ -18,6 +18,7 @@ import torch
 from torch import nn
 from torch.nn.parameter import is_lazy
 
+from peer.base.contrast import Contrast
 from peer.base.logs import warn_once
 from peer.base.rng import GLOBAL_RNG, Purpose, integer_seed
 from peer.base.user_code import user_code_errors
@@ -29,7 +30,6 @@ from peer.data.dataset.dataset import is_text
 from peer.data.dataset.lazy_rows import unread
 from peer.data.dataset.partition import PeerData
 from peer.data.sources.own_module.batches import has_forward
-from peer.learning.contrast import Contrast
 from peer.learning.learner import UNTESTED, LocalState, Manifest, Scores, Vector
 from peer.learning.modules.calling import Given, InParts, first_tensor
 from peer.learning.modules.flat import FlatModule, tied_names, to_device

@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from peer.aggregation.mean import average
+from peer.base.contrast import Contrast
 from peer.base.rng import Purpose, generator
 from peer.data.dataset.calling import is_uncertain
 from peer.data.dataset.dataset import Array
@@ -24,7 +25,6 @@ from peer.learning.blend.candidates import FEDERATED
 from peer.learning.blend.finishing import Finishing
 from peer.learning.blend.networks import Network
 from peer.learning.blend.progress import TRIAL, plan_of_track
-from peer.learning.contrast import Contrast
 from peer.plan import Plan
 from peer.plan.module_settings import STEPS
 from simulations.experiments.sites.jobs import Trial, with_notes

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 from scipy.stats import ttest_rel
 
-from peer.learning.contrast import Contrast
+from peer.base.contrast import Contrast
 
 
 @pytest.mark.long

@@ -4,7 +4,7 @@ from functools import cache
 
 import numpy as np
 
-from peer.learning.contrast import Contrast
+from peer.base.contrast import Contrast
 from peer.learning.learner import Entry, Manifest
 from peer.learning.training.schedule import ADAM_BETA2, learning_rate, loss_sample
 from peer.learning.training.tailoring import Sizes, tailored

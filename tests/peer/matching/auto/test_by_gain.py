@@ -8,7 +8,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from peer.learning.contrast import Contrast
+from peer.base.contrast import Contrast
 from peer.matching.abilities import Networks
 from peer.matching.auto.by_gain import ByGain
 from peer.matching.auto.harm import blown_up
