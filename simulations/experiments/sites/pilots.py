@@ -81,6 +81,8 @@ def chosen_settings(trial: Trial, methods: Sequence[str], workers: Workers) -> d
         if not better:
             break
         best = min(better, key=lambda own: _mean(errors[own]))
+        if others[best].rate == 1:  # only a rate may be off by more than one move
+            break
         moves = [others[best]]
     keys = zip((RATE, DECAY), first, best, strict=True)
     return {key: chosen for key, before, chosen in keys if chosen != before}
@@ -96,11 +98,14 @@ def _can_choose(trial: Trial, plan: Plan) -> bool:
 
 def _moves(trial: Trial) -> list[Setting]:
     """Return the factors that may be tried on the keys that the user has left open. AdamW decays
-    by the product of both, so another rate keeps that product where it may."""
+    by the product of both, so another rate keeps that product where it may.
+
+    No higher rate is tried: it wins a short pilot just by being faster.
+    """
     may_decay = DECAY not in trial.changes
     moves = [Setting(1, 1 / 4), Setting(1, 4)] if may_decay else []
     if RATE not in trial.changes:
-        moves += [Setting(factor, 1 / factor if may_decay else 1) for factor in (1 / 3, 3)]
+        moves.append(Setting(1 / 3, 3 if may_decay else 1))
     return moves
 
 
