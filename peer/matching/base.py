@@ -59,7 +59,7 @@ class MatcherSettings:
         by_sums: whether only masked sums leave a peer, so that it can choose nobody.
         guards_naem: whether NAEM has the guards that the paper lacks (`peer.matching.panm.naem`).
         by_gain: whether `auto` is `peer.matching.auto.by_gain`.
-        classifies: whether losses are in nats.
+        classifies: whether losses are in nats. Only users' own methods read it.
     """
 
     index: int

@@ -1,9 +1,9 @@
 """Whom a peer averages with: the others of its circle, which is drawn anew in every round.
 
-All members of a circle take the same mean. So the mean of the whole fleet stays exactly that of a
-server, while the distances from it shrink by the circle's size in each round. Partners that each
-peer draws for itself would move that mean at random. This is the averaging of M. Ryabinin et al.,
-"Moshpit SGD", 2021, in which a common seed takes the place of the matchmaking.
+All members of a circle take the same mean. If nobody is left over, the mean of the whole fleet thus
+stays that of a server, while the squared distances from it shrink by about the circle's size.
+Partners that each peer draws for itself would move that mean at random. This is the averaging of
+M. Ryabinin et al., "Moshpit SGD", 2021, in which a common seed takes the place of the matchmaking.
 """
 
 from __future__ import annotations

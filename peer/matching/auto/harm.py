@@ -1,6 +1,6 @@
 """The tests by which a peer leaves others: paired differences of two means on its own samples.
 
-No bound is in the unit of a loss, so they hold for any measure and any number of samples.
+No bound is in the unit of a loss, and each test allows for the number of samples.
 """
 
 from __future__ import annotations

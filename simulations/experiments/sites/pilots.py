@@ -38,6 +38,7 @@ SITES_IN_A_ROUND: Final = 3
 MOMENTUM: Final = 0.5
 """[choice] A pilot has so many rounds, in which the sites take turns, and this outer momentum."""
 MOST_MOVES: Final = 3
+"""[choice] So many times may the rate be divided by three."""
 LEVEL: Final = 0.002
 LEAST_GAIN: Final = 0.05
 """[choice] A setting must save this share of the error, at this level of a paired test."""
