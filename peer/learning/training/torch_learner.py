@@ -36,12 +36,11 @@ from peer.learning.modules.flat import FlatModule, tied_names, to_device
 from peer.learning.modules.frozen import FrozenTensors
 from peer.learning.modules.layer_groups import layer_groups
 from peer.learning.modules.modes import in_training, resting_parts
-from peer.learning.modules.statistics import learning_norms, measuring
 from peer.learning.modules.untouched import traceless, untouched
 from peer.learning.task_check import check_metric
 from peer.learning.training.budget import Budget
 from peer.learning.training.feed import STEPS, Feed
-from peer.learning.training.loader_inputs import LoaderInputs
+from peer.learning.training.inference import Inference, as_array, shifted
 from peer.learning.training.model_checks import (
     ModelTrial,
     check_batch,
@@ -358,7 +357,7 @@ class TorchLearner:
     def local_state(self) -> LocalState:
         """Return the module's tensors that are no part of the vector, the personal prior, and the
         optimisers and attributes of a step, by name. Training changes none of these arrays."""
-        prior = {} if self._prior is None else {PRIOR: _array(self._prior).copy()}
+        prior = {} if self._prior is None else {PRIOR: as_array(self._prior).copy()}
         return self._flat.local_state() | prior | self._beside.of_step
 
     def restore(self, state: LocalState) -> None:
@@ -405,52 +404,31 @@ class TorchLearner:
             return Contrast(0.0, 0.0)
         samples = self._held() if held else loss_sample(self._plan, self._index, t, self.samples)
         x, y = self._feed.scored(samples)
-        losses = self._judged([model, rival, self._initial], x, y, self._loss.of_samples)
+        models = [model, rival, self._initial]
+        with self._in_numpy(trains=False) as network:
+            losses = self._inference().judged(models, x, y, self._loss.of_samples, network)
         return Contrast.of_losses(np.array([*map(np.concatenate, losses)]))
 
     def _losses(self, models: list[Vector], samples: npt.NDArray[np.int64]) -> list[float]:
         if is_uncertain(self._calling):
             return [1.0] * len(models)
         x, y = self._feed.scored(samples)
+        inference = self._inference()
         if self._plan.groups_by_gain:
-            sums = self._judged(models, x, y, self._loss.summed)
-            losses = [sum(parts) / self._units(y) for parts in sums]
+            with self._in_numpy(trains=False) as network:
+                sums = inference.judged(models, x, y, self._loss.summed, network)
+            losses = [sum(parts) / inference.units(y) for parts in sums]
         else:
-            losses = [self._mean_loss(model, x, y) for model in models]
+            losses = [inference.mean_loss(model, x, y) for model in models]
         return [loss if math.isfinite(loss) else math.inf for loss in losses]
-
-    def _judged(
-        self, models: list[Vector], x: Inputs, y: torch.Tensor, score: Callable[..., Any]
-    ) -> list[list[Any]]:
-        """Return by model the `score` of each batch's outputs and labels, for which BatchNorm takes
-        that batch's statistics. Only comparisons come of them, so numpy's rounding will do."""
-        found = []
-        with self._in_numpy(trains=False) as network:
-            for model in models:
-                self._flat.load(model)
-                norms = self._norms(model)
-                logits = network.logits(x, norms) if network and len(y) <= self._chunk else None
-                if logits is not None:
-                    found.append([score(logits, y)])
-                    continue
-                with measuring(norms):
-                    found.append([score(*batch) for batch in self._with_labels(x, y)])
-        return found
 
     def with_own_statistics(self, model: Vector, samples: npt.NDArray[np.int64]) -> Vector:
         """Return `model` [e] with BatchNorm's statistics of some training samples [m], if that
         lowers their loss. No label is fitted, so the same samples can judge."""
-        if not (norms := self._norms(model)):
+        inference = self._inference()
+        if not inference.norms(model):
             return model
-        x, y = self._feed.scored(samples)
-        with measuring(norms):
-            self._mean_loss(model, x, y)
-        own = self._flat.vector()
-        return own if self._mean_loss(own, x, y) < self._mean_loss(model, x, y) else model
-
-    def _norms(self, model: Vector) -> list[Any]:
-        norms = learning_norms(self._module, self.manifest, self._initial, model)
-        return [norm for norm in norms if norm not in self._resting]
+        return inference.with_own_statistics(model, *self._feed.scored(samples))
 
     def evaluate(self, model: Vector) -> Scores:
         """Return the scores of `model` [e] on the peer's own test set."""
@@ -465,13 +443,7 @@ class TorchLearner:
         is_unknown = is_uncertain(self._calling) and self.caller.calling.label_kind != "loss"
         if is_unknown or not len(y):
             return UNTESTED
-        self._flat.load(model)
-        unweighted, total, parts = Loss(self._loss.task), 0.0, []
-        for outputs, labels in self._with_labels(x, y):
-            total += unweighted.summed(outputs, labels)
-            parts.append(self._scorer.reduce(_array(outputs)))
-        loss = total / loss_units(self._loss.task, y)
-        return self._scorer.scores(y.cpu().numpy(), np.concatenate(parts), loss)
+        return self._inference().scores(model, x, y, self._scorer)
 
     def predict(self, model: Vector, inputs: npt.NDArray[Any]) -> npt.NDArray[Any]:
         """Return the task's prediction of each input: classes [m], or numbers [m] in the label's
@@ -495,7 +467,9 @@ class TorchLearner:
         else:
             x = torch.tensor(inputs, dtype=self._train[0].dtype, device=self._device)
         self._flat.load(model)
-        return map(_array, self._outputs(x)) if len(x) else [np.empty((0, self._width), np.float32)]
+        if not len(x):
+            return [np.empty((0, self._width), np.float32)]
+        return map(as_array, self._inference().outputs(x))
 
     def module(self, model: Vector) -> nn.Module:
         """Return the learner's own module, in evaluation mode, with the weights of `model` [e].
@@ -531,12 +505,8 @@ class TorchLearner:
                 return losses[0] * times
         elif losses:
             warn_once("the loss that the model returns beside its outputs is added to the task's")
-            return self._loss(self._shifted(outputs), y, reduction) + sum(losses) * times
-        return self._loss(self._shifted(outputs), y, reduction)
-
-    def _shifted(self, logits: torch.Tensor) -> torch.Tensor:
-        """Return logits with the prior."""
-        return logits if self._prior is None else logits + self._prior
+            return self._loss(shifted(outputs, self._prior), y, reduction) + sum(losses) * times
+        return self._loss(shifted(outputs, self._prior), y, reduction)
 
     @contextmanager
     def _seeded(self, t: int) -> Iterator[None]:
@@ -559,38 +529,12 @@ class TorchLearner:
             yield
             self._draws = cuda or not torch.equal(before, torch.get_rng_state())
 
-    def _outputs(self, x: Inputs) -> Iterator[torch.Tensor]:
-        """Yield the outputs of parts of inputs, which are left as they are; so is local state."""
-        if self._module.training or not self._written_out:
-            self._module.eval()
-        before = self._flat.local_state() if self._alters_state else None
-        parts: Iterable[Given] = (x[at : at + self._chunk] for at in range(0, len(x), self._chunk))
-        for part in x.parts(self._chunk) if isinstance(x, LoaderInputs) else parts:
-            with torch.inference_mode(), user_code_errors("the model failed in evaluation"):
-                logits = self.caller(self._module, part.clone() if self._alters_inputs else part)
-                logits = self._shifted(logits)
-            yield logits
-        if before is not None:
-            self._flat.restore(before)
-
-    def _with_labels(
-        self, x: Inputs, y: torch.Tensor
-    ) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
-        done = 0
-        for outputs in self._outputs(x):
-            yield outputs, y[done : done + len(outputs)]
-            done += len(outputs)
-
-    def _mean_loss(self, model: Vector, x: Inputs, y: torch.Tensor) -> float:
-        self._flat.load(model)
-        total = 0.0
-        for outputs, labels in self._with_labels(x, y):
-            total += self._loss.summed(outputs, labels)
-        return total / self._units(y)
-
-    def _units(self, y: torch.Tensor) -> float:
-        weights = self._loss.weights
-        return loss_units(self._loss.task, y) if weights is None else float(weights[y].sum())
+    def _inference(self) -> Inference:
+        return Inference(
+            self._module, self._flat, self._initial, self.caller, self._loss, self._prior,
+            self._resting, self._chunk, self._alters_inputs, self._alters_state,
+            has_modes=not self._written_out,
+        )  # fmt: skip
 
     def _tensors(self, x: npt.NDArray[Any], y: npt.NDArray[Any]) -> tuple[Inputs, torch.Tensor]:
         return on_device(x, self._device, self.caller.calling), torch.from_numpy(y).to(self._device)
@@ -615,7 +559,7 @@ class TorchLearner:
             if self._plan.task.kind == "custom":
                 x, y = self._test if len(self._test[1]) else self._train
                 with untouched(self._module):
-                    outputs = _array(torch.cat([*self._outputs(x)]))
+                    outputs = as_array(torch.cat([*self._inference().outputs(x)]))
                 check_metric(self._plan, self._scorer.metrics(y.cpu().numpy(), outputs))
         self._draws = draws
         self._flat.load(self._initial)
@@ -632,8 +576,3 @@ class TorchLearner:
             self._width, self._private, self.caller, self._blank,
             self._feed.at_once(is_private=self._private is not None),
         )  # fmt: skip
-
-
-def _array(outputs: torch.Tensor) -> npt.NDArray[Any]:
-    """Return outputs for numpy, which has no bfloat16."""
-    return (outputs.float() if outputs.itemsize < 4 else outputs).numpy(force=True)
