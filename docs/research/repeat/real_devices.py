@@ -121,18 +121,26 @@ def count_false_groups(options: argparse.Namespace, results: Results) -> None:
     print(f"\nGroups were reported in {sum(have_groups)} of {len(have_groups)} dealings.")
 
 
-def compare_matchers(options: argparse.Namespace) -> None:
+def matcher_figures(matcher: str, sites: Sites, planted: int, seed: int) -> dict[str, Any]:
+    found = matched(sites, seed, MATCHERS[matcher])
+    precision, recall = precision_and_recall(found.bags, planted)
+    error = error_of(map(torch.as_tensor, found.answers), sites)
+    return {"error": error, "precision": precision, "recall": recall, "groups": found.groups}
+
+
+def compare_matchers(options: argparse.Namespace, results: Results) -> None:
     """Print how well each matcher finds groups that are planted among the sites."""
     for data in options.data:
         natural = prepared(data, options.downloads)
         for count, seed, name in product(options.deal or [None], options.seeds, MATCHERS):
             sites = with_groups(dealt(natural, count, seed) if count else natural, options.plant)
-            found = matched(sites, seed, MATCHERS[name])
-            error = error_of(map(torch.as_tensor, found.answers), sites)
-            precision, recall = precision_and_recall(found.bags, options.plant)
+            run = partial(matcher_figures, name, sites, options.plant, seed)
+            kept_as = f"{MATCHERS[name].__name__}-dealt{count or 0}-planted{options.plant}"
+            found = results.kept_or_made(data, run_name(kept_as, seed), fingerprint(sites), run)
             print(
-                f"{data}, {len(sites)} sites, seed {seed}, {name}: error {error:.1f}, "
-                f"precision {precision:.2f}, recall {recall:.2f}, {_said(found.groups)}",
+                f"{data}, {len(sites)} sites, seed {seed}, {name}: error {found['error']:.1f}, "
+                f"precision {found['precision']:.2f}, recall {found['recall']:.2f}, "
+                f"{_said(found['groups'])}",
                 flush=True,
             )
 
@@ -171,7 +179,7 @@ def main(arguments: list[str] | None = None) -> None:
     if options.deal and min(options.deal) < 2:
         parser.error("--deal needs at least 2 sites")
     if options.plant:
-        compare_matchers(options)
+        compare_matchers(options, results)
         return
     if options.deal:
         count_false_groups(options, results)
