@@ -33,11 +33,11 @@ MOVED: Final = {
     # Until release 44079994. Users' methods may import the first two, as most rivals do.
     "peer.matching.baselines": "peer.matching.rivals.baselines",
     "peer.matching.similarity": "peer.matching.panm.similarity",
-    "peer.matching.by_gain": "peer.matching.auto.by_gain",
+    "peer.matching.by_gain": "peer.matching.auto.gated_panm",
     "peer.matching.mixture": "peer.matching.panm.naem",
 }
 """Today's module for each former one."""
-_FORMER_NAMES: Final = {"Hooks": "Surroundings", "Health": "Vitals"}
+_FORMER_NAMES: Final = {"Hooks": "Surroundings", "Health": "Vitals", "GatedPanm": "ByGain"}
 
 
 class _FormerPaths(MetaPathFinder, Loader):

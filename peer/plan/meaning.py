@@ -271,7 +271,7 @@ class PlanMeaning(PlanKeys):
 
     @property
     def groups_by_gain(self) -> bool:
-        """Whether the peers match by `peer.matching.auto.by_gain`, so that their bags are the
+        """Whether the peers match by `peer.matching.auto.gated_panm`, so that their bags are the
         groups that pay."""
         return self.tailors_blend and self.method == AUTO and not self.by_sums
 

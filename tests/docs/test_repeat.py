@@ -71,12 +71,11 @@ def test_samples_dealt_at_random_are_tested_for_groups(command):
     assert "Groups were reported in 0 of 1 dealings." in output
 
 
-def test_all_matchers_are_compared_on_planted_groups(command):
+def test_both_matchers_are_compared_on_planted_groups(command):
     lines = [line for line in command("--deal 4 --plant 2").splitlines() if "precision" in line]
     assert [line.split(": ")[0] for line in lines] == [
         "roles, 4 sites, seed 0, auto",
-        "roles, 4 sites, seed 0, gated PANM-Loss",
-        "roles, 4 sites, seed 0, gated PANM-Grad",
+        "roles, 4 sites, seed 0, the same by losses",
     ]
 
 

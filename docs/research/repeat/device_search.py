@@ -1,7 +1,7 @@
 """Choose a baseline's settings by the validation errors of all sites together, and apply them.
 
-Each site holds out a fifth of its training samples for the search. The baseline is then trained
-anew on all of them. It has four endings:
+Each site holds out a fifth of its training samples for the search, and for FedAvg up to three times
+where they are few. The baseline is then trained anew on all of them. It has four endings:
 
     plain    the network as it was trained
     tuned    that network, trained further at each site
@@ -42,6 +42,8 @@ TUNINGS = (
     Tuning(72, 0.008),
 )
 SHARES = (0.25, 0.5, 0.75)
+ENOUGH_HELD = 500  # validation samples of all sites and splits
+MOST_SPLITS = 3
 SEARCH_SEED = 1000  # which no measured run has
 
 
@@ -81,27 +83,34 @@ def squared_error(answers: Answers, sites: Sequence[Site]) -> float:
 def chosen(baseline: str, module: MakeModule, sites: Sequence[Site]) -> Choice:
     """Return the baseline's settings. They change one at a time, and no test sample is read."""
     torch.manual_seed(SEARCH_SEED)
-    sites = [held_out(site) for site in sites]
+    splits = [[held_out(site) for site in sites]]
+    held = sum(len(site.test.y) for site in splits[0])
+    if baseline == "fedavg":  # every ratio is to this line, so luck must not choose for it
+        count = min(MOST_SPLITS, math.ceil(ENOUGH_HELD / held))
+        splits += [[held_out(site) for site in sites] for _ in range(count - 1)]
 
     @cache
-    def trained(training: Training) -> Learners:
-        torch.manual_seed(SEARCH_SEED)
+    def trained(training: Training, split: int) -> Learners:
+        torch.manual_seed(SEARCH_SEED + split)
         faster = training._replace(batch=BATCH // 2)
-        return BASELINES[baseline](module(), [site.train for site in sites], faster)
+        return BASELINES[baseline](module(), [site.train for site in splits[split]], faster)
 
     @cache
     def error_of(training: Training) -> float:
-        networks = trained(training).networks()
-        tried = [answers_of(networks, sites)]
-        if baseline == "fedavg":  # where sites differ, the best start for tuning is what counts
-            tried.append(answers_of(tuned(networks, sites, USUAL_TUNING, training.decay), sites))
-            tried.append(mixed(*tried, share=0.5))
-        return min(squared_error(answers, sites) for answers in tried)
+        errors = []
+        for split, own in enumerate(splits):
+            networks = trained(training, split).networks()
+            tried = [answers_of(networks, own)]
+            if baseline == "fedavg":  # where sites differ, the best start for tuning is what counts
+                tried.append(answers_of(tuned(networks, own, USUAL_TUNING, training.decay), own))
+                tried.append(mixed(*tried, share=0.5))
+            errors.append(min(squared_error(answers, own) for answers in tried))
+        return fmean(errors)
 
     best = FIRST_TRY
     for setting, values in ALTERNATIVES.items():
         best = min([best, *(best._replace(**{setting: value}) for value in values)], key=error_of)
-    return Choice(best) if baseline == "alone" else _with_ending(best, trained(best), sites)
+    return Choice(best) if baseline == "alone" else _with_ending(best, trained(best, 0), splits[0])
 
 
 def _with_ending(training: Training, learners: Learners, sites: Sequence[Site]) -> Choice:

@@ -6,7 +6,7 @@ fit, which parts the clusters. Then NAEM lets in everybody on the near side of a
 without a gap, NSMC goes on. So k need not be below the smallest cluster.
 
 The defaults (prior, blend, outer momentum, merging, quantisation) are in `peer.plan.methods`.
-A user's module is matched by `peer.matching.auto.by_gain` instead.
+A user's module is matched by `peer.matching.auto.gated_panm` instead.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from typing import Any, ClassVar
 
 import numpy as np
 
-from peer.matching.auto.by_gain import ByGain
+from peer.matching.auto.gated_panm import GatedPanm
 from peer.matching.base import Choice, Evidence, Matcher, MatcherSettings, PulledModels
 from peer.matching.common import BaseMatcher, Round, Similarities
 from peer.matching.indices import Without, among
@@ -43,7 +43,7 @@ OWN_MARGIN = 0.3
 def auto(settings: MatcherSettings) -> Matcher:
     """Return the matcher; with privacy PANM-Grad, as epsilon does not cover choices by losses."""
     if settings.by_gain:
-        return ByGain(settings)
+        return GatedPanm(settings)
     return PanmGrad(settings) if settings.private else Auto(settings)
 
 

@@ -31,7 +31,7 @@ def test_no_round_or_driver_imports_a_matcher():
         if traits.matcher:
             import_module(f"peer.matching.{traits.matcher}")
     homes = {matcher.__module__ for matcher in subclasses(BaseMatcher)} | {"peer.matching.merging"}
-    assert {"peer.matching.panm.matcher", "peer.matching.auto.by_gain"} <= homes
+    assert {"peer.matching.panm.matcher", "peer.matching.auto.gated_panm"} <= homes
     for folder in ROUND_AND_DRIVERS:
         files = [*(ROOT / folder).rglob("*.py")]
         assert files

@@ -1,9 +1,9 @@
-"""`auto` for a user's module: learn with everybody, unless a test shows that some do harm.
+"""`auto` for a user's module: PANM-Grad, behind a gate that lets a peer leave only on evidence.
 
-Real devices all differ, and most of them gain from one another all the same. So a peer does not
-ask who is like it. It divides the networks that it hears into two sides, and leaves the other side
-only on the evidence of `peer.matching.auto.harm`. What remains is its bag. The others may still
-share the body of the network, while the head, its last layer, is averaged within the bag.
+Real devices all differ, and most of them gain from one another all the same. So NSMC and NAEM only
+propose whom to leave, and a peer leaves them if a test of `peer.matching.auto.harm` shows that they
+do harm. What remains is its bag. The others may still share the body of the network, while the
+head, its last layer, is averaged within the bag.
 """
 
 from __future__ import annotations
@@ -14,12 +14,13 @@ from typing import Any, ClassVar
 import numpy as np
 
 from peer.matching.abilities import Networks
-from peer.matching.auto.bisection import Bisection
 from peer.matching.auto.circles import circle
+from peer.matching.auto.geometry import Geometry
 from peer.matching.auto.harm import OUTNUMBERED, Harm, blown_up
 from peer.matching.base import Choice, MatcherSettings, PulledModels
 from peer.matching.common import BaseMatcher, Round
 from peer.matching.indices import Without, among
+from peer.matching.panm import naem, nsmc
 from peer.matching.selection import check_keys, draw, read_peers
 
 EARLY = 0.6
@@ -33,8 +34,9 @@ DONORS = 2
 """[choice] The least number of peers outside the bag whose bodies a round takes, if they help."""
 
 
-class ByGain(BaseMatcher):
+class GatedPanm(BaseMatcher):
     """Averages within a circle of k others a round. A search hears l more, and renews the bag.
+    In stage 1, NSMC chooses whom it hears.
 
     It is a `GroupingMatcher`. The notes have the `stage`, and `alone` where the peer conflicts with
     all that it has heard.
@@ -47,6 +49,7 @@ class ByGain(BaseMatcher):
         self._bag: set[int] = set()
         self._apart: set[int] = set()  # those that a search has left out of the bag
         self._donors: set[int] = set()  # those of them whose bodies help
+        self._nearest: list[int] = []  # NSMC's N_i: the k most similar of the last search
         self._is_unsettled = False  # whether the last search has changed the bag
         self._t = 0
         self._searches = False
@@ -65,6 +68,8 @@ class ByGain(BaseMatcher):
         self._searches = self._is_early or is_unsettled or is_due
         if not self._shares_bodies:
             self._donors = set()
+        if self._searches and now.t <= s.t1:
+            return nsmc.candidates(now.known, self._nearest, s.l, now.rng)
         # The rate is so low by then that the networks stay together after one wide circle.
         merges = s.merge is not None and s.merges(now.t) and not s.merges(now.t - 1)
         if not self._apart:
@@ -90,18 +95,18 @@ class ByGain(BaseMatcher):
         if heard:
             pulled = pulled._replace(accepted=heard)
             networks = Networks.of(pulled)
-            bisection = Bisection({j: networks(j) for j in (me, *heard)}, me, networks.trainable)
+            geometry = Geometry({j: networks(j) for j in (me, *heard)}, me, networks.trainable)
             if self._searches:
-                self._search(pulled, bisection)
+                self._search(pulled, geometry)
             else:
-                self._check_strays(pulled, bisection)
+                self._check_strays(pulled, geometry)
         self._bag.update(j for j in heard if j not in self._apart)
         self._notes["stage"] = "group" if self._apart else "everybody"
         return Choice([j for j in heard if j in self._bag or j in self._donors])
 
-    def _check_strays(self, pulled: PulledModels, bisection: Bisection) -> None:
+    def _check_strays(self, pulled: PulledModels, geometry: Geometry) -> None:
         """Between two searches, leave those whose networks lie far off and do harm."""
-        strays = bisection.strays()
+        strays = geometry.strays()
         harm = self._harm(pulled)
         members = [j for j in pulled.accepted if j not in self._apart]
         far = [j for j in members if j in strays]
@@ -113,17 +118,16 @@ class ByGain(BaseMatcher):
         if donors and harm.of_bodies(donors, near):
             self._sort(donors, bag=[], donors=[])
 
-    def _search(self, pulled: PulledModels, bisection: Bisection) -> None:
+    def _search(self, pulled: PulledModels, geometry: Geometry) -> None:
         """Sort the peers that were heard into the bag, the donors of a body, and the rest."""
         heard = pulled.accepted
         harm = self._harm(pulled)
-        far_off = bisection.strays()
+        far_off = geometry.strays()
         strays = [j for j in heard if j in far_off]
         bag = [j for j in heard if j not in strays]
         if not (strays and harm.of_strays(strays, bag)):
             strays, bag = [], heard
-        while far := self._harmful_side(pulled, bisection, bag):
-            bag = [j for j in bag if j not in far]
+        bag = self._harmless(pulled, self._similarities(pulled, geometry, bag))
         # A body that was refused has gone its own way since, and stays out.
         refused = (self._apart - self._donors).union(strays)
         others = [j for j in heard if j not in bag and j not in refused]
@@ -134,16 +138,24 @@ class ByGain(BaseMatcher):
         if not bag:
             self._notes["alone"] = True
 
-    def _harmful_side(
-        self, pulled: PulledModels, bisection: Bisection, peers: Sequence[int]
-    ) -> list[int]:
-        """Return some of the `peers` whom it pays to leave; none if no test shows that."""
+    def _harmless(self, pulled: PulledModels, similarities: dict[int, float]) -> list[int]:
+        """Leave one side after another, as long as that pays, and return the peers that remain."""
+        while similarities:
+            self._nearest = nsmc.neighbours(similarities, self._settings.k)
+            if not (far := self._harmful_side(pulled, similarities)):
+                break
+            similarities = {j: s for j, s in similarities.items() if j not in far}
+        return [*similarities]
+
+    def _harmful_side(self, pulled: PulledModels, similarities: Mapping[int, float]) -> list[int]:
+        """Return some peers of the `similarities` whom it pays to leave, or none."""
         harm = self._harm(pulled)
-        for far in dict.fromkeys(self._proposals(pulled, bisection, peers) if peers else ()):
-            near = [j for j in peers if j not in far]
+        for kept in self._proposals(similarities):
+            near = [j for j in similarities if j in kept]
+            far = [j for j in similarities if j not in kept]
             were_apart = 2 * sum(map(self._is_suspect, far)) > len(far)
             if far and harm.of_side(far, near, were_apart=were_apart):
-                return [*far]
+                return far
         return []
 
     def _is_suspect(self, j: int) -> bool:
@@ -151,22 +163,37 @@ class ByGain(BaseMatcher):
         has_left_many = OUTNUMBERED * len(self._apart) > len(self._bag)
         return j in self._apart or (has_left_many and j not in self._bag)
 
-    def _proposals(
-        self, pulled: PulledModels, bisection: Bisection, peers: Sequence[int]
-    ) -> list[tuple[int, ...]]:
-        """Return the other side of some divisions. The samples that will test them have no part in
-        this, or the tests would find what they were shown."""
+    def _proposals(self, similarities: Mapping[int, float]) -> list[frozenset[int]]:
+        """Return the sides that this peer might keep, in the order in which they are tested.
+
+        [choice] Where NAEM finds no gap, it keeps k peers, as NSMC does. So the least similar peer
+        is first tried by itself, or one mislabelled device would take healthy ones with it.
+        """
+        peers, nearest = frozenset(similarities), frozenset(self._nearest)
+        least_similar = min(similarities, key=similarities.__getitem__)
+        own_cluster, _ = naem.update_bag(nearest, similarities, guarded=True)
+        sides = [peers - {least_similar}, own_cluster, peers - self._apart]
+        if self._t <= self._settings.t1:
+            sides.append(nearest)
+        return [*dict.fromkeys(sides)]
+
+    def _similarities(
+        self, pulled: PulledModels, geometry: Geometry, peers: Sequence[int]
+    ) -> dict[int, float]:
+        """Return s_ij of the `peers`. The samples that will test a proposal have no part in this,
+        or the tests would find what they were shown.
+
+        [choice] The head counts as much as the whole network, since labels conflict there.
+        """
         me = self._settings.index
-        everybody = sorted([me, *peers])
-        sides = [bisection.halves(everybody), self._apart, {bisection.outlier(everybody)}]
+        cosines = [geometry.cosines(peers)]
         networks = Networks.of(pulled)
-        if networks.head:  # labels that conflict show there, and other inputs in the body
+        if networks.head:
             heads = {
-                j: np.concatenate([networks(j)[at] for at in networks.head]) for j in everybody
+                j: np.concatenate([networks(j)[at] for at in networks.head]) for j in (me, *peers)
             }
-            by_heads = Bisection(heads, me, None)
-            sides = [by_heads.halves(everybody), *sides, {by_heads.outlier(everybody)}]
-        return [tuple(j for j in peers if (j in side) != (me in side)) for side in sides]
+            cosines.append(Geometry(heads, me, None).cosines(peers))
+        return dict(zip(peers, np.mean(cosines, axis=0).tolist(), strict=True))
 
     def _harm(self, pulled: PulledModels) -> Harm:
         s = self._settings
@@ -201,12 +228,16 @@ class ByGain(BaseMatcher):
         peers = {"bag": self._bag, "apart": self._apart, "donors": self._donors}
         listed = {name: sorted(own) for name, own in peers.items()}
         # The key `loss` is part of the format, and nothing reads it.
-        return {**listed, "loss": None, "unsettled": self._is_unsettled}
+        return {**listed, "nearest": self._nearest, "loss": None, "unsettled": self._is_unsettled}
 
     def restore(self, state: Mapping[str, Any]) -> None:
         """Take back what `state` returned. Raises ValueError when it is not of this method."""
         names = ("bag", "apart", "donors")
-        check_keys(state, *names, "loss", "unsettled")
+        if isinstance(state, Mapping):
+            state = {"nearest": [], **state}  # older states have none
+        check_keys(state, *names, "nearest", "loss", "unsettled")
+        nearest = read_peers(state["nearest"], self._settings)
         peers = [set(read_peers(state[name], self._settings)) for name in names]
         self._bag, self._apart, self._donors = peers
+        self._nearest = nearest
         self._is_unsettled = bool(state["unsettled"])

@@ -1,6 +1,6 @@
 """Tailored `auto` leaves peers on evidence only, whatever the measure and the number of samples.
 
-`pytest -s -m '' tests/peer/matching/auto/test_by_gain.py -k false_groups` prints the rates.
+`pytest -s -m '' tests/peer/matching/auto/test_gated_panm.py -k false_groups` prints the rates.
 """
 
 from dataclasses import replace
@@ -10,10 +10,12 @@ import pytest
 
 from peer.base.contrast import Contrast
 from peer.matching.abilities import Networks
-from peer.matching.auto.by_gain import ByGain
+from peer.matching.auto.gated_panm import GatedPanm
+from peer.matching.auto.geometry import BLOCK, Geometry
 from peer.matching.auto.harm import blown_up
 from peer.matching.base import MatcherSettings, PulledModels
 from peer.matching.indices import others
+from peer.matching.panm.similarity import cosine
 from tests.peer.matching.auto.small_fleet import TASKS, Fleet, plan_of
 
 MOST_FALSE = 0.05
@@ -109,9 +111,35 @@ def blind_pull(models, **facts):
     return PulledModels([*range(1, len(models))], [], networks, losses, losses)
 
 
+@pytest.mark.parametrize("seed", range(3))
+def test_the_cosines_are_those_of_the_updates_from_the_mean(seed):
+    weights = BLOCK + 7
+    models = np.float32(100 + np.random.default_rng(seed).normal(size=(6, weights + 5)))
+    geometry = Geometry(dict(enumerate(models)), 2, weights)
+    heard = np.float64(models[[2, 0, 4, 5], :weights])
+    own, *updates = heard - heard.mean(axis=0)
+    assert geometry.cosines([0, 4, 5]) == pytest.approx([cosine(own, other) for other in updates])
+
+
+def test_nsmc_keeps_the_most_similar_peers_in_stage_1_also_after_a_restart():
+    settings = MatcherSettings.from_plan(plan_of(40), 0)
+    matcher, rng = GatedPanm(settings), np.random.default_rng(0)
+    models = rng.normal(size=(40, 200))
+    models[::4] += rng.normal(size=200)
+    alike = {*range(4, 40, 4)}
+    for t in range(1, 7):
+        pulled = matcher.settle(t, others(40, 0), {}, rng)
+        choice = matcher.weigh(blind_pull(models)._replace(accepted=pulled), rng)
+        assert choice.neighbours == pulled  # being less similar is no evidence of harm
+        state, matcher = matcher.state(), GatedPanm(settings)
+        matcher.restore(state)
+    assert len(alike.intersection(state["nearest"])) == settings.k
+    assert {*state["nearest"]} <= {*matcher.settle(10, others(40, 0), {}, rng)}
+
+
 @pytest.mark.parametrize("n", [2, 3, 8])
 def test_a_network_that_has_blown_up_is_left_without_any_measure(n):
-    matcher = ByGain(MatcherSettings.from_plan(plan_of(n), 0))
+    matcher = GatedPanm(MatcherSettings.from_plan(plan_of(n), 0))
     rng = np.random.default_rng(n)
     models = rng.normal(size=(n, 50))
     models[1] *= 1000
@@ -139,7 +167,9 @@ def test_no_round_pulls_more_than_k_plus_l_networks(n, k, more):
             kinds = rng.choice(rng.choice(4, 3), n - 1)
             bag, apart, donors = ((1 + np.flatnonzero(kinds == kind)).tolist() for kind in range(3))
             state = {"bag": bag, "apart": apart + donors, "donors": donors, "loss": None}
-            matcher = ByGain(settings)
+            if rng.random() < 0.8:  # older states lack it
+                state["nearest"] = bag[:k]
+            matcher = GatedPanm(settings)
             matcher.restore(state | {"unsettled": rng.random() < 0.2})
             pulled = matcher.settle(t, range(1, n), {}, rng)
             assert len({*pulled} - {0}) == len(pulled) <= k + more

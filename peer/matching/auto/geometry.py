@@ -1,0 +1,52 @@
+"""How some networks lie to one another: the cosines of their updates, and who is far off."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+import numpy as np
+
+from peer.matching.base import Vector
+
+BLOCK = 1 << 14
+"""Values of each model that are copied at a time."""
+STRAY = 3.0
+"""[choice] A network lies far off from so many times the usual distance between networks."""
+
+
+class Geometry:
+    """The inner products of some `models` [e] by peer, over their first `trainable` values."""
+
+    def __init__(self, models: Mapping[int, Vector], me: int, trainable: int | None) -> None:
+        """Differences are taken from the model of the peer `me`, which keeps them exact."""
+        self._me = me
+        self._places = {j: place for place, j in enumerate(models)}
+        self._products = np.zeros((len(models), len(models)))
+        size = trainable or models[me].size
+        for start in range(0, size, BLOCK):
+            block = slice(start, min(start + BLOCK, size))
+            values = np.stack([model[block] for model in models.values()], dtype=np.float64)
+            values -= models[me][block]
+            self._products += np.einsum("ie,je->ij", values, values)  # threads change no bit
+
+    def cosines(self, peers: Sequence[int]) -> np.typing.NDArray[np.float64]:
+        """Return the cosines [m] of m peers' updates with that of `me`, as in PANM's equation 4.
+
+        [choice] An update is taken from the mean of these networks. Nobody needs to send a further
+        vector for that, and what all have learned alike drops out.
+        """
+        places = [self._places[j] for j in (self._me, *peers)]
+        products = self._products[np.ix_(places, places)]
+        means = products.mean(axis=0)
+        centred = products - means - means[:, None] + means.mean()
+        lengths = np.sqrt(centred.diagonal().clip(1e-30))
+        return np.asarray(centred[0, 1:] / (lengths[0] * lengths[1:]))
+
+    def strays(self) -> set[int]:
+        """Return the peers whose models lie far from most others. Of two, neither does."""
+        squares = self._products.diagonal()
+        distances = np.sqrt((squares + squares[:, None] - 2 * self._products).clip(0))
+        # The least distance within which a model has half of the others.
+        reaches = np.sort(distances)[:, len(distances) // 2]
+        limit = STRAY * np.median(reaches)
+        return {j for j, place in self._places.items() if reaches[place] > limit}
