@@ -5,8 +5,8 @@ A matcher shows an ability by having its attributes. A method of one's own needs
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Protocol, TypeGuard
 
 from peer.base.contrast import Contrast
@@ -26,7 +26,8 @@ class Networks:
     model [e] with a rival [e], on the round's training samples or on those that are held out.
     `head` is where a vector has its last layer, if that is known. Losses that `read_statistics`
     depend on the values behind the weights, whereas panmesh's own measure takes these anew.
-    `fixed_losses` of a model are the same in every call of a round.
+    `fixed_losses` of a model are the same in every call of a round. `initial` is w_0 [e], and
+    `samples` are the numbers of training samples by peer.
     """
 
     model: Callable[[int], Vector]
@@ -36,6 +37,8 @@ class Networks:
     head: Sequence[slice] = ()
     read_statistics: bool = False
     fixed_losses: bool = False
+    initial: Vector | None = None
+    samples: Mapping[int, int] = field(default_factory=dict)
 
     def __call__(self, j: int) -> Vector:
         """Return the model [e] of peer j."""
@@ -54,6 +57,11 @@ class GroupingMatcher(Matcher, Protocol):
     @property
     def apart(self) -> frozenset[int]:
         """The peers that a search has tested, and left out of the bag."""
+        ...
+
+    @property
+    def damping(self) -> Mapping[int, float]:
+        """Factors below 1 for the weights that some of the chosen networks have in the mean."""
         ...
 
     def search_next(self) -> None:

@@ -198,7 +198,10 @@ class LocalWork:
             is_ours = not has_own_measure(self.learner)
             reads = not is_ours and self.plan.training.statistics == "average"
             contrast = partial(self._contrast, t)
-            model = Networks(model, self._trainable, mixer, contrast, head, reads, is_ours)
+            model = Networks(
+                model, self._trainable, mixer, contrast, head, reads, is_ours, self.initial,
+                {**samples, self.index: self.learner.samples},
+            )  # fmt: skip
         return PulledModels([*models], [], model, losses, held)
 
     def consulted(self, summaries: Mapping[int, Experience]) -> list[Experience]:
@@ -234,8 +237,9 @@ class LocalWork:
         chosen = [self._models[j] for j in neighbours]
         if take_over:
             mixed, state.previous = chosen[0], None
-        elif self._shares_bodies:
-            mixed = self._mean_of([self.index, *neighbours], {self.index, *self.matcher.bag})
+        elif self._shares_bodies and seeks_groups(self.matcher):
+            bag = {self.index, *self.matcher.bag}
+            mixed = self._mean_of([self.index, *neighbours], bag, self.matcher.damping)
         else:
             mixed = defence.aggregate(plan.defence, state.own, state.model, chosen, shares)
         if plan.training.statistics == "local":
@@ -246,15 +250,21 @@ class LocalWork:
         state.t, state.model, self._outer_step = t, mixed, None
         self._models.clear()
 
-    def _mean_of(self, peers: Sequence[int], bag: Collection[int]) -> Vector:
-        """Return the mean [e] of these peers' models, with the head of those in the `bag`."""
+    def _mean_of(
+        self, peers: Sequence[int], bag: Collection[int], damping: Mapping[int, float] | None = None
+    ) -> Vector:
+        """Return the mean [e] of these peers' models, with the head of those in the `bag`.
+        `damping` has factors for some peers' weights."""
         samples = {**self._samples, self.index: self.learner.samples}
-        weights = dict(zip(samples, bounded([*samples.values()]), strict=True))
         by_samples = self.plan.matching.weighting == "samples"
+        counts = bounded([*samples.values()]) if by_samples else [1.0] * len(samples)
+        weights = dict(zip(samples, counts, strict=True))
+        weights |= {j: factor * weights[j] for j, factor in (damping or {}).items()}
+        is_uniform = not (by_samples or damping)
 
         def mean(of: Sequence[int], part: slice) -> Vector:
             first, *others = (self._models[j][part] for j in of)
-            return average(first, others, [weights[j] for j in of] if by_samples else None)
+            return average(first, others, None if is_uniform else [weights[j] for j in of])
 
         mixed = mean(peers, slice(None))
         members = [j for j in peers if j in bag]

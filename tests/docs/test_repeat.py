@@ -4,6 +4,7 @@ import copy
 import hashlib
 import importlib
 import random
+import re
 import zipfile
 from functools import partial
 from pathlib import Path
@@ -71,12 +72,9 @@ def test_samples_dealt_at_random_are_tested_for_groups(command):
     assert "Groups were reported in 0 of 1 dealings." in output
 
 
-def test_both_matchers_are_compared_on_planted_groups(command):
-    lines = [line for line in command("--deal 4 --plant 2").splitlines() if "precision" in line]
-    assert [line.split(": ")[0] for line in lines] == [
-        "roles, 4 sites, seed 0, auto",
-        "roles, 4 sites, seed 0, the same by losses",
-    ]
+def test_planted_groups_are_scored(command):
+    pattern = r"roles, 4 sites, seed 0: error \d\d\.\d, precision [01]\.\d\d, recall [01]\.\d\d, "
+    assert re.search(pattern, command("--deal 4 --plant 2"))
 
 
 def made_up_sites(script, sizes):

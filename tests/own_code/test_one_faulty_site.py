@@ -155,6 +155,12 @@ def test_the_others_lose_at_most_a_point_in_one_run_of_a_users_step(fault):
     assert points_lost("step", fault, SEEDS[:1]) <= MOST_LOST
 
 
+@pytest.mark.long
+@pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")
+def test_a_training_that_blows_up_costs_nothing_where_an_accuracy_cannot_show_it():
+    assert points_lost("both", "inputs x 30", SEEDS[:1]) <= MOST_LOST
+
+
 @pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")

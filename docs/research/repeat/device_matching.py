@@ -14,27 +14,11 @@ from torch.utils.data import DataLoader, TensorDataset
 from peer.learning.blend.access import finishing_in
 from peer.learning.blend.finishing import Finishing
 from peer.matching.auto.gated_panm import GatedPanm
-from peer.matching.auto.geometry import Geometry
-from peer.matching.base import PulledModels
-from peer.matching.panm.similarity import loss_similarity
 from peer.metrics.bag_groups import LastBag, groups_of_bags
 from peer.plan.tables.data import TablePlan
 from peer.runtime.python.objects import sources_of
 from simulations.experiments.sites.experiment import Experiment
 from simulations.populations.reference import ReferencePopulation
-
-
-class GatedPanmLoss(GatedPanm):
-    """`auto` with the similarity of PANM-Loss in place of the cosines."""
-
-    def _similarities(
-        self, pulled: PulledModels, _geometry: Geometry, peers: Sequence[int]
-    ) -> dict[int, float]:
-        losses = pulled.train_losses([*map(pulled.model, peers)]) if peers else []
-        return dict(zip(peers, map(loss_similarity, losses), strict=True))
-
-
-MATCHERS = {"auto": GatedPanm, "the same by losses": GatedPanmLoss}
 
 
 class Matched(NamedTuple):
@@ -46,7 +30,7 @@ class Matched(NamedTuple):
     answers: list[Array]
 
 
-def matched(sites: Sites, seed: int, matcher: type[GatedPanm] = GatedPanm) -> Matched:
+def matched(sites: Sites, seed: int) -> Matched:
     """Return what the rounds of a trial's plan come to."""
     loaders = {
         name: tuple(DataLoader(TensorDataset(*part)) for part in site)
@@ -63,7 +47,7 @@ def matched(sites: Sites, seed: int, matcher: type[GatedPanm] = GatedPanm) -> Ma
         fit=lambda self, model, t: self.whole.fit(model, t),
         conclude=lambda _self, model, *_: model,
     )
-    with without_ending, mock.patch("peer.matching.auto.matcher.GatedPanm", matcher):
+    with without_ending:
         population = ReferencePopulation(plan, "auto", learners=learners)
         for _ in range(plan.rounds):
             population.step(evaluate=False)

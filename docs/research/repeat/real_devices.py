@@ -16,7 +16,7 @@ from typing import Any
 import torch
 from device_baselines import BASELINES
 from device_data import DATA_SETS, INDEPENDENT, TUNING
-from device_matching import MATCHERS, matched, precision_and_recall, with_groups
+from device_matching import matched, precision_and_recall, with_groups
 from device_modules import module_for
 from device_search import Choice, answers_by_ending, chosen
 from device_sites import Sites, dealt, fingerprint
@@ -121,24 +121,24 @@ def count_false_groups(options: argparse.Namespace, results: Results) -> None:
     print(f"\nGroups were reported in {sum(have_groups)} of {len(have_groups)} dealings.")
 
 
-def matcher_figures(matcher: str, sites: Sites, planted: int, seed: int) -> dict[str, Any]:
-    found = matched(sites, seed, MATCHERS[matcher])
+def planted_figures(sites: Sites, planted: int, seed: int) -> dict[str, Any]:
+    found = matched(sites, seed)
     precision, recall = precision_and_recall(found.bags, planted)
     error = error_of(map(torch.as_tensor, found.answers), sites)
     return {"error": error, "precision": precision, "recall": recall, "groups": found.groups}
 
 
-def compare_matchers(options: argparse.Namespace, results: Results) -> None:
-    """Print how well each matcher finds groups that are planted among the sites."""
+def find_planted_groups(options: argparse.Namespace, results: Results) -> None:
+    """Print how well `auto` finds groups that are planted among the sites."""
     for data in options.data:
         natural = prepared(data, options.downloads)
-        for count, seed, name in product(options.deal or [None], options.seeds, MATCHERS):
+        for count, seed in product(options.deal or [None], options.seeds):
             sites = with_groups(dealt(natural, count, seed) if count else natural, options.plant)
-            run = partial(matcher_figures, name, sites, options.plant, seed)
-            kept_as = f"{MATCHERS[name].__name__}-dealt{count or 0}-planted{options.plant}"
-            found = results.kept_or_made(data, run_name(kept_as, seed), fingerprint(sites), run)
+            name = run_name(f"planted{options.plant}-dealt{count or 0}", seed)
+            run = partial(planted_figures, sites, options.plant, seed)
+            found = results.kept_or_made(data, name, fingerprint(sites), run)
             print(
-                f"{data}, {len(sites)} sites, seed {seed}, {name}: error {found['error']:.1f}, "
+                f"{data}, {len(sites)} sites, seed {seed}: error {found['error']:.1f}, "
                 f"precision {found['precision']:.2f}, recall {found['recall']:.2f}, "
                 f"{_said(found['groups'])}",
                 flush=True,
@@ -171,7 +171,7 @@ def main(arguments: list[str] | None = None) -> None:
         "--plant",
         type=int,
         metavar="GROUPS",
-        help="give so many groups of sites other labels, and compare auto with NSMC and NAEM",
+        help="give so many groups of sites other labels, and print how well auto finds them",
     )
     options = parser.parse_args(arguments)
     results = Results(options.out)
@@ -179,7 +179,7 @@ def main(arguments: list[str] | None = None) -> None:
     if options.deal and min(options.deal) < 2:
         parser.error("--deal needs at least 2 sites")
     if options.plant:
-        compare_matchers(options, results)
+        find_planted_groups(options, results)
         return
     if options.deal:
         count_false_groups(options, results)

@@ -9,6 +9,8 @@ head, its last layer, is averaged within the bag.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from itertools import compress
+from statistics import median
 from typing import Any, ClassVar
 
 import numpy as np
@@ -51,6 +53,7 @@ class GatedPanm(BaseMatcher):
         self._donors: set[int] = set()  # those of them whose bodies help
         self._nearest: list[int] = []  # NSMC's N_i: the k most similar of the last search
         self._is_unsettled = False  # whether the last search has changed the bag
+        self._damping: dict[int, float] = {}
         self._t = 0
         self._searches = False
 
@@ -92,6 +95,7 @@ class GatedPanm(BaseMatcher):
         refused = [*pulled.refused, *blown_up(pulled, me)]
         self._sort(refused, bag=[], donors=[])
         heard = [j for j in pulled.accepted if j not in refused]
+        self._damping = {}
         if heard:
             pulled = pulled._replace(accepted=heard)
             networks = Networks.of(pulled)
@@ -100,6 +104,7 @@ class GatedPanm(BaseMatcher):
                 self._search(pulled, geometry)
             else:
                 self._check_strays(pulled, geometry)
+            self._damping = _damping(geometry, networks.samples, me)
         self._bag.update(j for j in heard if j not in self._apart)
         self._notes["stage"] = "group" if self._apart else "everybody"
         return Choice([j for j in heard if j in self._bag or j in self._donors])
@@ -127,7 +132,9 @@ class GatedPanm(BaseMatcher):
         bag = [j for j in heard if j not in strays]
         if not (strays and harm.of_strays(strays, bag)):
             strays, bag = [], heard
-        bag = self._harmless(pulled, self._similarities(pulled, geometry, bag))
+        geometries = [*self._of_heads(pulled), geometry]
+        while bag and (far := self._harmful_side(pulled, geometries, bag)):
+            bag = [j for j in bag if j not in far]
         # A body that was refused has gone its own way since, and stays out.
         refused = (self._apart - self._donors).union(strays)
         others = [j for j in heard if j not in bag and j not in refused]
@@ -138,62 +145,62 @@ class GatedPanm(BaseMatcher):
         if not bag:
             self._notes["alone"] = True
 
-    def _harmless(self, pulled: PulledModels, similarities: dict[int, float]) -> list[int]:
-        """Leave one side after another, as long as that pays, and return the peers that remain."""
-        while similarities:
-            self._nearest = nsmc.neighbours(similarities, self._settings.k)
-            if not (far := self._harmful_side(pulled, similarities)):
-                break
-            similarities = {j: s for j, s in similarities.items() if j not in far}
-        return [*similarities]
-
-    def _harmful_side(self, pulled: PulledModels, similarities: Mapping[int, float]) -> list[int]:
-        """Return some peers of the `similarities` whom it pays to leave, or none."""
+    def _harmful_side(
+        self, pulled: PulledModels, geometries: Sequence[Geometry], peers: Sequence[int]
+    ) -> list[int]:
+        """Return some of the `peers` whom it pays to leave; none if no test shows that."""
         harm = self._harm(pulled)
-        for kept in self._proposals(similarities):
-            near = [j for j in similarities if j in kept]
-            far = [j for j in similarities if j not in kept]
-            were_apart = 2 * sum(map(self._is_suspect, far)) > len(far)
-            if far and harm.of_side(far, near, were_apart=were_apart):
+        for kept in self._proposals(geometries, peers):
+            near = [j for j in peers if j in kept]
+            far = [j for j in peers if j not in kept]
+            if far and harm.of_side(far, near, were_apart=self._were_apart(far)):
                 return far
+        # PANM always keeps the most similar peers, also for a peer that is like none of them.
+        is_odd = len(peers) > 1 and any(geometry.is_farthest(peers) for geometry in geometries)
+        if is_odd and harm.of_all(peers, were_apart=self._were_apart(peers)):
+            return [*peers]
         return []
 
-    def _is_suspect(self, j: int) -> bool:
-        """Tell whether a peer was left before, or is new among many who were."""
+    def _were_apart(self, peers: Sequence[int]) -> bool:
+        """Tell whether most of these peers were left before, or are new among many who were."""
         has_left_many = OUTNUMBERED * len(self._apart) > len(self._bag)
-        return j in self._apart or (has_left_many and j not in self._bag)
+        suspects = [j for j in peers if j in self._apart or (has_left_many and j not in self._bag)]
+        return 2 * len(suspects) > len(peers)
 
-    def _proposals(self, similarities: Mapping[int, float]) -> list[frozenset[int]]:
-        """Return the sides that this peer might keep, in the order in which they are tested.
+    def _proposals(
+        self, geometries: Sequence[Geometry], peers: Sequence[int]
+    ) -> list[frozenset[int]]:
+        """Renew NSMC's neighbours, and return the sides that this peer might keep, in the order
+        in which they are tested. The samples that will test them have no part in this, or the tests
+        would find what they were shown.
 
-        [choice] Where NAEM finds no gap, it keeps k peers, as NSMC does. So the least similar peer
-        is first tried by itself, or one mislabelled device would take healthy ones with it.
+        [choice] The least similar peer is first tried by itself, or one mislabelled device would
+        take healthy ones with it. NAEM begins with the peers above the mean, since the bag begins
+        with everybody. It needs no guard of its own here, and so works for few peers, too.
         """
-        peers, nearest = frozenset(similarities), frozenset(self._nearest)
-        least_similar = min(similarities, key=similarities.__getitem__)
-        own_cluster, _ = naem.update_bag(nearest, similarities, guarded=True)
-        sides = [peers - {least_similar}, own_cluster, peers - self._apart]
+        cosines = [geometry.cosines(peers) for geometry in geometries]
+        similarities = dict(zip(peers, np.mean(cosines, axis=0).tolist(), strict=True))
+        self._nearest = nsmc.neighbours(similarities, self._settings.k)
+        everybody = frozenset(peers)
+        sides = [everybody - {min(peers, key=similarities.__getitem__)}]
+        for y in cosines:
+            found = naem.fit_two_gaussians(y, initial=y > y.mean(), guarded=False)
+            if found.separated:
+                sides.append(frozenset(compress(peers, found.same)))
+        sides.append(everybody - self._apart)
         if self._t <= self._settings.t1:
-            sides.append(nearest)
+            sides.append(frozenset(self._nearest))
         return [*dict.fromkeys(sides)]
 
-    def _similarities(
-        self, pulled: PulledModels, geometry: Geometry, peers: Sequence[int]
-    ) -> dict[int, float]:
-        """Return s_ij of the `peers`. The samples that will test a proposal have no part in this,
-        or the tests would find what they were shown.
-
-        [choice] The head counts as much as the whole network, since labels conflict there.
-        """
-        me = self._settings.index
-        cosines = [geometry.cosines(peers)]
-        networks = Networks.of(pulled)
-        if networks.head:
-            heads = {
-                j: np.concatenate([networks(j)[at] for at in networks.head]) for j in (me, *peers)
-            }
-            cosines.append(Geometry(heads, me, None).cosines(peers))
-        return dict(zip(peers, np.mean(cosines, axis=0).tolist(), strict=True))
+    def _of_heads(self, pulled: PulledModels) -> list[Geometry]:
+        """Return the geometry of the heads, if the networks have any. Labels that conflict show
+        there, and other inputs in the whole network."""
+        me, networks = self._settings.index, Networks.of(pulled)
+        if not networks.head:
+            return []
+        peers = (me, *pulled.accepted)
+        heads = {j: np.concatenate([networks(j)[at] for at in networks.head]) for j in peers}
+        return [Geometry(heads, me, None)]
 
     def _harm(self, pulled: PulledModels) -> Harm:
         s = self._settings
@@ -223,6 +230,11 @@ class GatedPanm(BaseMatcher):
         """The peers that a search has tested, and left out of the bag."""
         return frozenset(self._apart)
 
+    @property
+    def damping(self) -> Mapping[int, float]:
+        """The factors of this round's networks that lie far off."""
+        return self._damping
+
     def state(self) -> dict[str, Any]:
         """Return how the peers are sorted."""
         peers = {"bag": self._bag, "apart": self._apart, "donors": self._donors}
@@ -241,3 +253,17 @@ class GatedPanm(BaseMatcher):
         self._bag, self._apart, self._donors = peers
         self._nearest = nearest
         self._is_unsettled = bool(state["unsettled"])
+
+
+def _damping(geometry: Geometry, samples: Mapping[int, int], me: int) -> dict[int, float]:
+    """Return the factors with which the strays move a mean no more than if they were none.
+
+    A test on few samples can miss a training that has blown up, and one such mean spoils all later
+    rounds. A peer with more samples than is usual may go farther, since it may take more steps.
+    """
+    usual = median(samples.values()) if samples else 0
+    factors = {
+        j: share * max(1, samples[j] / usual if usual else 1)
+        for j, share in geometry.strays().items()
+    }
+    return {j: factor for j, factor in factors.items() if j != me and factor < 1}

@@ -35,18 +35,28 @@ class Geometry:
         [choice] An update is taken from the mean of these networks. Nobody needs to send a further
         vector for that, and what all have learned alike drops out.
         """
-        places = [self._places[j] for j in (self._me, *peers)]
-        products = self._products[np.ix_(places, places)]
-        means = products.mean(axis=0)
-        centred = products - means - means[:, None] + means.mean()
+        centred = self._centred(peers)
         lengths = np.sqrt(centred.diagonal().clip(1e-30))
         return np.asarray(centred[0, 1:] / (lengths[0] * lengths[1:]))
 
-    def strays(self) -> set[int]:
-        """Return the peers whose models lie far from most others. Of two, neither does."""
+    def is_farthest(self, peers: Sequence[int]) -> bool:
+        """Tell whether the model of `me` lies farther from the mean than those of these `peers`."""
+        return not self._centred(peers).diagonal().argmax()
+
+    def strays(self) -> dict[int, float]:
+        """Return the peers whose models lie far from most others, each with the share of its
+        distance that would not be far. Of two models, neither does."""
         squares = self._products.diagonal()
         distances = np.sqrt((squares + squares[:, None] - 2 * self._products).clip(0))
         # The least distance within which a model has half of the others.
         reaches = np.sort(distances)[:, len(distances) // 2]
         limit = STRAY * np.median(reaches)
-        return {j for j, place in self._places.items() if reaches[place] > limit}
+        far = {j: reaches[place] for j, place in self._places.items() if reaches[place] > limit}
+        return {j: float(limit / reach) for j, reach in far.items()}
+
+    def _centred(self, peers: Sequence[int]) -> np.typing.NDArray[np.float64]:
+        """Return the products [m + 1, m + 1] of the updates of `me` and of m peers."""
+        places = [self._places[j] for j in (self._me, *peers)]
+        products = self._products[np.ix_(places, places)]
+        means = products.mean(axis=0)
+        return np.asarray(products - means - means[:, None] + means.mean())

@@ -88,6 +88,20 @@ class Harm:
         ours = self._mean(kept[: len(far)])
         return self._shows(self._mean(far), ours, near, level, share * max(1.0, halvings))
 
+    def of_all(self, peers: Sequence[int], *, were_apart: bool) -> bool:
+        """Tell whether it pays to leave all of these `peers`.
+
+        The own network has kept averaging with them, so it may be little better than their mean.
+        It is therefore enough that this mean is worse than w_0, even on the training samples.
+        """
+        initial, contrast = self._networks.initial, self._networks.contrast
+        if initial is not None and contrast is not None:
+            excess, scale, chance = contrast(self._mean(peers), initial, False)
+            level = STAYING if were_apart else self._level
+            if chance is not None and chance < level and excess > self._share * scale:
+                return True
+        return self.of_side(peers, [], were_apart=were_apart)
+
     def of_strays(self, far: Sequence[int], near: Sequence[int]) -> bool:
         """Tell whether the mean is worse with the peers `far`, whose networks lie far from all
         others. That may be a training that has blown up, so little evidence is enough."""

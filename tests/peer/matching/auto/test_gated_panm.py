@@ -11,7 +11,7 @@ import pytest
 from peer.base.contrast import Contrast
 from peer.matching.abilities import Networks
 from peer.matching.auto.gated_panm import GatedPanm
-from peer.matching.auto.geometry import BLOCK, Geometry
+from peer.matching.auto.geometry import BLOCK, STRAY, Geometry
 from peer.matching.auto.harm import blown_up
 from peer.matching.base import MatcherSettings, PulledModels
 from peer.matching.indices import others
@@ -56,6 +56,15 @@ def test_at_most_one_fleet_in_twenty_has_false_groups(sizes, task):
 @pytest.mark.parametrize("task", TASKS)
 def test_conflicting_labels_are_found_with_few_samples(task):
     assert Fleet([40] * 6, 0, task, conflicting={1, 2, 5}).final_groups() == ((0, 3, 4), (1, 2, 5))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("task", TASKS)
+def test_a_site_that_is_like_nobody_leaves_all_others(task, seed):
+    fleet = Fleet([40] * 6, seed, task, conflicting={4})
+    assert fleet.final_groups() == ((0, 1, 2, 3, 5), (4,))
+    assert fleet.matchers[4].apart == {0, 1, 2, 3, 5}
 
 
 @pytest.mark.in_ci("none-classification", "conflict-regression")
@@ -146,6 +155,20 @@ def test_a_network_that_has_blown_up_is_left_without_any_measure(n):
     matcher.settle(1, others(n, 0), {}, rng)
     assert matcher.weigh(blind_pull(models), rng).neighbours == [*range(2, n)]
     assert matcher.apart == {1}
+
+
+@pytest.mark.parametrize(("times_as_large", "reach"), [(1, STRAY), (5, 5 * STRAY), (50, 100)])
+def test_a_stray_that_passes_its_test_moves_the_mean_no_more_than_its_size_explains(
+    times_as_large, reach
+):
+    matcher, rng = GatedPanm(MatcherSettings.from_plan(plan_of(8), 0)), np.random.default_rng(0)
+    models = 1000 + np.eye(8) / np.sqrt(2)  # each at a distance of 1 from the others
+    models[7, 7] += 99.3
+    samples = dict.fromkeys(range(7), 40) | {7: 40 * times_as_large}
+    matcher.settle(1, others(8, 0), {}, rng)
+    assert matcher.weigh(blind_pull(models, samples=samples), rng).neighbours == [*range(1, 8)]
+    assert matcher.damping.keys() <= {7}
+    assert 100 * matcher.damping.get(7, 1) == pytest.approx(reach, rel=0.01)
 
 
 def test_huge_statistics_count_only_where_the_measure_reads_them():
