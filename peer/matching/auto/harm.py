@@ -73,14 +73,14 @@ class Harm:
     def of_side(self, far: Sequence[int], near: Sequence[int], *, were_apart: bool) -> bool:
         """Tell whether it pays to leave the peers `far`, and to keep those that are `near`.
 
-        The mean of all must be worse than that of the near side, and the far side clearly so. The
+        The mean of all must be no better than the near side's, and the far side clearly worse. The
         mean of few networks is worse than that of many even among equals, so a small far side is
         compared with as many of the near one.
         """
         if not (near or were_apart or self._validates):
             return False
         kept = near or [self._me]
-        if not (were_apart or self._is_worse_with(far, near)):
+        if not (were_apart or self._is_no_better_with(far, near)):
             return False
         level, share = (STAYING, SUSPECT) if were_apart else (self._level, self._share)
         # Each halving of the peer's company has to be paid for.
@@ -116,7 +116,7 @@ class Harm:
         ours = self._mean(bag or [self._me])
         return self._shows(mixer([*bag, *others], bag), ours, bag, STAYING, RUINOUS)
 
-    def _is_worse_with(self, far: Sequence[int], near: Sequence[int]) -> bool:
+    def _is_no_better_with(self, far: Sequence[int], near: Sequence[int]) -> bool:
         pulled = self._pulled
         if not near and pulled.held_losses is pulled.train_losses:
             return False
@@ -127,7 +127,8 @@ class Harm:
         if new := [side for side in sides if side not in known]:
             measure = pulled.train_losses if near else pulled.held_losses
             known.update(zip(new, measure([self._mean(sides[side]) for side in new]), strict=True))
-        return known[frozenset([*kept, *far])] > known[frozenset(kept)]
+        # An accuracy on few samples is often the same, and then the sides' own test must decide.
+        return known[frozenset([*kept, *far])] >= known[frozenset(kept)]
 
     def _shows(
         self, model: Vector, ours: Vector, near: Sequence[int], level: float, share: float
