@@ -33,6 +33,8 @@ PLANS: dict[str, dict[str, Any]] = {
     "cfl": BLEND,
 }
 LINES = [*PLANS, *BASELINES]
+USUAL_LINES = [line for line in LINES if line != "pooled"]
+USUAL_DATA = [data for data in DATA_SETS if data not in ("wrists", "gestures", "parking")]
 
 
 def error_of(predictions: Iterable[torch.Tensor], sites: Sites) -> float:
@@ -153,8 +155,8 @@ def _said(groups: Sequence[Sequence[int]]) -> str:
 
 def main(arguments: list[str] | None = None) -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--data", nargs="+", choices=DATA_SETS, default=list(DATA_SETS))
-    parser.add_argument("--lines", nargs="+", choices=LINES, default=LINES)
+    parser.add_argument("--data", nargs="+", choices=DATA_SETS, default=USUAL_DATA)
+    parser.add_argument("--lines", nargs="+", choices=LINES, default=USUAL_LINES)
     parser.add_argument("--seeds", nargs="+", type=int, default=[0, 1])
     parser.add_argument("--downloads", type=Path, default=Path("runs/downloads"))
     parser.add_argument("--out", type=Path, default=Path("runs/devices"))
