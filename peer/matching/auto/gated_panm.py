@@ -259,11 +259,13 @@ def _damping(geometry: Geometry, samples: Mapping[int, int], me: int) -> dict[in
     """Return the factors with which the strays move a mean no more than if they were none.
 
     A test on few samples can miss a training that has blown up, and one such mean spoils all later
-    rounds. A peer with more samples than is usual may go farther, since it may take more steps.
+    rounds. [choice] A peer may go farther by as much as it has more samples than the median one,
+    since it may take more steps.
     """
     usual = median(samples.values()) if samples else 0
     factors = {
         j: share * max(1, samples[j] / usual if usual else 1)
         for j, share in geometry.strays().items()
     }
-    return {j: factor for j, factor in factors.items() if j != me and factor < 1}
+    # The factor is 0 where most networks are the same, and then no distance is the usual one.
+    return {j: factor for j, factor in factors.items() if j != me and 0 < factor < 1}

@@ -171,6 +171,15 @@ def test_a_stray_that_passes_its_test_moves_the_mean_no_more_than_its_size_expla
     assert 100 * matcher.damping.get(7, 1) == pytest.approx(reach, rel=0.01)
 
 
+def test_the_only_peer_that_has_trained_keeps_its_weight():
+    matcher, rng = GatedPanm(MatcherSettings.from_plan(plan_of(5), 0)), np.random.default_rng(0)
+    models = np.ones((5, 10))
+    models[4] += 0.1
+    matcher.settle(1, others(5, 0), {}, rng)
+    assert 4 in matcher.weigh(blind_pull(models), rng).neighbours
+    assert not matcher.damping
+
+
 def test_huge_statistics_count_only_where_the_measure_reads_them():
     models = [[1, 1, 1], [1, 2, 9], [2, 1, 1e6], [1, 1, 2]]
     assert blown_up(blind_pull(models, trainable=2, read_statistics=True), 0) == [2]
