@@ -159,6 +159,13 @@ class Condition:
     """The members that the device has left after a test of its gain; None if it makes no tests."""
     code: CodeProbe | None = None
     """What that module computes of a made-up input with made-up weights."""
+    moves_until: float = 0.0
+    """The monotonic time until which a model counts as being under way, to or from this device."""
+
+    @property
+    def is_moving(self) -> bool:
+        """Whether a model is under way, so that a wait is no standstill."""
+        return time.monotonic() < self.moves_until
 
     @property
     def is_outside(self) -> bool:

@@ -1,13 +1,17 @@
-"""How much memory this process may still take."""
+"""How much memory this process may still take, and has taken."""
 
 from __future__ import annotations
 
+import ctypes
 import resource
+import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
 import psutil
+
+from peer.base.files.shelf import release
 
 _CGROUPS, _OWN_CGROUPS = Path("/sys/fs/cgroup"), Path("/proc/self/cgroup")
 _LIMITS = {"": "memory.max", "memory": "memory.limit_in_bytes"}
@@ -30,6 +34,25 @@ def free_for_processes() -> int:
         with suppress(OSError, ValueError):
             free.append(int(file.read_text()) - used)
     return max(0, min(free))
+
+
+def give_back_memory() -> None:
+    """Return to the system what the C allocator keeps unused, and what was read of the shelf."""
+    release()
+    if sys.platform.startswith("linux"):
+        with suppress(OSError, AttributeError):  # only glibc has it
+            ctypes.CDLL(None).malloc_trim(0)
+
+
+def peak_memory() -> int:
+    """Return the largest resident set size that this process has had, in bytes."""
+    try:
+        # Not getrusage: on Linux its peak includes that of the parent before exec.
+        status = Path("/proc/self/status").read_text(encoding="ascii")
+    except OSError:
+        unit = 1 if sys.platform == "darwin" else 1024
+        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * unit
+    return int(status.partition("VmHWM:")[2].split()[0]) * 1024
 
 
 def _limit_files() -> Iterator[Path]:

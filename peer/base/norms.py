@@ -5,21 +5,32 @@ from __future__ import annotations
 import math
 
 import numpy as np
-import numpy.typing as npt
+
+from peer.base.blocks import MANY, Sliced, blocks
 
 STATISTICS = 1e9
 """[choice] The values that are not trained may be so many times larger than the weights. A running
 variance is the square of its inputs' unit: incomes that vary by 15,000 give it 2e8."""
 
 
-def model_norm(model: npt.NDArray[np.float32], trainable: int | None = None) -> float:
+def model_norm(model: Sliced, trainable: int | None = None) -> float:
     """Return the Euclidean norm of a model [e], in which the values after the first `trainable`
     ones are divided by `STATISTICS`. It is not finite if a value is not."""
-    split = len(model) if trainable is None else trainable
-    with np.errstate(all="ignore"):
-        # einsum converts by blocks, so float64 needs no second copy of the model.
-        weights, statistics = (
-            float(np.einsum("i,i->", part, part, dtype=np.float64))
-            for part in (model[:split], model[split:])
-        )
+    split = model.size if trainable is None else min(trainable, model.size)
+    weights, statistics = squares(model, 0, split), squares(model, split, model.size)
     return math.sqrt(weights + statistics / STATISTICS**2)
+
+
+@np.errstate(all="ignore")
+def squares(model: Sliced, start: int, stop: int) -> float:
+    """Return the sum of the squares of a model's values from `start` until `stop`."""
+    if stop - start < MANY:
+        part = model[start:stop]
+        return float(np.einsum("i,i->", part, part, dtype=np.float64))
+    total = 0.0
+    for block in blocks(stop - start):
+        first, last = start + block.start, start + block.stop
+        part = model[first:last]
+        rough = float(np.einsum("i,i->", part, part))
+        total += rough if math.isfinite(rough) else squares(model, first, last)
+    return total

@@ -3,7 +3,8 @@
 Checkpoints alternate between two files; each carries a checksum of all it says, and the newest
 whole one counts. If all are damaged, a person must see that: no peer silently starts anew.
 
-That of a resting device may refer to other files: see `peer.storage.sparing`.
+Large tensors lie on the shelf beside them (`peer.base.files.shelf`), and a checkpoint has only
+their places. That of a resting device may refer to other checkpoints: see `peer.storage.sparing`.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from safetensors import SafetensorError, safe_open
 from peer.base.code_probe import Probes
 from peer.base.files.atomic import Part, storing, write_atomically
 from peer.base.files.formats import STATE
+from peer.base.files.shelf import SHELF, Array, Place, arrays_at, files_of, place_of
 from peer.base.files.tensor_file import raw, tensor_file
 from peer.data.dataset.schema import Schema
 from peer.errors import StateError
@@ -43,6 +45,7 @@ class PeerState:
     `model` is w^t [e]; `own` [e] the last model that it trained itself, the same array where there
     is no other. `matcher` and `local` are the states of matcher and learner. `previous` is w^{t-1}
     [e], where outer momentum needs it; `personal` [e] what it exports instead of w^t, if anything.
+    Bytes that are `packed` stand for a large `own`: see `peer.rounds.local_work`.
     """
 
     t: int
@@ -53,6 +56,7 @@ class PeerState:
     local: LocalState = field(default_factory=dict)
     previous: Vector | None = None
     personal: Vector | None = None
+    packed: Array | None = None
 
     @property
     def exported(self) -> Vector:
@@ -63,6 +67,8 @@ class PeerState:
 CHECKPOINTS = "checkpoint-*.safetensors"
 _MODEL, _OWN, _PREVIOUS, _PERSONAL, _LOCAL = "model", "own", "previous", "personal", "local/"
 """The tensors of a checkpoint, the last one a prefix."""
+_PACKED = "packed"
+_ATTEMPTS = 3
 GENERATIONS = 2
 USABLE = "usable.safetensors"
 """While rounds go on after T: the checkpoint of the last period's end, with blend and verdict."""
@@ -95,7 +101,9 @@ class _Meta(BaseModel):
     from_before: FromRoundBefore | None = None
     slices: dict[str, Slice] = {}
     lacks_common: bool = False
-    probes: Probes | None = None  # since version 14
+    # Since version 14.
+    probes: Probes | None = None
+    shelved: dict[str, Place] = {}
 
 
 @dataclass
@@ -139,19 +147,22 @@ class Checkpoint(PeerState, _Owner):
         """That of its file, which is not the one of the round before."""
         return file_name_of(self.t)
 
-    def encoded(self) -> Iterable[Part]:
-        """Return the content of its file."""
+    def encoded(self, directory: Path | None = None) -> Iterable[Part]:
+        """Return the content of its file, without what lies on the shelf in its `directory`."""
         model = np.ascontiguousarray(self.model, dtype=np.float32)
         tensors: LocalState = {}
-        if not np.array_equal(self.own, self.model):
+        if self.own is not self.model and not np.array_equal(self.own, self.model):
             tensors[_OWN] = np.ascontiguousarray(self.own, dtype=np.float32)
         for name, vector in ((_PREVIOUS, self.previous), (_PERSONAL, self.personal)):
             if vector is not None:
                 tensors[name] = np.ascontiguousarray(vector, dtype=np.float32)
         tensors |= {f"{_LOCAL}{name}": value for name, value in self.local.items()}
-        slices = {} if self.personal is None else slices_of(model, tensors)
-        written = {name: value for name, value in tensors.items() if name not in slices}
-        tensors = {_MODEL: model, **written}
+        if self.packed is not None:
+            tensors[_PACKED] = self.packed
+        shelved = {} if directory is None else _places_of({_MODEL: model, **tensors}, directory)
+        slices = {} if self.personal is None or shelved else slices_of(model, tensors)
+        tensors = {_MODEL: model, **tensors}
+        tensors = {name: own for name, own in tensors.items() if name not in (slices | shelved)}
         meta = _Meta(
             plan=self.plan,
             index=self.index,
@@ -164,14 +175,32 @@ class Checkpoint(PeerState, _Owner):
             slices=slices,
             lacks_common=self.lacks_common,
             probes=self.probes,
+            shelved=shelved,
         ).model_dump_json()
         metadata = STATE.metadata | {"meta": meta, "sha256": checksum(meta, tensors)}
         return tensor_file(tensors, metadata)
 
 
+def _places_of(tensors: LocalState, directory: Path) -> dict[str, Place]:
+    folder = directory.absolute() / SHELF
+    places = {name: place_of(tensor, folder) for name, tensor in tensors.items()}
+    return {name: place for name, place in places.items() if place is not None}
+
+
 def file_name_of(t: int) -> str:
     """Return the name of the file that the checkpoint of round t is written to."""
     return f"checkpoint-{t % GENERATIONS}.safetensors"
+
+
+def newest_round(path: Path) -> int:
+    """Return the newest checkpoint's round, as far as the headers in a state directory tell; 0
+    without any. Raises NewerReleaseError."""
+    return max([0, *map(_claimed_round, path.glob(CHECKPOINTS))])
+
+
+def shelved_for(checkpoints: Iterable[Path]) -> set[str]:
+    """Return the names of the files on the shelf to which some files of checkpoints refer."""
+    return {name for header in map(header_of, checkpoints) if header for name in header.shelved}
 
 
 def newest_checkpoint(path: Path) -> Checkpoint | None:
@@ -209,12 +238,13 @@ def usable_file(path: Path) -> Path | None:
 
 class Header(NamedTuple):
     """What the file of a checkpoint says of itself: its plan's digest, its round, its checksum,
-    and any probes of its code."""
+    any probes of its code, and the files that it needs of the shelf."""
 
     plan: str
     t: int
     checksum: str
     probes: Probes | None = None
+    shelved: frozenset[str] = frozenset()
 
 
 def header_of(path: Path) -> Header | None:
@@ -225,7 +255,8 @@ def header_of(path: Path) -> Header | None:
             metadata = file.metadata() or {}
         STATE.check(metadata, path)
         meta = _Meta.model_validate_json(metadata["meta"])
-        return Header(meta.plan, meta.t, metadata["sha256"], meta.probes)
+        shelved = frozenset(files_of(meta.shelved.values()))
+        return Header(meta.plan, meta.t, metadata["sha256"], meta.probes, shelved)
     except (OSError, SafetensorError, KeyError, ValueError):
         return None
 
@@ -272,15 +303,36 @@ def stored_tensors(file: Path, plan: str = "") -> LocalState:
 
 
 def read_checkpoint(path: Path) -> Checkpoint | None:
-    """Return the checkpoint in `path`, or None when it is not whole."""
+    """Return the checkpoint in `path`, or None when it is not whole. What lies on the shelf is
+    mapped from there, and cannot be written to."""
+    for _ in range(_ATTEMPTS):
+        file = _identity_of(path)
+        if (checkpoint := _whole_checkpoint(path)) is not None:
+            return checkpoint
+        # A running peer may have replaced it, and then have cleared the shelf.
+        if _identity_of(path) == file:
+            break
+    log.warning("%s is damaged", path)
+    return None
+
+
+def _identity_of(path: Path) -> tuple[int, int] | None:
+    with suppress(OSError):
+        found = path.stat()
+        return found.st_ino, found.st_mtime_ns
+    return None
+
+
+def _whole_checkpoint(path: Path) -> Checkpoint | None:
     try:
         with safe_open(path, framework="numpy") as file:
             metadata = file.metadata() or {}
             tensors = {name: file.get_tensor(name) for name in file.keys()}  # noqa: SIM118
-        model = tensors[_MODEL]
         meta = _Meta.model_validate_json(metadata["meta"])
         whole = checksum(metadata["meta"], tensors) == metadata["sha256"]
         version_1 = not whole and is_version_1(metadata["meta"], tensors, metadata["sha256"])
+        tensors |= arrays_at(meta.shelved if whole else {}, path.parent.absolute() / SHELF)
+        model = tensors[_MODEL]
         tensors |= {name: place.of(model) for name, place in meta.slices.items() if whole}
         own, previous = tensors.get(_OWN, model), tensors.get(_PREVIOUS)
         vectors = [v for v in (model, own, previous, tensors.get(_PERSONAL)) if v is not None]
@@ -288,7 +340,6 @@ def read_checkpoint(path: Path) -> Checkpoint | None:
     except (OSError, SafetensorError, KeyError, TypeError, ValueError):
         whole = False
     if not whole:
-        log.warning("%s is damaged", path)
         return None
     return Checkpoint(
         plan=meta.plan,
@@ -306,6 +357,7 @@ def read_checkpoint(path: Path) -> Checkpoint | None:
         },
         previous=previous,
         personal=tensors.get(_PERSONAL),
+        packed=tensors.get(_PACKED),
         is_version_1=version_1,
         frozen=meta.frozen,
         from_before=meta.from_before,

@@ -18,7 +18,14 @@ from peer.base.logs import warn_once
 from peer.errors import StateError, UserError
 from peer.plan import Plan
 from peer.storage import run_directory as run
-from peer.storage.checkpoint import CHECKPOINTS, USABLE, header_of, usable_checkpoint, usable_file
+from peer.storage.checkpoint import (
+    CHECKPOINTS,
+    USABLE,
+    header_of,
+    newest_round,
+    usable_checkpoint,
+    usable_file,
+)
 from peer.storage.kept_models import keep_model, kept_models, pin_notice, pinned_model
 from peer.storage.made_alone import MADE_ALONE, STAND_IN, STANDS_IN, end_of_stand_in, models_alone
 from peer.storage.originals import copy_whole
@@ -90,7 +97,10 @@ def model_directory(state: Path, *, says_so: bool = False) -> Path:
         return state
     plan = stored_plan(state)
     if plan is not None and plan.generation > int(earlier[-1].name):
-        checkpoint = usable_checkpoint(state)
+        weights = usable_file(state)
+        header = None if weights is None else header_of(weights)
+        is_early = header is not None and header.t < plan.rounds
+        checkpoint = None if is_early else usable_checkpoint(state)
         if checkpoint is not None and checkpoint.t >= plan.rounds:
             return state
     if says_so:
@@ -122,8 +132,11 @@ def has_federated_model(state: Path) -> bool:
 def _has_finished_model(folder: Path) -> bool:
     if (folder / USABLE).exists() or (folder / run.SUMMARY).exists():
         return True
+    t = newest_round(folder)
+    plan = stored_plan(folder) if t else None
+    if plan is not None and t < plan.last:  # the usual case, in which no tensor need be read
+        return False
     checkpoint = usable_checkpoint(folder)
-    plan = stored_plan(folder) if checkpoint else None
     return checkpoint is not None and plan is not None and checkpoint.t >= plan.last
 
 

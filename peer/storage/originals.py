@@ -11,7 +11,9 @@ from pathlib import Path
 
 from peer.base.files.atomic import copy_atomically, link_or_copy, sync_directory
 from peer.base.files.formats import STATE
+from peer.base.files.shelf import SHELF
 from peer.errors import StateError
+from peer.storage.checkpoint import CHECKPOINTS, USABLE, shelved_for
 
 log = logging.getLogger(__name__)
 
@@ -43,6 +45,12 @@ def keep_original(first: Path) -> None:
     log.info("upgrading the state of an earlier release; the original is in %s", target)
 
 
+def _shelved_for(file: Path) -> list[Path]:
+    """Return what a file needs of the shelf beside it, if it is a checkpoint."""
+    is_checkpoint = file.name == USABLE or file.match(CHECKPOINTS)
+    return [file.parent / SHELF / name for name in shelved_for([file] * is_checkpoint)]
+
+
 def copy_whole(
     directory: Path,
     patterns: Iterable[str],
@@ -54,13 +62,14 @@ def copy_whole(
     """Copy some files of a directory to a new `target`, which appears whole or not at all.
 
     `by_links` writes no file again, so what is appended to one later shows in both places.
-    `renamed` gives some files other names. Raises OSError.
+    `renamed` gives some files other names. A checkpoint brings its shelf along. Raises OSError.
     """
     copy = link_or_copy if by_links else copy_atomically
     unfinished = target.with_name(f".{target.name}.part")
     shutil.rmtree(unfinished, ignore_errors=True)
     try:
-        for file in sorted(file for pattern in patterns for file in directory.glob(pattern)):
+        files = {file for pattern in patterns for file in directory.glob(pattern)}
+        for file in sorted(files.union(*map(_shelved_for, files))):
             if file.is_file():
                 name = str(file.relative_to(directory))
                 path = unfinished / (renamed or {}).get(name, name)

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import numpy as np
 
+from peer.base.files.shelf import is_set_aside
 from peer.learning.learner import MAKING, LocalState, Vector
 from peer.learning.renewals import IN_USE, MODEL, STANDING, Standing, stored_model
 from peer.metrics.verdict import Verdict
@@ -50,6 +51,8 @@ class Sparing:
             rest = {name: value for name, value in checkpoint.local.items() if name not in common}
             checkpoint = replace(checkpoint, local=rest, lacks_common=True)
 
+        if is_set_aside(checkpoint.model):  # the shelf has each vector once as it is
+            return checkpoint
         before = self._saved_digests.get(checkpoint.t - 1)
         self._saved_digests = {checkpoint.t: vector_digest(checkpoint.model)}
         if before is None or has_diverged:

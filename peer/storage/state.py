@@ -37,6 +37,7 @@ from peer.base.files.atomic import (
 from peer.base.files.checksummed import Checksummed
 from peer.base.files.formats import STATE
 from peer.base.files.secrets import close_to_group
+from peer.base.files.shelf import SHELF, Shelf
 from peer.base.files.tensor_file import tensor_file
 from peer.base.logs import warn_once
 from peer.data.dataset.card import ModelCard, card_fields, read_card
@@ -52,6 +53,7 @@ from peer.storage.checkpoint import (
     Checkpoint,
     checksum,
     newest_checkpoint,
+    shelved_for,
 )
 from peer.storage.originals import keep_original
 from peer.storage.owner.spare import read_record, write_record
@@ -123,9 +125,11 @@ class StateDirectory:
         self._usable: weakref.ref[Checkpoint] | None = None
         self._notes: list[str] = []
         self.condition = Condition()
+        self.shelf = Shelf(path)
         self._lock = hold_directory(path)
         try:
             remove_unfinished(path / MODELS)
+            remove_unfinished(path / SHELF)
         except OSError as error:
             raise StateError(f"cannot write to {path}: {error.strerror}") from None
 
@@ -196,7 +200,8 @@ class StateDirectory:
             with storing(file):
                 link_atomically(self.path / USABLE, file)
         else:
-            self._write(checkpoint.file_name, checkpoint.encoded())
+            self._write(checkpoint.file_name, checkpoint.encoded(self.path))
+        self.shelf.keep_only(shelved_for([self.path / USABLE, *self.path.glob(CHECKPOINTS)]))
         if self._identity is not None and not self._identity.learned:
             self.keep_identity(self._identity.model_copy(update={"learned": True}))
 
@@ -214,7 +219,7 @@ class StateDirectory:
         """Replace the `USABLE` checkpoint; None removes it, so that the newest one is used."""
         self._usable = None
         if checkpoint is not None:
-            self._write(USABLE, checkpoint.encoded())
+            self._write(USABLE, checkpoint.encoded(self.path))
             self._usable = weakref.ref(checkpoint)
         elif self.has_usable:
             (self.path / USABLE).unlink()

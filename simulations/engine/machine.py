@@ -5,9 +5,7 @@ from __future__ import annotations
 import ctypes
 import os
 import platform
-import resource
 import struct
-import sys
 from contextlib import suppress
 from pathlib import Path
 
@@ -38,17 +36,6 @@ def memory_of_process(pid: int) -> tuple[int, int]:
         resident = process.memory_info().rss
         return resident, resident
     return getattr(info, "pss", info.rss), info.uss
-
-
-def peak_memory() -> int:
-    """Return the largest resident set size that this process has had, in bytes."""
-    try:
-        # Not getrusage: on Linux its peak includes that of the parent before exec.
-        status = Path("/proc/self/status").read_text(encoding="ascii")
-    except OSError:
-        unit = 1 if sys.platform == "darwin" else 1024
-        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * unit
-    return int(status.partition("VmHWM:")[2].split()[0]) * 1024
 
 
 def name_process(name: str) -> None:

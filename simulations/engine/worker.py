@@ -184,9 +184,10 @@ class Worker(Distances, Mixer):
                 self.fetch("trained", i),
                 self._job.first + i,
             )
-            sent = rules.quantised(self._plan, index, t, before=before, model=w, initial=initial)
-            self._put("trained", i, sent.model)
-            sizes[index] = len(sent.encoded)
+            sent = rules.rounded_for(self._plan, index, t, before=before, model=w, initial=initial)
+            if sent is not None:
+                self._put("trained", i, sent[:])
+                sizes[index] = len(sent.encoded())
         return sizes
 
     def personalise(self, t: int, restarted: Sequence[int]) -> None:

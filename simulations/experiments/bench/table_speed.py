@@ -13,10 +13,10 @@ from pathlib import Path
 import numpy as np
 import psutil
 
+from peer.base.memory import peak_memory
 from peer.errors import UserError, pip_install
 from peer.text.terminal import print
 from simulations.engine import children
-from simulations.engine.machine import peak_memory
 from simulations.experiments.bench.harness import Row, announce, markdown_table, timed
 
 SHAPES = ((100_000, 20), (1_000_000, 20), (20, 20_000))
