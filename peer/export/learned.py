@@ -15,6 +15,7 @@ import numpy.typing as npt
 from safetensors.numpy import load, save
 
 from peer.base.files.atomic import OWNER_ONLY
+from peer.base.files.shelf import LARGE, is_set_aside
 from peer.base.files.user_files import user_path, write_output
 from peer.base.logs import collected_warnings, warn_once
 from peer.base.names import shown
@@ -68,6 +69,8 @@ from peer.storage.model_files import attributes_apart
 
 if TYPE_CHECKING:
     from torch import nn
+
+    from peer.export.answers.loaded import LoadedModel
 
 SINGLE_MARK = "network"
 """An export has the record of the single network in its metadata, since `load_state_dict` would
@@ -160,7 +163,8 @@ class LearnedModel:
         A note names the attributes that a training step has set, which these lack, too."""
         self._note_attributes("the arrays are")
         _warn(former_meanings.of_arrays(self.card))
-        return self._arrays()
+        arrays = self._arrays()
+        return {name: own.copy() if is_set_aside(own) else own for name, own in arrays.items()}
 
     def _arrays(self) -> LocalState:
         with self._lock:
@@ -295,7 +299,20 @@ class LearnedModel:
             is_positive = self.scores_of(inputs)[:, 1] >= self.card.threshold
             return is_positive.astype(np.int64)
         with self._lock, plain_torch():
+            if self._loaded is not None:
+                return self._loaded.predict(inputs)
             return self._learner.predict(self.checkpoint.exported, inputs)
+
+    @cached_property
+    def _loaded(self) -> LoadedModel | None:
+        """What answers faster than the learner, for a large module of the user's."""
+        manifest = self._learner.manifest
+        size = 4 * (manifest.size + sum(entry.size for entry in manifest.frozen))
+        if size < LARGE or self.card.factory is None:
+            return None
+        from peer.export.answers.loaded import loaded_model
+
+        return loaded_model(self._learner, self.checkpoint.exported)
 
     def labels(self, classes: npt.NDArray[Any]) -> list[str]:
         """Return predictions as text: the names of classes, else numbers."""
@@ -310,6 +327,8 @@ class LearnedModel:
     def outputs_of(self, inputs: npt.NDArray[Any]) -> npt.NDArray[Any]:
         """Return what the task's loss gets, of inputs [m, *shape] as the model takes them."""
         with self._lock, plain_torch():
+            if self._loaded is not None:
+                return self._loaded.outputs(inputs)
             return cast(WithOutputs, self._learner).outputs(self.checkpoint.exported, inputs)
 
     def scores_of(self, inputs: npt.NDArray[Any]) -> npt.NDArray[Any]:

@@ -23,7 +23,7 @@ from peer.learning.blend.weighing.single import with_prior
 from peer.learning.learner import Vector, local_state, restore
 from peer.learning.modules.calling import Logits
 from peer.learning.modules.handing_back import as_handed_back, in_unit
-from peer.learning.modules.untouched import copied, copied_to_cpu
+from peer.learning.modules.untouched import copied_to_cpu, copied_with_base
 from peer.learning.training.prior import PRIOR
 from peer.learning.training.torch_learner import TorchLearner
 from peer.plan.tables.data import Encoding, Scale
@@ -54,7 +54,7 @@ def final_module(
     for name, part in blend.parts.items():
         if part is None or isinstance(part, Network):
             own = learner.alone.networks(encoding_of(name, blend.own)).learner
-            module = copied(network(own, part))
+            module = copied_with_base(network(own, part))
             parts.append(nn.Sequential(module, nn.Softmax(1)) if classifies else module)
         else:
             parts.append(_Fitted(part))

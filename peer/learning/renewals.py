@@ -12,6 +12,7 @@ from typing import Final
 import numpy as np
 from pydantic import BaseModel
 
+from peer.base.files.shelf import set_aside
 from peer.learning.learner import MAKING, Learner, LocalState, Manifest, Vector, has_own_step
 from peer.metrics.verdict import KEPT_MODEL, STEP_FAILS
 from peer.plan import Plan
@@ -110,7 +111,7 @@ def model_in(state: LocalState, manifest: Manifest) -> tuple[Vector, LocalState]
     and they are put back. Raises ValueError for the tensors of another model."""
     local = {n.removeprefix(MODEL): own for n, own in state.items() if n.startswith(MODEL)}
     shared = Manifest(tuple(entry for entry in manifest.entries if entry.name not in local))
-    return manifest.flatten(shared.unflatten(state[VECTOR]) | local), local
+    return set_aside(manifest.flatten(shared.unflatten(state[VECTOR]) | local)), local
 
 
 def renewal_warnings(kept_from: int | None, step_failure: str) -> dict[str, str]:

@@ -51,6 +51,7 @@ class Calling:
         last_layers: the layers whose weights can take in the scale of a regression's label.
         doubt: why the user's step may be about something else than what panmesh would score. Such
             a guess decides nothing. It is empty if the guess is certain, and is then not stored.
+        keeps_base: whether a large frozen base of 16 bits stays so. It is stored only if it does.
     """
 
     inputs: tuple[Field, ...] = ()
@@ -71,6 +72,7 @@ class Calling:
     unit: Unit = "standardised"
     last_layers: tuple[str, ...] = ()
     doubt: str = ""
+    keeps_base: bool = False
 
     @property
     def has_torch_eps(self) -> bool:

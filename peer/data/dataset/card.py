@@ -188,8 +188,9 @@ class ModelCard(Preprocessing):
         for key in ("lacking", "site", "threshold", "calling", "is_opaque"):
             if not getattr(self, key):
                 stored.pop(key, None)
-        if self.calling is not None and not self.calling.doubt:
-            stored.get("calling", {}).pop("doubt", None)
+        for key in ("doubt", "keeps_base"):
+            if self.calling is not None and not getattr(self.calling, key):
+                stored.get("calling", {}).pop(key, None)
         return stored
 
 
@@ -222,8 +223,9 @@ _CARD, _CARD_1, _OBJECT = TypeAdapter(ModelCard), TypeAdapter(_Card1), TypeAdapt
 
 def card_fields(card: ModelCard) -> dict[str, Any]:
     """Return a card as a JSON object with its version."""
-    # Version 8 adds only `calling`, and 9 `is_opaque`. So earlier devices can read all other cards.
-    version = CARD.version if card.is_opaque else 7 if card.calling is None else 8
+    # Version 8 adds only `calling`, and 9 these two. So earlier devices can read all other cards.
+    is_newest = card.is_opaque or (card.calling is not None and card.calling.keeps_base)
+    version = CARD.version if is_newest else 7 if card.calling is None else 8
     return {CARD.key: version, **_CARD.dump_python(card, mode="json")}
 
 

@@ -12,6 +12,7 @@ import numpy as np
 import torch
 from torch import nn
 
+from peer.base.files.shelf import LARGE
 from peer.base.user_code import user_code_errors
 from peer.data.dataset.card import ModelCard
 from peer.learning.learner import Learner, Vector, innermost
@@ -31,6 +32,9 @@ class OpaqueForms:
         self._card = card
         self._model = learner.joined(model) if isinstance(learner, PartlyPersonal) else model
         self.class_name = type(whole.module(self._model)).__name__
+        self._is_large = self._model.nbytes >= LARGE
+        self._loaded: nn.Module | None = None
+        self._is_checked = False
 
     def network(self) -> nn.Module:
         """Return a new module on the CPU. Raises UserError when the factory fails."""
@@ -38,7 +42,17 @@ class OpaqueForms:
 
     def outputs(self, inputs: Any, hint: str) -> Any:
         """Return what `OpaqueModel.predict` does. Raises UserError with the `hint`."""
-        module = self._learner.module(self._model)
+        module = self._learner.module(self._model) if self._loaded is None else self._loaded
+        if self._is_checked or not self._is_large:
+            return self._call(module, inputs, hint)
+        # Large weights stay loaded, unless the first call shows that `forward` changes the module.
+        before = self._learner.state_of_module()
+        outputs = self._call(module, inputs, hint)
+        self._loaded = module if self._learner.state_of_module() == before else None
+        self._is_checked = True
+        return outputs
+
+    def _call(self, module: nn.Module, inputs: Any, hint: str) -> Any:
         with torch.no_grad(), user_code_errors("the module does not take these inputs", hint):
             given = _as_tensors(inputs, next(module.parameters()).device)
             if isinstance(given, Mapping):

@@ -82,16 +82,25 @@ class Blend:
         return [*self.parts.values()] == [None] and all(added is None for added in additions)
 
     def scores(
-        self, x: Inputs, networks: NetworksOf, exported: Network, *, classifies: bool
+        self,
+        x: Inputs,
+        networks: NetworksOf,
+        exported: Network,
+        *,
+        classifies: bool,
+        known: Mapping[str, Array] | None = None,
     ) -> Array:
-        """Return probabilities, or standardised numbers, [m, k]. `exported` is the part None."""
+        """Return probabilities, or standardised numbers, [m, k]. `exported` is the part None.
+        `known` has the raw outputs of the networks that need not run again, by name."""
         mean = np.zeros(())
         for name, part in self.parts.items():
             own = encoding_of(name, self.own)
             inputs = x.shared if own is None else x.own
             if part is None or isinstance(part, Network):
-                outputs = networks(own).outputs(part or exported, inputs).astype(np.float64)
-                scores = np.nan_to_num(outputs, posinf=0.0, neginf=0.0)
+                outputs = (known or {}).get(name)
+                if outputs is None:
+                    outputs = networks(own).outputs(part or exported, inputs)
+                scores = np.nan_to_num(outputs.astype(np.float64), posinf=0.0, neginf=0.0)
                 scores = CLASSIFICATION.scores(scores) if classifies else scores
             else:
                 scores = scores_of(part, inputs)

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
+from peer.base.files.shelf import kept
 from peer.base.logs import warn_once
 from peer.data.dataset.calling import is_uncertain
 from peer.data.dataset.dataset import Array, is_text
@@ -30,6 +31,7 @@ from peer.learning.blend.candidates import FEDERATED, NETWORK
 from peer.learning.blend.chance import with_chance
 from peer.learning.blend.in_use import FinalModel, ModelInUse
 from peer.learning.blend.networks import Network, Networks
+from peer.learning.blend.one_body import with_one_body
 from peer.learning.blend.progress import OWN, TRIAL, Progress, plan_alone
 from peer.learning.blend.registry import candidates_of
 from peer.learning.blend.summary import LEAST_SHARED, ErrorSummary, summarise
@@ -211,7 +213,7 @@ class Finishing(Wrapper):
         self.alone.train(t + plan.founding.training.fine_tune, *self._tracks)
         if plan.blends:
             # A copy: it may become a part, and an engine writes the result over `model`.
-            federated = self._federated(model.copy())
+            federated = self._federated(kept(model)).set_aside()
             made = cache(partial(self.candidates.make, federated=federated, track=OWN))
             default = NETWORK if advice.own_only else FEDERATED
             shares = self.candidates.shares(made, advice) if self.validates else {default: 1.0}
@@ -223,12 +225,14 @@ class Finishing(Wrapper):
             else:
                 name = self._best_network(made, advice) if self.validates else default
                 network = self._network(name, made, t)
+                blend = with_one_body(blend, network, self.alone)
                 single = self._choice.record(name, network, blend, shares)
                 if plan.final.single_network:
                     blend = Blend({name: 1.0}, {name: network})
                     shares = {name: 1.0}
                 blend = replace(blend, single=single)
             self.candidates.forget()
+            network = network.set_aside()
             self._keep(blend, name, network)
             model = network.vector
             parts = blend.weights
@@ -307,7 +311,7 @@ class Finishing(Wrapper):
         """Make a blend the final model. The peer exports the vector of `network`, which is that of
         the candidate `exported`, if of any."""
         parts: dict[str, Part] = {
-            name: part.finished() if isinstance(part, Network) else part
+            name: part.finished().set_aside() if isinstance(part, Network) else part
             for name, part in blend.parts.items()
         }
         if exported is not None:
@@ -353,11 +357,13 @@ class Finishing(Wrapper):
         is_only_record = blend is not None and blend.single is not None and blend.is_bare
         return None if is_only_record else blend
 
-    def outputs(self, model: Vector, inputs: Array) -> Array:
+    def outputs(
+        self, model: Vector, inputs: Array, known: Mapping[str, Array] | None = None
+    ) -> Array:
         """Return the raw outputs [m, k] of inputs [m, *shape]. Raises ValueError for others.
 
         A blend with an own encoding takes those inputs, too, after the federation's in each row.
-        Without them it makes do with what the federation's tell.
+        Without them it makes do with what the federation's tell. See `Blend.scores` for `known`.
         """
         if (blend := self.blend) is None:
             return self.whole.outputs(model, inputs)
@@ -367,10 +373,15 @@ class Finishing(Wrapper):
             return self._outputs(blend, model, Inputs(*np.hsplit(inputs, [shape[0]])))
         if inputs.shape[1:] != shape:
             raise ValueError(f"inputs have shape {inputs.shape[1:]}, not {shape}")
-        return self._outputs(blend, model, self.alone.behind(inputs, own))
+        return self._outputs(blend, model, self.alone.behind(inputs, own), known)
 
-    def _outputs(self, blend: Blend, model: Vector, x: Inputs) -> Array:
-        scores = self.alone.scores(blend, x, self._networks.current(model))
+    def _outputs(
+        self, blend: Blend, model: Vector, x: Inputs, known: Mapping[str, Array] | None = None
+    ) -> Array:
+        exported = self._networks.current(model)
+        scores = blend.scores(
+            x, self.alone.networks, exported, classifies=self._classifies, known=known
+        )
         return np.log(scores.clip(LEAST_PROBABLE)) if self._classifies else scores
 
     def _tested(self, model: Vector) -> Array:

@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
+from peer.base.files.shelf import kept
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.lazy_rows import unread
 from peer.data.dataset.partition import PeerData
@@ -84,7 +85,7 @@ class ModelInUse:
                 return old
             standing = judged
         blend = {} if new.blend is None else new.blend.tensors(self._alone.networks)
-        model = stored_model(new.network.vector.copy(), new.network.local | blend)
+        model = stored_model(kept(new.network.vector), new.network.local | blend)
         progress.in_use = standing.tensors() | model
         if fair is not None:
             progress.in_use[_ERRORS] = np.array([errors, fair], np.float32)

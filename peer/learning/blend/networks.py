@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, NamedTuple, Self
+from typing import TYPE_CHECKING, NamedTuple, Self, TypeVar, cast
 
+from peer.base.files.shelf import is_idle_on_disk, set_aside
 from peer.base.norms import model_norm
 from peer.data.dataset.dataset import Array
 from peer.learning.learner import (
@@ -20,8 +21,12 @@ from peer.learning.learner import (
 from peer.plan import Plan
 
 if TYPE_CHECKING:
+    from torch import nn
+
     from peer.learning.training.sklearn_learner import EstimatorLearner
     from peer.learning.training.torch_learner import TorchLearner
+
+Item = TypeVar("Item")
 
 
 class Network(NamedTuple):
@@ -35,7 +40,12 @@ class Network(NamedTuple):
     def of(cls, tensors: LocalState, manifest: Manifest) -> Self:
         """Return the network of its `tensors`. Raises ValueError for those of another model."""
         local = {n: own for n, own in tensors.items() if n in manifest.local or n.startswith(STEP)}
-        return cls(manifest.flatten(tensors), local)
+        return cls(set_aside(manifest.flatten(tensors)), local)
+
+    def set_aside(self) -> Network:
+        """Return it on the disk, if it is large; see `peer.base.files.shelf`."""
+        vector = set_aside(self.vector)
+        return self if vector is self.vector else Network(vector, self.local)
 
     def finished(self) -> Network:
         """Return it without the state of its optimiser."""
@@ -100,6 +110,11 @@ class Networks:
         with self._as(network):
             return self.learner.outputs(network.vector, x)
 
+    def with_module_of(self, network: Network, use: Callable[[nn.Module], Item]) -> Item:
+        """Return what a function makes of a torch learner's module, while that is a network."""
+        with self._as(network):
+            return use(cast("TorchLearner", self.learner).module(network.vector))
+
     def _of_model(self) -> LocalState:
         state = local_state(self.learner)
         return {name: state[name] for name in self.learner.manifest.local} | attributes_in(state)
@@ -112,6 +127,12 @@ class Networks:
             yield
         finally:
             restore(self.learner, before)
+
+
+def is_turn_alone(manifest: Manifest, t: int) -> bool:
+    """Tell whether the networks alone catch up in round t. [choice] Large ones do so in every
+    fourth round, since each of their states is written to disk."""
+    return t % 4 == 0 or not is_idle_on_disk(4 * manifest.size)
 
 
 def attributes_in(state: LocalState) -> LocalState:

@@ -9,12 +9,13 @@ from typing import Final
 
 import numpy as np
 
+from peer.base.files.shelf import kept
 from peer.base.norms import model_norm
 from peer.learning.blend.blend import under, within
 from peer.learning.blend.candidates import TUNED_HEAVILY
 from peer.learning.blend.networks import Network
 from peer.learning.learner import Learner, LocalState, Manifest, Vector, local_state, restore
-from peer.learning.measured.learner import Measured
+from peer.learning.measured.learner import Measured, rest
 from peer.learning.opaque.weights import model_part
 from peer.plan import Plan
 
@@ -30,6 +31,7 @@ def trained_alone(learner: Learner, model: Vector, rounds: range, plan: Plan) ->
         fitted = learner.fit(model, t)
         if model_norm(fitted, learner.manifest.trainable) <= plan.network.norm_limit:
             model = fitted
+    rest(learner)
     return Network(model, model_part(local_state(learner), learner.manifest))
 
 
@@ -41,6 +43,7 @@ def tuned_forms(
     learner = make()
     restore(learner, state)  # its optimiser goes on at its present rate
     yield TUNED_LIGHTLY, trained_alone(learner, network.vector, range(t + 1, t + 2), plan)
+    del learner  # it may be large
     rounds = range(1, min(TUNING_ROUNDS, plan.rounds) + 1)
     tuned = trained_alone(make(), network.vector, rounds, plan)
     yield TUNED_MEAN, Network((network.vector + tuned.vector) / 2, network.local)
@@ -61,7 +64,7 @@ class BestRound:
     def offer(self, network: Network, merit: float) -> None:
         """Keep a network if it is the best so far."""
         if self.is_beaten_by(merit):
-            self.network = Network(network.vector.copy(), network.local)
+            self.network = Network(kept(network.vector), network.local)
             self._merit = merit
 
     def tensors(self, manifest: Manifest) -> LocalState:
@@ -102,6 +105,7 @@ class Alone:
                 if self._network is not None:
                     restore(self._learner, local_state(self._learner) | self._network.local)
             model = self._learner.initial() if self._network is None else self._network.vector
+            self._measured.rest()
             network = trained_alone(self._learner, model, range(now, now + 1), self._plan)
             self._network = Network(network.vector, local_state(self._learner))
             self._rounds = now
@@ -110,6 +114,8 @@ class Alone:
             if now == self._last:
                 self._learner = None
                 self._tune(network, self._network.local)
+        if self._network is not None:
+            self._network = self._network.set_aside()
 
     def _tune(self, network: Network, state: LocalState) -> None:
         """Give it the tuning that the federated network gets, or further epochs would count as a
@@ -117,6 +123,7 @@ class Alone:
         if self._plan.blends and self._measured.validates:
             for _, tuned in tuned_forms(self._make, network, state, self._last, self._plan):
                 self._offer(tuned)
+                self._measured.rest()
 
     def _offer(self, network: Network) -> None:
         merit = self._measured.merit_of(network)

@@ -28,7 +28,7 @@ from peer.learning.measured.measure import Measure
 from peer.learning.measured.samples import divided, only_training
 from peer.learning.measured.training_plan import plan_of_training
 from peer.learning.modules.handing_back import as_handed_back
-from peer.learning.modules.untouched import copied
+from peer.learning.modules.untouched import copied_with_base
 from peer.learning.opaque.learner import OpaqueLearner
 from peer.learning.opaque.loaders import Loaders, datamodule_of, site_loaders
 from peer.learning.personal import with_personal
@@ -99,7 +99,7 @@ def prepare_measured(
     unused = make_unused()
     assert isinstance(unused, TorchLearner)
     handed_back = partial(as_handed_back, caller=unused.caller, was_double=unused.was_double)
-    make_module = partial(copied, unused.module(unused.initial()))
+    make_module = partial(copied_with_base, unused.module(unused.initial()))
     return measured_learner(
         plan, sources, loaders, make_unused, make_module, handed_back=handed_back
     )

@@ -12,9 +12,10 @@ from typing import Final
 
 import numpy as np
 
+from peer.base.files.shelf import kept
 from peer.learning.blend.blend import under, within
 from peer.learning.blend.candidates import FEDERATED, NETWORK
-from peer.learning.blend.networks import Network
+from peer.learning.blend.networks import Network, is_turn_alone
 from peer.learning.blend.taking_turns import with_federated_attributes
 from peer.learning.learner import (
     MAKING,
@@ -85,7 +86,8 @@ class Choosing(Wrapper):
         trained = self.whole.fit(model, t)
         if t <= plan.last:  # later rounds only tune
             self.step_failure = step_failure(self.whole)
-        if self._trains_alone and not is_rolling:  # the next renewal catches up
+        # The next renewal catches up.
+        if self._trains_alone and not is_rolling and is_turn_alone(self.manifest, t):
             self.alone.train(t)
         return trained
 
@@ -97,7 +99,7 @@ class Choosing(Wrapper):
         if self._trains_alone:
             self.alone.train(t + plan.founding.training.fine_tune)
         name = FEDERATED
-        network = self.whole.network(model.copy())
+        network = self.whole.network(kept(model))
         if self._chooses:
             name, network = self._best_candidate(network, t)
         if plan.rolls:  # later renewals are compared with the model in use
@@ -109,7 +111,7 @@ class Choosing(Wrapper):
             warnings = renewal_warnings(self.kept_from, self.step_failure)
             verdict = self._verdict(name, network, warnings)
             self.verdict = with_chance(verdict, self.whole, network, plan.seed)
-        return network.vector.copy()
+        return kept(network.vector)
 
     @property
     def kept_from(self) -> int | None:
@@ -140,7 +142,8 @@ class Choosing(Wrapper):
         for other, network in self._candidates(federated, t):
             merit = measured.merit_of(network)
             if merit > most or (math.isnan(most) and math.isfinite(merit)):
-                name, best, most = other, network, merit
+                name, best, most = other, network.set_aside(), merit
+            measured.rest()
         if best is not federated:
             lead = measured.judge.lead(best, federated, measured.for_choices)
             if lead.spread is not None and lead.size <= lead.spread.error:

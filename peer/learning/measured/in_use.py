@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 
+from peer.base.files.shelf import kept
 from peer.learning.blend.candidates import FEDERATED
 from peer.learning.blend.networks import Network
 from peer.learning.learner import LocalState
@@ -33,7 +34,7 @@ class InUse:
                 self.standing = before.kept()
                 return self.network, next(iter(before.parts), FEDERATED)
             new = judged
-        self.network = Network(network.vector.copy(), network.local)
+        self.network = Network(kept(network.vector), network.local)
         self.standing = new
         return network, candidate
 

@@ -71,6 +71,10 @@ class Judge:
         self._attributes.load(network.local.get(ATTRIBUTES))
         return self._module.eval()
 
+    def rest(self) -> None:
+        """Give back the memory of a large module's weights, until it measures the next network."""
+        self._weights.rest()
+
     def lead(self, ours: Network, theirs: Network, loader: Any) -> Lead:
         """Compare two networks on the same samples. Raises UserError."""
         results = [self.result(network, loader) for network in (ours, theirs)]

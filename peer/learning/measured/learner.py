@@ -44,6 +44,12 @@ errors. That makes it about as telling as a nat of a classifier."""
 _SCALE: Final = f"{MAKING}scale"
 
 
+def rest(learner: Learner) -> None:
+    """Let a learner whose module serves only one network give back memory until its next fit."""
+    if isinstance(learner, OpaqueLearner):
+        learner.rest()
+
+
 class Measured(Wrapper):
     """A `Learner` around `whole`, whose module `make` returns, at a site with these `loaders`.
 
@@ -100,12 +106,19 @@ class Measured(Wrapper):
     def fit(self, model: Vector, t: int) -> Vector:
         """Return `model` [e] after the training of round t. Raises UserError, also if the module
         needs something for its scores that no export can hold."""
+        self.rest()
         trained = self.whole.fit(model, t)
         whole = self.whole
         if isinstance(whole, OpaqueLearner) and whole.lost != self._checked_without:
             self._check_export(whole, trained)
             self._checked_without = whole.lost
+        rest(whole)
         return trained
+
+    def rest(self) -> None:
+        """Give back the memory of a large module that is measured, for a training."""
+        if "judge" in vars(self):
+            self.judge.rest()
 
     def _check_export(self, whole: OpaqueLearner, trained: Vector) -> None:
         measure = self.measure

@@ -20,7 +20,10 @@ from torch import Tensor, nn
 from torch.nn.modules.lazy import LazyModuleMixin
 from torch.nn.parameter import is_lazy
 
+from peer.base.files.shelf import release
 from peer.base.user_code import user_code_errors
+from peer.compute.originals import in_float32
+from peer.data.dataset.calling import Calling
 from peer.data.sources.own_module.batches import moved
 from peer.errors import UserError
 from peer.learning.learner import Entry, LocalState, Manifest, Vector
@@ -132,9 +135,10 @@ class FlatModule:
             _put_back(slot)
         if self.flat.device.type == "cpu":
             np.copyto(self.flat.numpy(), model)  # no copy in between: a model may be large
-            return
-        with torch.no_grad():
-            self.flat.copy_(torch.tensor(model))
+        else:
+            with torch.no_grad():
+                self.flat.copy_(torch.tensor(model))
+        release()
 
     def vector(self) -> Vector:
         """Return the module's weights [e]."""
@@ -295,8 +299,9 @@ def tied_names(module: nn.Module) -> dict[str, str]:
     return {name: own for name, own in found.items() if name != own}
 
 
-def to_device(module: nn.Module, device: torch.device) -> nn.Module:
-    """Return the module on `device`, its floating-point tensors in float32.
+def to_device(module: nn.Module, device: torch.device, calling: Calling | None = None) -> nn.Module:
+    """Return the module on `device`, its floating-point tensors in float32, but for a frozen base
+    that the `calling` keeps in its own type.
 
     Raises UserError for tensors that no vector of float32 can hold.
     """
@@ -319,7 +324,7 @@ def to_device(module: nn.Module, device: torch.device) -> nn.Module:
             if isinstance(part, LazyModuleMixin):
                 vars(part)["initialize_parameters"] = partial(_fill_on_cpu, part, device)
     with user_code_errors("the model cannot be moved to its device"):
-        return module.to(device, torch.float32)
+        return in_float32(module, keeps_base=bool(calling and calling.keeps_base)).to(device)
 
 
 def _fill_on_cpu(layer: Any, device: torch.device, /, *inputs: Any, **named: Any) -> None:

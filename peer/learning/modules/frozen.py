@@ -3,20 +3,23 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import cached_property
 from weakref import WeakValueDictionary
 
 import torch
 from torch import Tensor, nn
 
 from peer.base.rng import GLOBAL_RNG
+from peer.compute.originals import base_of
+from peer.compute.tensor_memory import fingerprint, written_by
 from peer.errors import UserError
 from peer.learning.learner import Entry, LocalState
 from peer.learning.modules.calling import Caller, Given
 from peer.learning.modules.digests import joint_digest, tensor_digest
 from peer.learning.modules.untouched import traceless
 
-_HELD: WeakValueDictionary[tuple[str, torch.device], Tensor] = WeakValueDictionary()
-"""The values of this process's frozen tensors, by digest and device."""
+_HELD: WeakValueDictionary[tuple[str, torch.device, torch.dtype], Tensor] = WeakValueDictionary()
+"""The values of this process's frozen tensors, by digest, device and type."""
 
 
 class FrozenTensors:
@@ -42,16 +45,18 @@ class FrozenTensors:
         self.digest = joint_digest(digests)
 
     def arrays(self) -> LocalState:
-        """Return their values by name; nobody may change them."""
-        return {name: tensor.numpy(force=True) for name, tensor in self._tensors.items()}
+        """Return their values in float32 by name; nobody may change them."""
+        return {name: tensor.float().numpy(force=True) for name, tensor in self._tensors.items()}
 
-    def sums(self) -> dict[str, float]:
-        """Return the sum of each. A change through `.data` shows in no version, but in these."""
-        return {name: float(own.detach().sum().nan_to_num()) for name, own in self._tensors.items()}
+    @cached_property
+    def sums(self) -> dict[str, str]:
+        """The first checksum of each, in which a change through `.data` shows, too."""
+        return {name: fingerprint(own) for name, own in self._tensors.items()}
 
-    def check_sums(self, before: dict[str, float]) -> None:
+    def check_sums(self, before: dict[str, str]) -> None:
         """Raise UserError if a user's step has changed one, since it had these `sums`."""
-        if changed := [name for name, total in self.sums().items() if total != before[name]]:
+        tensors = self._tensors.items()
+        if changed := [name for name, own in tensors if fingerprint(own) != before[name]]:
             raise UserError(
                 f"the training step changes {changed[0]}, which is frozen, and so is neither "
                 "exchanged nor stored",
@@ -63,10 +68,7 @@ class FrozenTensors:
         now = dict(self._module.named_parameters()) if self._tensors else {}
         for name, tensor in self._tensors.items():
             if now.get(name) is not tensor or tensor._version != self._versions[name]:
-                raise UserError(
-                    f"the model changes its frozen parameter {name} in training",
-                    "make it a buffer: self.register_buffer(name, tensor)",
-                )
+                raise _changed_in_training(name)
 
 
 def _constant(module: nn.Module, blank: Given, caller: Caller) -> dict[str, Tensor]:
@@ -77,6 +79,8 @@ def _constant(module: nn.Module, blank: Given, caller: Caller) -> dict[str, Tens
     values = {n: p.data for n, p in parameters.items() if p.data_ptr() not in held}
     if not idle.keys() & values.keys():
         return idle
+    for name in _never_written(module, blank, caller):
+        values.pop(name, None)
     try:
         # Shifted: a moving average of trained weights begins equal to them, and would not move.
         for name, value in values.items():
@@ -96,8 +100,38 @@ def _constant(module: nn.Module, blank: Given, caller: Caller) -> dict[str, Tens
             parameters[name].data = value
 
 
+def _never_written(module: nn.Module, blank: Given, caller: Caller) -> set[str]:
+    """Return the tensors of a large base that a forward pass does not even write to, so that they
+    need no copy. Raises UserError if one changes all the same."""
+    if not (base := base_of(module)):
+        return set()
+    values = {name: own.data for name, own in module.named_parameters()}
+    before = {name: fingerprint(values[name]) for name in base}
+
+    def forward() -> None:
+        with traceless(module), suppress(Exception):
+            caller(module.train(), blank.clone())
+
+    parameters = dict(module.named_parameters())
+    written = written_by(forward, values)
+    for name, own in parameters.items():
+        if own.data_ptr() != values[name].data_ptr():
+            written.add(name)
+            own.data = values[name]
+    if changed := [name for name in base if fingerprint(values[name]) != before[name]]:
+        raise _changed_in_training(changed[0])
+    return base.keys() - written
+
+
+def _changed_in_training(name: str) -> UserError:
+    return UserError(
+        f"the model changes its frozen parameter {name} in training",
+        "make it a buffer: self.register_buffer(name, tensor)",
+    )
+
+
 def _hold(tensor: Tensor, digest: str) -> Tensor:
     """Let a tensor use the memory of an equal one; return what keeps that memory known."""
-    held = _HELD.setdefault((digest, tensor.device), tensor.data.contiguous())
+    held = _HELD.setdefault((digest, tensor.device, tensor.dtype), tensor.data.contiguous())
     tensor.data = held
     return held

@@ -116,4 +116,6 @@ def muted(manifest: Manifest, model: Vector) -> Vector:
 
 def jiggled(values: _Array) -> _Array:
     """Return floats that differ from `values` by some ten times the rounding of float32."""
-    return np.asarray(values * np.resize(_JIGGLES.astype(values.dtype), values.shape))
+    factors = np.resize(_JIGGLES.astype(values.dtype), values.shape)
+    factors *= values
+    return factors

@@ -8,14 +8,18 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from typing import Any, Final
 
 import numpy as np
+import torch
 from torch import nn
 from torch.nn.modules.batchnorm import _BatchNorm
 
+from peer.base.rng import GLOBAL_RNG
 from peer.learning.learner import Manifest, Vector
+from peer.learning.modules.calling import Caller, Given
+from peer.learning.modules.untouched import traceless
 
 FEWEST_VALUES: Final = 8
 """[choice] Values of a channel from which on a batch has statistics of its own."""
@@ -36,6 +40,25 @@ def learning_norms(
         and name in before
         and not np.array_equal(before[name], after[name])
     ]
+
+
+def buffers_of_body(module: nn.Module, manifest: Manifest, x: Given, caller: Caller) -> list[str]:
+    """Return the vector's statistics of those layers whose outputs of inputs x depend on no trained
+    weight. They describe the site's inputs, whichever network has measured them."""
+    layers = {own: name for name, own in module.named_modules() if isinstance(own, _BatchNorm)}
+    learns: dict[str, bool] = {}
+
+    def note(layer: _BatchNorm, _inputs: object, output: torch.Tensor) -> None:
+        learns[layers[layer]] = learns.get(layers[layer], False) or output.requires_grad
+
+    with GLOBAL_RNG, traceless(module), torch.enable_grad(), ExitStack() as hooks:
+        for layer in layers:
+            hooks.enter_context(layer.register_forward_hook(note))
+        with suppress(Exception):  # then no layer is known to be of the body
+            caller(module.eval(), x.clone())
+            body = [name for name, does in learns.items() if not does]
+            return [own.name for own in manifest.entries if own.name.rpartition(".")[0] in body]
+    return []
 
 
 @contextmanager

@@ -14,6 +14,7 @@ from torch.nn.parameter import is_lazy
 
 from peer.base.rng import generators_kept
 from peer.base.user_code import user_code_errors
+from peer.compute.originals import base_of, with_same_base
 from peer.compute.seeding import torch_generators_kept
 
 _DEEPEST = 4
@@ -55,6 +56,12 @@ def copied(module: nn.Module) -> nn.Module:
         held = (own for part in module.modules() for own in vars(part).values())
         computed = [own for own in held if isinstance(own, Tensor) and not own.is_leaf]
         return copy.deepcopy(module, {id(own): own.detach().clone() for own in computed})
+
+
+def copied_with_base(module: nn.Module) -> nn.Module:
+    """Return a copy that shares the memory of a large frozen base, if it can. Raises UserError."""
+    other = with_same_base(module) if base_of(module) else None
+    return copied(module) if other is None else other
 
 
 def copied_to_cpu(module: nn.Module) -> nn.Module:

@@ -8,10 +8,12 @@ from typing import Any, Final, NoReturn
 import numpy as np
 from torch import nn
 
+from peer.base.files.shelf import set_aside
 from peer.base.logs import warn_once
 from peer.base.rng import Purpose, integer_seed
 from peer.compute.seeding import seeded
 from peer.compute.steps import Step
+from peer.compute.tensor_memory import fingerprint
 from peer.errors import UserError
 from peer.learning.learner import ATTRIBUTES, STEP, THAWED, UNTESTED, LocalState, Scores, Vector
 from peer.learning.opaque.loaders import is_keyed, length_of, samples_in
@@ -67,7 +69,7 @@ class OpaqueLearner:
 
     def start_from(self, model: Vector) -> None:
         """Make `model` [e] this learner's w_0. Call before the learner is used."""
-        self._initial = model
+        self._initial = set_aside(model)
         self._initial.flags.writeable = False
 
     def initial(self) -> Vector:
@@ -100,6 +102,11 @@ class OpaqueLearner:
                 self._state[_MODES] = np.array(self._modes())
         return trained
 
+    def rest(self) -> None:
+        """Give back the memory of a large module's weights and optimisers, until the next `fit`."""
+        self._step.rest()
+        self._weights.rest()
+
     def _modes(self) -> list[bool]:
         return [part.training for part in self._parts]
 
@@ -125,6 +132,12 @@ class OpaqueLearner:
         self._weights.load(model, self._state)
         self._step.attributes.load(self._state.get(ATTRIBUTES))
         return self._module.eval()
+
+    def state_of_module(self) -> list[object]:
+        """Return what differs once anything has changed its module's tensors or attributes."""
+        changes = self._step.attributes.changes()
+        tensors = (*self._module.parameters(), *self._module.buffers())
+        return [*map(fingerprint, tensors), None if changes is None else changes.tobytes()]
 
     def put_on(self, module: nn.Module, model: Vector) -> nn.Module:
         """Return a new `module` of the factory, after making it what the method `module` returns.

@@ -11,9 +11,12 @@ import torch
 from torch import Tensor, nn
 from torch.nn.parameter import is_lazy
 
+from peer.base.files.shelf import is_idle_on_disk, release
 from peer.base.files.tensor_file import reads_complex
 from peer.base.logs import warn_once
 from peer.base.names import shown
+from peer.compute.originals import is_shared
+from peer.compute.tensor_memory import drop_values, fingerprint
 from peer.data.dataset.dataset import Array
 from peer.errors import UserError
 from peer.learning.learner import ATTRIBUTES, STEP, THAWED, Entry, LocalState, Manifest, Vector
@@ -87,6 +90,9 @@ class Weights:
         self._of_factory = cache(make)
         self._sums = self._frozen_sums()
         self._thawed: set[str] = set()
+        tensors = self._tensors(())
+        frozen = {entry.name: tensors[entry.name] for entry in manifest.frozen}
+        self._shared = {name: own for name, own in frozen.items() if is_shared(own)}
 
     def vector(self) -> Vector:
         """Return the module's vector [e]."""
@@ -105,9 +111,25 @@ class Weights:
                 "that stays at this site; to share it, freeze it in the step instead"
             )
         self._thawed.update(changed)
+        for name in self._shared.keys() & changed:  # the other modules must not have that change
+            shared = self._make_own(name)
+            shared.copy_(self._of_factory().get_parameter(name).detach())
         tensors = self._tensors(())
         state = {name: tensors[name].numpy(force=True).copy() for name in self._manifest.local}
         return state | {THAWED + name: _floats(tensors[name]).copy() for name in self._thawed}
+
+    def _make_own(self, name: str) -> Tensor:
+        """Give a tensor of a shared base memory of its own, and return the shared one."""
+        parameter = self._module.get_parameter(name)
+        parameter.data = parameter.data.clone()
+        return self._shared.pop(name)
+
+    def rest(self) -> None:
+        """Give back the memory of large trained weights. They have no values until `load`."""
+        if is_idle_on_disk(4 * self._manifest.trainable):
+            trained = tuple(entry for entry in self._manifest.entries if entry.trainable)
+            tensors = self._tensors(trained)
+            drop_values(tensors[entry.name] for entry in trained)
 
     def load(self, vector: Vector, state: LocalState) -> None:
         """Give the module a `vector` [e], and the tensors of a `local_state`."""
@@ -118,6 +140,8 @@ class Weights:
         for name in self._thawed - thawed.keys():
             values[name] = _floats(_real(self._of_factory().get_parameter(name)))
         self._thawed = set(thawed)
+        for name in self._shared.keys() & thawed.keys():
+            self._make_own(name)
         tensors = self._tensors(self._manifest.entries)
         for name, value in values.items():
             tensor = tensors[name]
@@ -126,6 +150,7 @@ class Weights:
             if tensor.is_floating_point() or not torch.equal(tensor.cpu(), new):
                 with torch.inference_mode(tensor.is_inference()), torch.no_grad():
                     tensor.copy_(new)
+        release()
 
     def unrounded(self) -> LocalState:
         """Return a copy of those tensors of the vector that have more digits than it holds."""
@@ -171,11 +196,9 @@ class Weights:
         tied = {name: first_names.get(id(tensor)) for name, tensor in own.items()}
         return {name: found[first] for name, first in tied.items() if first} | found
 
-    def _frozen_sums(self) -> dict[str, float]:
-        """A change through `.data` shows in no version of a tensor, but in its sum."""
+    def _frozen_sums(self) -> dict[str, str]:
         tensors = self._tensors(self._manifest.frozen) if self._manifest.frozen else {}
-        names = [entry.name for entry in self._manifest.frozen]
-        return {n: float(tensors[n].sum(dtype=torch.float64).nan_to_num()) for n in names}
+        return {entry.name: fingerprint(tensors[entry.name]) for entry in self._manifest.frozen}
 
     def _tensors(self, entries: tuple[Entry, ...]) -> dict[str, Tensor]:
         """Return all tensors by name. They are looked up anew, as a step may replace them."""

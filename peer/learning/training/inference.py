@@ -62,6 +62,21 @@ class Inference(NamedTuple):
         if before is not None:
             self.flat.restore(before)
 
+    def side_by_side(
+        self, modules: Sequence[nn.Module], x: Inputs, between: Callable[[], None]
+    ) -> list[npt.NDArray[Any]]:
+        """Return the outputs [m, k] of each of some other modules, which take turns with each part
+        of the inputs. `between` is called after each part."""
+        others = (self._replace(module=own, alters_state=False, has_modes=False) for own in modules)
+        parts = []
+        try:
+            for outputs in zip(*(other.outputs(x) for other in others), strict=True):
+                parts.append([*map(as_array, outputs)])
+                between()
+        finally:
+            between()
+        return [*map(np.concatenate, zip(*parts, strict=True))]
+
     def scores(self, model: Vector, x: Inputs, y: torch.Tensor, scorer: Scorer) -> Scores:
         """Return the scores of a model on m samples, with a loss that weighs all classes alike."""
         self.flat.load(model)

@@ -28,9 +28,9 @@ from peer.plan import Plan
 SQUARES = f"{STEP}adamw.squares"
 STEPS_TAKEN = f"{STEP}adamw.steps"
 """The names of a kept `AdamW` in a learner's local state."""
-MOST_KEPT = 1 << 20
+MOST_KEPT = 1 << 18
 """[choice] The trained weights of the largest network that keeps it. That costs one more copy of
-each network in memory, and in every checkpoint."""
+each network in memory, and doubles what a round writes."""
 _FAILED = "the task's loss failed"
 
 

@@ -19,6 +19,7 @@ from torch import nn
 from torch.nn.parameter import is_lazy
 
 from peer.base.contrast import Contrast
+from peer.base.files.shelf import set_aside
 from peer.base.logs import warn_once
 from peer.base.rng import GLOBAL_RNG, Purpose, integer_seed
 from peer.base.user_code import user_code_errors
@@ -36,6 +37,7 @@ from peer.learning.modules.flat import FlatModule, tied_names, to_device
 from peer.learning.modules.frozen import FrozenTensors
 from peer.learning.modules.layer_groups import layer_groups
 from peer.learning.modules.modes import in_training, resting_parts
+from peer.learning.modules.statistics import buffers_of_body
 from peer.learning.modules.untouched import traceless, untouched
 from peer.learning.task_check import check_metric
 from peer.learning.training.budget import Budget
@@ -112,7 +114,7 @@ class TorchLearner:
         given, data = data, data.without_validation()
         self._device = find_device(device)
         self.was_double = any(own.dtype == torch.float64 for own in module.parameters())
-        self._module = to_device(module, self._device)
+        self._module = to_device(module, self._device, data.calling)
         self._calling = data.calling
         self._resting = [] if data.calling is None else resting_parts(module)
         self._index = index
@@ -178,12 +180,12 @@ class TorchLearner:
     def _bind(self, frozen: FrozenTensors | None) -> None:
         self._frozen = frozen
         self._flat = FlatModule(self._module, self._device, frozen)
-        self._initial = self._flat.vector()
+        self._initial = set_aside(self._flat.vector())
         self._initial.flags.writeable = False
 
     def start_from(self, model: Vector) -> None:
         """Make `model` [e] this learner's w_0. Call before the learner is used."""
-        self._initial = model
+        self._initial = set_aside(model)
         self._initial.flags.writeable = False
 
     def share_frozen(self) -> None:
@@ -319,6 +321,7 @@ class TorchLearner:
                 optimiser.step(anchor)
         # After round T, a resting device would have to write it in every round, for years.
         self._beside.optimiser = optimiser.kept() if t < self._plan.rounds else {}
+        del optimiser  # its memory is needed for the vector
         if self._frozen is not None:
             self._frozen.check()
         return self._flat.vector()
@@ -335,9 +338,10 @@ class TorchLearner:
             self._flat.load(model)
             self._beside.restore_tensors(self._flat, local)
 
-        frozen = {} if self._frozen is None else self._frozen.sums()
+        frozen = {} if self._frozen is None else self._frozen.sums
         with self._seeded(t):
             has_trained = step.run(lambda: self._feed.for_step(self._plan, t), t, load_weights)
+        step.rest()
         step.forget_module()  # it is scored, too
         self._beside.renew_attributes()
         self._module.zero_grad(set_to_none=True)
@@ -430,6 +434,14 @@ class TorchLearner:
             return model
         return inference.with_own_statistics(model, *self._feed.scored(samples))
 
+    def predictions_of(self, outputs: npt.NDArray[Any]) -> npt.NDArray[Any]:
+        """Return what `predict` makes of raw outputs [m, k]."""
+        return self._scorer.predict(outputs)
+
+    def body_statistics(self) -> list[str]:
+        """Return the buffers of the frozen layers that come before every trained one."""
+        return buffers_of_body(self._module, self.manifest, self._blank, self.caller)
+
     def evaluate(self, model: Vector) -> Scores:
         """Return the scores of `model` [e] on the peer's own test set."""
         return self._scores(model, *self._test)
@@ -457,15 +469,23 @@ class TorchLearner:
         """
         return np.concatenate([*self._apply(model, inputs)])
 
-    def _apply(self, model: Vector, inputs: npt.NDArray[Any]) -> Iterable[npt.NDArray[Any]]:
+    def outputs_of(
+        self, modules: list[nn.Module], inputs: npt.NDArray[Any], between: Callable[[], None]
+    ) -> list[npt.NDArray[Any]]:
+        """Return the `outputs` of some copies of its `module`, which leave their buffers alone.
+        They take turns with each batch, and `between` is called after it."""
+        return self._inference().side_by_side(modules, self._inputs(inputs), between)
+
+    def _inputs(self, inputs: npt.NDArray[Any]) -> Inputs:
         shape = tuple(self._train[0].shape[1:])
         if inputs.shape[1:] != shape:
             raise ValueError(f"inputs have shape {inputs.shape[1:]}, not {shape}")
-        x: Inputs
         if unread(inputs):
-            x = on_device(inputs, self._device, self.caller.calling)
-        else:
-            x = torch.tensor(inputs, dtype=self._train[0].dtype, device=self._device)
+            return on_device(inputs, self._device, self.caller.calling)
+        return torch.tensor(inputs, dtype=self._train[0].dtype, device=self._device)
+
+    def _apply(self, model: Vector, inputs: npt.NDArray[Any]) -> Iterable[npt.NDArray[Any]]:
+        x = self._inputs(inputs)
         self._flat.load(model)
         if not len(x):
             return [np.empty((0, self._width), np.float32)]
@@ -568,7 +588,7 @@ class TorchLearner:
     def check_same(self, module: nn.Module) -> None:
         """Raise UserError when `module`, from the same factory, computes something else: the kept
         model could not be built again. Call before the learner is used."""
-        self._trial().check_same(to_device(module, self._device))
+        self._trial().check_same(to_device(module, self._device, self._calling))
 
     def _trial(self) -> ModelTrial:
         return ModelTrial(

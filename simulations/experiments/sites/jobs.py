@@ -12,6 +12,7 @@ from typing import Any
 
 import numpy as np
 
+from peer.base.home import temporary_home
 from peer.base.logs import collected_warnings, warn_once
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Array, Dataset
@@ -243,7 +244,7 @@ def _fill(trial: Trial, methods: Sequence[str], found: _Found) -> None:
 
 def with_notes(job: Callable[[], Any]) -> tuple[Any, list[str]]:
     """Return a job's result and its notes, which nobody would hear in a worker."""
-    with collected_warnings() as notes:
+    with collected_warnings() as notes, temporary_home():
         return job(), notes
 
 

@@ -17,6 +17,7 @@ import torch
 from torch import Tensor, nn
 from torch.nn.parameter import is_lazy
 
+from peer.base.logs import warn_once
 from peer.base.names import shown
 from peer.base.user_code import user_code_errors
 from peer.compute.seeding import seeded
@@ -122,6 +123,7 @@ class Probe:
         self._request = request
         self._module: nn.Module | None = None
         self._made_for: object = None
+        self._keeps_base = False
         self._has_quantity = False
         self._has_outputs = False
         self.call_failure = ""
@@ -129,12 +131,33 @@ class Probe:
 
     def run(self) -> Found:
         """Return the first way that works. Raises UserError, with the most telling failure."""
-        found = self._first_way()
+        found = self._with_own_base() or self._first_way()
         calling = found.calling
         is_guessed = calling.has_step and not (calling.doubt or self._request.has_own_task)
         if is_guessed and has_placeholders(self._scans, found):
             return found._replace(calling=replace(calling, doubt=PLACEHOLDERS))
         return found
+
+    def _with_own_base(self) -> Found | None:
+        """Return the first way in which a frozen base keeps its type; None if one of 16 bits has
+        no such way. A stored model goes on as it was trained."""
+        stored = self._request.calling
+        if stored is not None and not stored.keeps_base:
+            return None
+        self._keeps_base = True
+        try:
+            found = self._first_way()
+        except UserError:
+            if not self._runs.has_narrow_base:
+                raise
+            warn_once(
+                "the frozen base takes twice its memory, since the model fails unless it is "
+                "float32 as the trained layers are; to keep its type, cast between them in forward"
+            )
+            self._keeps_base, self._module = False, None
+            self._runs.begin_anew()
+            return None
+        return found._replace(calling=replace(found.calling, keeps_base=self._runs.has_narrow_base))
 
     def _first_way(self) -> Found:
         options = self._request.options
@@ -297,6 +320,7 @@ class Probe:
             conversions=tuple(own for own in conversions if has_bytes or own != "pixels"),
             is_ragged=is_ragged,
             is_batch_first=is_batch_first,
+            keeps_base=self._keeps_base,
             label=layout.label,
             outputs=self._label(layout.label).likely_outputs,
         )

@@ -119,7 +119,7 @@ def read_for_module(sites: Mapping[str, Sequence[Any]], request: Request) -> Sam
         calling=calling,
         decide_unit=decide_unit,
         advice=advice,
-        outputs_for=partial(runs.classes_for, found) if found.reading.classes else None,
+        outputs_for=runs.classes_for(found),
         batch_size=sorted(sizes)[len(sizes) // 2],
         task=(
             "regression" if found.reading.is_quantity else "classification",

@@ -6,6 +6,7 @@ import copy
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
+from functools import partial
 from itertools import repeat
 from typing import Any, Final, NamedTuple
 
@@ -18,6 +19,7 @@ from peer.base.user_code import user_code_errors
 from peer.compute.device import find_device
 from peer.compute.dry_step import Seen, begin_step, dry_step, left_as_it_is
 from peer.compute.factories import instantiate, load_factory, takes_no_shape
+from peer.compute.originals import base_of, has_narrow_base, in_float32
 from peer.compute.seeding import seeded
 from peer.data.dataset.calling import Calling
 from peer.data.sources.own_module import batches
@@ -74,6 +76,7 @@ class TrialRuns:
     Attributes:
         step: the user's, if there is one.
         is_fixed: whether the factory ignores the shape of the inputs and the number of outputs.
+        has_narrow_base: whether the last module had a large frozen base of 16 bits.
         sizes: the numbers of samples of the `examples`.
         examples: some batches of the first loader.
     """
@@ -85,6 +88,7 @@ class TrialRuns:
         self._factory = load_factory(request.sources.model)
         self._device = find_device(request.device)
         self.is_fixed = takes_no_shape(request.sources.model)
+        self.has_narrow_base = False
         self._seen: Seen | None = None
         self.sizes = (1,) if scans[0].is_apart else _SIZES
         places = [np.arange(size) % len(scans[0].numbers) for size in self.sizes]
@@ -94,16 +98,21 @@ class TrialRuns:
         """Return a new module for these inputs, in evaluation mode. Raises UserError."""
         shape = batches.factory_shape(calling.inputs)
         module = instantiate(self._factory, shape, calling.outputs or 1, seed)
-        if any(
-            weights.dtype in (torch.float64, torch.half, torch.bfloat16)
-            for weights in module.parameters()
-        ):
-            warn_once("the model's weights become float32, in which all peers keep them")
+        self.has_narrow_base = has_narrow_base(module)
+        kept = base_of(module) if calling.keeps_base else {}
+        changing = (own for name, own in module.named_parameters() if name not in kept)
+        if any(own.dtype in (torch.float64, torch.half, torch.bfloat16) for own in changing):
+            what = "trained weights" if kept else "weights"
+            warn_once(f"the model's {what} become float32, in which all peers keep them")
         for weights in module.parameters():
             if not weights.is_leaf:  # as in a copy of a scripted module; no optimiser takes these
                 weights.detach_().requires_grad_()
         with user_code_errors("the model cannot be moved to its device"):
-            return module.to(self._device, torch.float32).eval()
+            return in_float32(module, keeps_base=calling.keeps_base).to(self._device).eval()
+
+    def begin_anew(self) -> None:
+        """Forget what the step has done with an earlier module."""
+        self._seen = None
 
     def output(self, module: nn.Module, calling: Calling, batch: Any, *, labelled: bool) -> Any:
         """Return what `forward` gives for a batch. Raises whatever it raises."""
@@ -112,14 +121,16 @@ class TrialRuns:
         label = {keyword: parts[calling.label]} if keyword and calling.label else {}
         return batches.call(module, batches.inputs_of(parts, calling), calling.passing, **label)
 
-    def classes_for(self, found: Found, count: int) -> int:
-        """Return how many classes the module tells apart if its factory is asked for so many.
+    def classes_for(self, found: Found) -> Callable[[int], int] | None:
+        """Return what tells how many classes a module has if its factory is asked for so many,
+        which it may ignore. None without classes. It raises UserError, and keeps no module."""
+        classes = found.reading.classes
+        return partial(self._classes_for, found.calling, classes) if classes else None
 
-        A factory may ignore that number. Raises UserError.
-        """
-        if self.is_fixed or count == found.calling.outputs:
-            return found.reading.classes or count
-        calling = replace(found.calling, outputs=count)
+    def _classes_for(self, calling: Calling, classes: int, count: int) -> int:
+        if self.is_fixed or count == calling.outputs:
+            return classes
+        calling = replace(calling, outputs=count)
         module = self.made(calling, self._request.seed)
         with seeded(0), torch.no_grad(), user_code_errors(f"the model of {count} classes failed"):
             output = self.output(module, calling, self.examples[0], labelled=False)

@@ -31,7 +31,7 @@ from peer.learning.blend.blend import (
 from peer.learning.blend.bounds import Bounds, bounds_of
 from peer.learning.blend.candidates import CANDIDATES, NETWORK
 from peer.learning.blend.comparison import better_constant, row_errors
-from peer.learning.blend.networks import Network, Networks
+from peer.learning.blend.networks import Network, Networks, is_turn_alone
 from peer.learning.blend.progress import OWN, TRIAL, Progress, plan_of_track
 from peer.learning.learner import LocalState, local_state, restore
 from peer.learning.training.schedule import Indices, validation
@@ -191,7 +191,7 @@ class OwnModels:
         for name in names:
             last = min(t, self._track(name).until)
             if rounds := range(progress.rounds.get(name, 0) + 1, last + 1):
-                progress.networks[name] = self._trained(name, rounds)
+                progress.networks[name] = self._trained(name, rounds).set_aside()
                 progress.rounds[name] = rounds[-1]
 
     def _try_out(self, t: int) -> None:
@@ -239,7 +239,7 @@ class OwnModels:
             is_best = bool(error <= least)
             has_stalled = bool(error > (1 - _LEAST_PROGRESS) * least)
             if is_best:
-                findings = under(_BEST, network.finished().tensors(manifest))
+                findings = under(_BEST, network.set_aside().finished().tensors(manifest))
                 findings |= {_BEST_ERROR: error, _BEST_ROUND: np.array([t])}
             if t == until or (t == checkpoints[-2] and self._can_soften and has_stalled):
                 network, findings = self._ended(network, findings, is_best=is_best)
@@ -306,7 +306,7 @@ class OwnModels:
 
     def keep_up(self, t: int, *names: str) -> None:
         """Train beside round t, unless another learner may do that before it is needed."""
-        if self._store is None:
+        if self._store is None and is_turn_alone(self._shared.learner.manifest, t):
             self.train(t, *names)
 
     def _trained(self, track: str, rounds: range) -> Network:

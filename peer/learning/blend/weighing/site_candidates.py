@@ -10,6 +10,7 @@ from typing import Any, Final
 
 import numpy as np
 
+from peer.base.files.shelf import release
 from peer.base.rng import Purpose, generator
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.partition import PeerData
@@ -136,13 +137,15 @@ class SiteCandidates:
     def _tuned_heavily(self, federated: Network, plan: Plan) -> Network:
         """Return `tuned_heavily`. Two candidates come of it, so it is kept until `forget`."""
         if self._heavy is None or self._heavy[0] is not federated:
-            self._heavy = federated, tuned_heavily(self._networks, federated, plan)
+            self._heavy = federated, tuned_heavily(self._networks, federated, plan).set_aside()
         return self._heavy[1]
 
     def _halfway(self, federated: Network, heavy: Network) -> Network:
         """Return the mean of a network's weights before and after its tuning, which costs no
         training (M. Wortsman et al., "Robust fine-tuning of zero-shot models", 2022)."""
-        mean = Network((federated.vector + heavy.vector) / np.float32(2), heavy.local)
+        mean = Network(federated.vector + heavy.vector, heavy.local)
+        mean.vector[:] /= np.float32(2)
+        release()
         return self.with_own_statistics(mean)
 
     def with_own_statistics(self, network: Network) -> Network:

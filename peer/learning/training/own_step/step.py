@@ -18,12 +18,14 @@ from torch import nn
 from torch.optim.lr_scheduler import LRScheduler
 from torch.optim.optimizer import Optimizer, register_optimizer_step_pre_hook
 
+from peer.base.files.shelf import is_set_aside, release, set_all_aside
 from peer.base.logs import warn_once
 from peer.base.names import shown
 from peer.base.user_code import first_line, user_code_errors
 from peer.compute.lightning.fit import Fit, with_fit_of_0_6
 from peer.compute.seeding import generators_left, seeded
 from peer.compute.steps import Step, StepStopped, only_making
+from peer.compute.tensor_memory import fingerprint
 from peer.errors import UserError
 from peer.learning.learner import ATTRIBUTES, LocalState
 from peer.learning.training.own_step.attributes import Attributes
@@ -32,6 +34,7 @@ from peer.plan import Plan
 
 _WATCHED_CALLS = 2
 """Calls in which the usual mistakes are looked for; the second shows an optimiser that stays."""
+_OF_TORCH: Final = {"state", "param_groups"}
 _GENERATORS: Final = "/generators"
 _SETTINGS_OF_0_6: Final = "/settings"
 """Release 0.6.0 kept single numbers, texts and `requires_grad` under this name."""
@@ -122,6 +125,15 @@ class OwnStep:
         """Note that somebody else has used the module, so that it must get the `state` again."""
         self._state_of_module = None
 
+    def rest(self) -> None:
+        """Free the optimisers' memory if their `state` lies on disk. They get it back as they do
+        after a restart."""
+        if any(map(is_set_aside, self.state.values())):
+            self.forget_module()
+            for kept in self._kept().values():
+                if isinstance(kept, Optimizer) and kept.state_dict().keys() == _OF_TORCH:
+                    kept.state.clear()
+
     def _passing_failure(self, error: BaseException, t: int) -> str:
         """Return the words for an error that ends no run; none for any other.
 
@@ -137,7 +149,7 @@ class OwnStep:
         return f"the training step fails ({first_line(error)})" if t > self._rounds else ""
 
     def _save(self, generators: list[torch.Tensor]) -> None:
-        state = saved(self._state_dicts() | {_GENERATORS: generators})
+        state = set_all_aside(saved(self._state_dicts() | {_GENERATORS: generators}))
         if (changes := self.attributes.changes()) is not None:
             state[ATTRIBUTES] = changes
         self.state = self._state_of_module = state
@@ -194,6 +206,7 @@ class OwnStep:
             if name in stored:
                 give_back(kept, stored[name])
         module.zero_grad(set_to_none=True)
+        release()
         return stored
 
     def _let_step_make(self, wanted: Collection[str], batches: Any) -> None:
@@ -230,13 +243,13 @@ class OwnStep:
                 stepped.add(optimiser)
 
         parameters = [own for own in self._module.parameters() if own.requires_grad]
-        sums = _sums(parameters)
+        before = [*map(fingerprint, parameters)]
         with register_optimizer_step_pre_hook(note):
             yield
         optimised = {
             id(p) for own in stepped for group in own.param_groups for p in group["params"]
         }
-        is_unchanged = sums == _sums(parameters)
+        is_unchanged = before == [*map(fingerprint, parameters)]
         if is_unchanged and stepped and optimised.isdisjoint(map(id, parameters)):
             raise UserError(
                 "the training step's optimiser has the parameters of another module",
@@ -266,11 +279,6 @@ def _kept_optimisers(module: nn.Module) -> set[Any]:
 def _shallow(value: Any) -> Any:
     """Return a copy of a list or a dict, into which a step may put its optimiser."""
     return value.copy() if type(value) in (list, dict) else value
-
-
-def _sums(parameters: list[nn.Parameter]) -> list[complex]:
-    wide = (own.detach().to(torch.promote_types(own.dtype, torch.float64)) for own in parameters)
-    return [own.sum().item() for own in wide]
 
 
 def _set_as_in_0_6(module: nn.Module, settings: dict[str, Any]) -> None:

@@ -19,6 +19,7 @@ import torch
 from threadpoolctl import threadpool_limits
 
 from peer.base.files.user_files import user_path
+from peer.base.home import temporary_home
 from peer.base.logs import warn_once
 from peer.compute.surroundings import plain_torch
 from peer.data.pretrained.base import planned_model
@@ -116,7 +117,7 @@ def simulate_sites(
         ['north', 'south']
     """
     _check_names(options)
-    with python_call(_NAMES) as notes, plain_torch(), ExitStack() as stack:
+    with python_call(_NAMES) as notes, plain_torch(), temporary_home(), ExitStack() as stack:
         given = arguments.Arguments.checked(
             methods=methods,
             seeds=seeds,
