@@ -41,6 +41,7 @@ from bootstrap.methods.exchanges import (
     advance,
     new_method,
 )
+from peer.base.condition import Condition
 from peer.base.quorum import Quorum
 from peer.base.tasks import wait_at_most
 from peer.errors import ProtocolError, RefusedError, UnreachableError
@@ -55,12 +56,14 @@ from peer.network.wire.coding import split
 from peer.network.wire.counters import Fault
 from peer.network.wire.fields import Buffer, PeerRecord, Reason, Task, Work
 from peer.network.wire.messages import Assignment, Fetch, Parcel, Report, Response
-from peer.network.wire.vectors import WIDTH, decode_vector, encode_vector
+from peer.network.wire.vectors import WIDTH
 from peer.plan import Plan
 from peer.plan.quorum import quorum_of_round
 from peer.rounds.assignment import ClusterAssignment
+from peer.rounds.feedback import base_of_result
 from peer.rounds.live.exchange import PULLS_AT_ONCE
 from peer.rounds.live.pace import Pace
+from peer.rounds.live.parcels import Expected, Offer, Parcels
 from peer.rounds.live.snapshots import RESTING_PATIENCE
 from peer.rounds.summary_messages import from_wire, to_wire
 
@@ -123,7 +126,8 @@ class Coordinator:
         self._layout: Layout | None = None
         self._expected: tuple[int, ...] = ()
         self._assignment = b""
-        self._encoded: dict[int, memoryview] = {}
+        self._offers: dict[int, Offer] = {}
+        self._parcels = Parcels(plan, Condition())
         self._pulls = asyncio.Semaphore(PULLS_AT_ONCE)
         self._late_pulls = asyncio.Semaphore(1)
         self._ahead = PeersAhead()
@@ -211,12 +215,11 @@ class Coordinator:
         model = models[request.number]
         if model is None:
             return Parcel(round=request.round, number=request.number, size=0), ()
-        if request.number not in self._encoded:
-            precision = self.plan.network.precision
-            self._encoded[request.number] = encode_vector(model, precision)
-        content = self._encoded[request.number]
-        parcel = Parcel(round=request.round, number=request.number, size=len(content))
-        return parcel, split(content)
+        if request.number not in self._offers:
+            assert self.method is not None
+            sent = self.method.rounded.as_sent(request.number, model)
+            self._offers[request.number] = Offer(self.plan, sent)
+        return self._parcels.answer(request, self._offers[request.number])
 
     def _agree(self, request: Report) -> None:
         """Compare a peer's model and secret with the others'. Raises RefusedError.
@@ -317,23 +320,26 @@ class Coordinator:
         """Return what a peer made of a task [e], checked. Raises what a request does."""
         assert self._layout is not None
         assert task.model is not None
-        network, size = self.plan.network, self._layout.size
-        expected = size * WIDTH[network.precision]
+        network, layout, base = self.plan.network, self._layout, None
+        if self.plan.central.quantisation:
+            model = self._decisions.models.get(task.model)
+            base = None if model is None else base_of_result(self.plan, model)
+        expected = Expected(layout.size, layout.trainable, network.norm_limit, base)
+
+        async def ask(request: Fetch, most: int) -> tuple[Parcel, list[memoryview]]:
+            seconds = network.request_timeout
+            return await self._transport.request(
+                record.data, request, timeout=seconds, max_payload=most, of=record.peer
+            )
+
         # The overdue do not keep those who deliver waiting.
         late = self._decisions.is_overdue(record.index)
         async with self._late_pulls if late else self._pulls:
-            reply, chunks = await self._transport.request(
-                record.data,
-                Fetch(round=task.round, number=task.model),
-                timeout=network.request_timeout,
-                max_payload=expected,
-                of=record.peer,
-            )
-        if (reply.round, reply.number, reply.size) != (task.round, task.model, expected):
+            request = Fetch(round=task.round, number=task.model)
+            vector = await self._parcels.fetch(record.index, ask, request, expected)
+        if vector is None:
             raise ProtocolError("not the vector that was asked for")
-        return decode_vector(
-            chunks, size, network.precision, network.norm_limit, self._layout.trainable
-        )
+        return vector
 
     # The rounds.
 
@@ -434,12 +440,15 @@ class Coordinator:
         self._stragglers.open(opened, began, is_hurried=is_hurried)
         self._notify()
         self._count_present()
-        while not (
+        while self._awaits_transfer() or not (
             self._stragglers.have_had_their_time(opened, self._clock())
             or self._decisions.exchange_is_over(self._clock())
         ):
-            await self._change(max(0.05, min(1.0, opened.deadline - self._clock())))
+            since = self._clock()
+            await self._change(max(0.05, min(1.0, opened.deadline - since)))
             self._count_present()
+            if self._awaits_transfer():  # its peer still needs the time to train
+                self._stragglers.postpone(opened, self._clock() - since)
         answers, late = self._decisions.close()
         waited = min(self.plan.network.round_timeout, round(self._clock() - began, 1))
         for index in late:
@@ -448,6 +457,11 @@ class Coordinator:
                 f"peer {index} did not deliver in {waited:g} s",
             )  # fmt: skip
         return answers
+
+    def _awaits_transfer(self) -> bool:
+        """Tell whether a model is under way from or to a peer that is waited for."""
+        waited_for = self._decisions.waited_for
+        return any(self._parcels.is_moving(i, self._contacts[i].record.peer) for i in waited_for)
 
     async def _finish(self, outcome: Outcome) -> None:
         """Put a round on the disk, and then let peers know of it."""
@@ -505,7 +519,8 @@ class Coordinator:
     def _publish(self) -> None:
         """Let peers fetch the models of now."""
         if self._decisions.publish():
-            self._encoded = {}
+            self._offers = {}
+            self._parcels.forget()
 
     def _is_barred(self, index: int) -> bool:
         return self._reputation.left_out(self._contacts[index].record)

@@ -150,7 +150,7 @@ class CoordinatorStore:
         )
 
     def _models(self, record: _Saved) -> Method:
-        method = ModelRounds(self._plan)
+        method = ModelRounds(self._plan, record.layout.trainable)
         if len(record.models) != method.c:
             raise StateError(f"{self._directory / FILE} does not hold {method.c} models")
         shape = (record.layout.size,)

@@ -58,6 +58,12 @@ class Stragglers:
             for index in self._decisions.present:
                 self._decisions.wait_again_for(index)
 
+    def postpone(self, opened: OpenExchange, seconds: float) -> None:
+        """Let so many seconds of an exchange not count, because a model was under way."""
+        opened.deadline += seconds
+        self._opened_at += seconds
+        self._deadline += seconds
+
     def have_had_their_time(self, opened: OpenExchange, now: float) -> bool:
         """Tell whether an exchange goes on without the peers that have not answered."""
         if not self._plan.pace:

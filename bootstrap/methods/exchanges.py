@@ -16,6 +16,7 @@ from typing import Protocol
 from bootstrap.methods import ifca
 from bootstrap.methods.cfl.server import Attempt, ClusteredServer
 from bootstrap.methods.cfl.tree import ParameterTree
+from bootstrap.methods.rounding import RoundedModels
 from peer.learning.learner import Vector
 from peer.network.wire.fields import Task, Work
 from peer.plan import Plan
@@ -57,10 +58,12 @@ class Method(Protocol):
     Attributes:
         version: the last finished round, whose models these are.
         draw: of the initial models, where those count.
+        rounded: what rounds the models' changes, and knows the last ones.
     """
 
     version: int
     draw: int
+    rounded: RoundedModels
 
     @property
     def places(self) -> dict[int, int]:
@@ -90,11 +93,12 @@ class ModelRounds:
     """FedAvg and IFCA: one model, or c of which every peer trains the best on its data.
 
     A model is None until somebody has trained it: peers know the initial ones, the coordinator
-    does not.
+    does not. Their first `trainable` values are weights; all if that is not given.
     """
 
-    def __init__(self, plan: Plan) -> None:
+    def __init__(self, plan: Plan, trainable: int | None = None) -> None:
         self._plan = plan
+        self.rounded = RoundedModels(plan, trainable)
         self.c = plan.c
         self.version = self.draw = 0
         self.places: dict[int, int] = {}
@@ -131,7 +135,11 @@ class ModelRounds:
         moved = ifca.aggregate(
             self.own, _vectors(answers), self.places, weights, self._plan.defence
         )
-        self.own, self.version = list(moved), t
+        self.own = [
+            new if old is None or new is None else self.rounded.moved(t, j, old, new)
+            for j, (old, new) in enumerate(zip(self.own, moved, strict=True))
+        ]
+        self.version = t
         yield from self.settle(t, present)
         return Outcome({i: trained[i] for i in answers})
 
@@ -172,6 +180,7 @@ class ClusterRounds:
         clusters = [plan.cluster_of(i) for i in range(plan.places)]
         self.server = ClusteredServer(plan.cfl, tree, clusters, defence=plan.defence)
         self.version, self.draw = version, 0
+        self.rounded = RoundedModels(plan, tree.trainable)
 
     @property
     def places(self) -> dict[int, int]:
@@ -198,7 +207,11 @@ class ClusterRounds:
         heard |= answers.keys()
         if not heard:
             return None
+        nodes = self.server.tree.nodes
+        before = [node.update for node in nodes]
         attempts = self.server.step(t, _vectors(answers), weights)
+        for v, update in enumerate(before):
+            nodes[v].update = self.rounded.moved(t, v, update, nodes[v].update)
         self.version = t
         return Outcome({i: self.places[i] for i in sorted(heard)}, attempts)
 
@@ -229,7 +242,7 @@ class ClusterRounds:
 def new_method(plan: Plan, size: int, trainable: int) -> Method:
     """Return the plan's method before its first round, for models of so many values."""
     if not plan.traits.sends_updates:
-        return ModelRounds(plan)
+        return ModelRounds(plan, trainable)
     return ClusterRounds(plan, ParameterTree.planted(size, trainable))
 
 

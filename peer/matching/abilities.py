@@ -9,6 +9,9 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol, TypeGuard
 
+import numpy as np
+
+from peer.base.blocks import Sliced
 from peer.base.contrast import Contrast
 from peer.matching.base import Matcher, PulledModels, Vector
 
@@ -21,6 +24,7 @@ class Networks:
     """`PulledModels.model` with what the round knows of these networks. It is no further field of
     `PulledModels`, since users' methods may unpack its five.
 
+    `values` gives a peer's model as the round holds it, of which slices cost little memory.
     `trainable` is the number of a vector's first values that are weights; None for all. The round
     will average by `mixer`; without one, only whole networks are shared. `contrast` compares a
     model [e] with a rival [e], on the round's training samples or on those that are held out.
@@ -30,7 +34,7 @@ class Networks:
     `samples` are the numbers of training samples by peer.
     """
 
-    model: Callable[[int], Vector]
+    values: Callable[[int], Sliced]
     trainable: int | None = None
     mixer: Mixer | None = None
     contrast: Callable[[Vector, Vector, bool], Contrast] | None = None
@@ -42,7 +46,8 @@ class Networks:
 
     def __call__(self, j: int) -> Vector:
         """Return the model [e] of peer j."""
-        return self.model(j)
+        model = self.values(j)
+        return model if isinstance(model, np.ndarray) else model[:]
 
     @staticmethod
     def of(pulled: PulledModels) -> Networks:

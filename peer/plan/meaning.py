@@ -14,8 +14,8 @@ from peer.plan.tables.protection import DefencePlan
 
 LEAST_GATED = 4
 """Training samples from which on a peer can hold out one for the gate."""
-MODULE_QUANTISATION = 1.0
-"""[choice] That of `auto` for a user's module. With few samples, coarser steps cost accuracy."""
+MODULE_QUANTISATION = 2.0
+"""[choice] That of `auto` for a user's module, which has error feedback."""
 
 
 class PlanMeaning(PlanKeys):
@@ -328,6 +328,11 @@ class PlanMeaning(PlanKeys):
         given = self.network.quantisation
         own = MODULE_QUANTISATION if self.groups_by_gain else self.traits.quantisation
         return own if given is None else given
+
+    @property
+    def sends_changes(self) -> bool:
+        """Whether peers round with error feedback, and steady partners get only the change."""
+        return self.groups_by_gain and bool(self.quantisation)
 
     @property
     def options(self) -> dict[str, str | float]:

@@ -155,14 +155,16 @@ METHODS = {
     "pens": _gossip("rivals.pens", _SEARCH | {"loss_samples"}, search="pens", chooses_by_loss=True),
     "random": _gossip("rivals.baselines", _MIX),
     "fedavg": MethodTraits(
-        "central", matching=frozenset({"weighting"}), central=frozenset({"fraction"})
+        "central",
+        matching=frozenset({"weighting"}),
+        central=frozenset({"fraction", "quantisation"}),
     ),
     "ifca": MethodTraits(
         "central",
         chooses_by_loss=True,
         several_models=True,
         matching=frozenset({"weighting", "loss_samples"}),
-        central=frozenset({"fraction", "clusters", "redraws"}),
+        central=frozenset({"fraction", "clusters", "redraws", "quantisation"}),
     ),
     "cfl": MethodTraits("central", sends_updates=True),
 }

@@ -104,9 +104,10 @@ class Plan(PlanMeaning):
             raise ValueError(
                 f"matching.t1 = {self.matching.t1} is more than rounds = {self.rounds}"
             )
-        if self.network.quantisation and self.network.precision != "float32":
+        quantising = "network" if self.network.quantisation else "central"
+        if getattr(self, quantising).quantisation and self.network.precision != "float32":
             raise ValueError(
-                f"network.quantisation and network.precision = {self.network.precision} both "
+                f"{quantising}.quantisation and network.precision = {self.network.precision} both "
                 "round models: leave out one of them"
             )
         if self.training.tailor and self.privacy.enabled:

@@ -43,7 +43,7 @@ _KEYS_BY_EFFECT: Final = {
         "ema naem",
         # A device with its own data reads these only under the kinds that `check_rows` refuses.
         partition="clusters sizes assignment skew concentration train_per_peer test_per_peer",
-        central="clusters fraction redraws quorum",
+        central="clusters fraction redraws quorum quantisation",
         cfl="rule eps1 eps2 scale gamma contrast level level_both patience min_half permute",
         defence="clip rule byzantine radius steps",
         network="staleness precision quantisation history request_timeout round_timeout "

@@ -25,22 +25,23 @@ from peer.network.wire.fields import Task
 from peer.network.wire.vectors import decode_vector, encode_vector
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM, FLOWER
+from peer.rounds.feedback import ErrorFeedback, Sent, base_of_result
 from peer.rounds.large_values import is_usable
 from peer.rounds.permutation import Permutation
 
-Sent = TypeVar("Sent")
+Kept = TypeVar("Kept")
 _NUDGE = 0.03
 """[choice] Shuffling would destroy a pretrained model, so its copies go only this share of the way
 to their shuffled forms. Peers still choose among them by the direction of their gradients."""
 
 
 @dataclass(frozen=True, eq=False)
-class TaskResult(Generic[Sent]):
+class TaskResult(Generic[Kept]):
     """A finished task: the model chosen, or the vector to be fetched; neither if it failed."""
 
     task: Task
     choice: int | None = None
-    vector: Sent | None = None
+    vector: Kept | None = None
 
 
 def models_of(task: Task, plan: Plan) -> Sequence[int]:
@@ -93,6 +94,21 @@ class Translation:
         if not is_usable(sent, self.plan, self.manifest):
             return None
         return p.apply(sent) if sends_updates and p is not None else sent
+
+    def rounded(
+        self,
+        feedback: ErrorFeedback,
+        t: int,
+        before: Vector,
+        trained: Vector,
+        p: Permutation | None = None,
+    ) -> Sent | None:
+        """Return what is `sent` in round t, rounded by a peer's `feedback` if the plan asks."""
+        if (vector := self.sent(before, trained, p)) is None:
+            return None
+        if not self.plan.central.quantisation:
+            return Sent(vector)
+        return feedback.sent(t, vector, base_of_result(self.plan, before))
 
 
 def initial_model(initial: Vector, manifest: Manifest, seed: int, j: int, draw: int = 0) -> Vector:

@@ -5,11 +5,17 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property, partial
-from typing import Any
+from typing import Any, Final
+
+import numpy as np
+import xxhash
 
 from peer.aggregation import defence
 from peer.aggregation.mean import average, bounded, with_own_statistics
+from peer.base.blocks import blocks
 from peer.base.contrast import Contrast
+from peer.base.files.shelf import is_idle_on_disk, is_set_aside, set_aside
+from peer.base.memory import give_back_memory
 from peer.learning.learner import (
     Learner,
     Vector,
@@ -22,10 +28,13 @@ from peer.learning.learner import (
 )
 from peer.matching.abilities import Networks, seeks_groups
 from peer.matching.base import Choice, Matcher, PulledModels
+from peer.network.wire.changes import Packed, changed
+from peer.network.wire.quantisation import Rounded, Steps, Values, vector_of
 from peer.network.wire.vectors import is_sound
 from peer.plan import Plan
 from peer.rounds import adoption, rules
 from peer.rounds.addends import Mean, Of, Part
+from peer.rounds.bases import Bases
 from peer.rounds.finisher import PLAIN, Experience, Finisher
 from peer.rounds.program import (
     Adopt,
@@ -41,11 +50,13 @@ from peer.rounds.program import (
 )
 from peer.storage.checkpoint import PeerState
 
+_MARK: Final = 16
+"""Bytes of the checksum of w_0, with which `PeerState.packed` begins."""
+
 
 class LocalWork:
     """Peer `index` at w_0. From `train` to `Mix`, its `state` has w^{t-1} as `model` and w^{t-1/2}
-    as `own`. `set_aside` may move a vector that is seldom read out of memory. `initial` [e]
-    replaces the learner's w_0."""
+    as `own`. `initial` [e] replaces the learner's w_0."""
 
     def __init__(
         self,
@@ -53,19 +64,22 @@ class LocalWork:
         index: int,
         matcher: Matcher,
         learner: Learner,
-        set_aside: Callable[[Vector], Vector] = lambda vector: vector,
         *,
         finisher: Finisher = PLAIN,
         initial: Vector | None = None,
     ) -> None:
         self.plan, self.index, self.matcher, self.learner = plan, index, matcher, learner
         self.finisher = finisher
-        self._set_aside = set_aside
         self.initial = learner.initial() if initial is None else initial
         self.state = PeerState(0, self.initial, self.initial, {})
         self._trainable = learner.manifest.trainable
-        self._outer_step: Vector | None = None
-        self._models: dict[int, Vector] = {}
+        self.bases = Bases(self.initial[: self._trainable], self.initial.size, plan.network.history)
+        # What `Mix` adds to the mean. The outer step is made only then, since it is large.
+        self._outer_step: Callable[[], Vector | None] = lambda: None
+        self.packed: Packed | None = None
+        """This round's own model, if the driver has packed it: that is then all that is kept."""
+        self._rounding_error: tuple[np.float32, Steps] | None = None
+        self._models: dict[int, Values] = {}
         self._samples: Mapping[int, int] = {}
         # A robust rule judges whole models, so it gets no mixture of two means.
         self._shares_bodies = seeks_groups(matcher) and not plan.defence.is_robust
@@ -78,10 +92,35 @@ class LocalWork:
         """Go on from what was `saved`. Raises ValueError for that of another matcher or learner."""
         self.matcher.restore(saved.matcher)
         restore(self.learner, saved.local)
-        own = saved.own if saved.own is saved.model else self._set_aside(saved.own)
-        previous = None if saved.previous is None else self._set_aside(saved.previous)
         self.state = PeerState(
-            saved.t, saved.model, own, {}, previous=previous, personal=saved.personal
+            saved.t, saved.model, saved.own, {}, previous=saved.previous, personal=saved.personal
+        )
+        if saved.packed is not None and saved.packed[:_MARK].tobytes() == self._mark_of_initial:
+            self.state.packed = saved.packed
+
+    def _rest(self) -> None:
+        """Move the state's vectors out of memory, if they are large."""
+        state, packed, self.packed = self.state, self.packed, None
+        if not is_idle_on_disk(state.model.nbytes):
+            return
+        is_same = state.own is state.model
+        state.model = set_aside(state.model)
+        state.own = state.model if is_same or packed is not None else set_aside(state.own)
+        if packed is not None:
+            state.packed = np.frombuffer(self._mark_of_initial + packed.content, np.uint8)
+        give_back_memory()
+
+    @cached_property
+    def _mark_of_initial(self) -> bytes:
+        """A packed model means nothing beside another w_0, which new code may bring."""
+        return xxhash.xxh3_128_digest(np.ascontiguousarray(self.initial).data)
+
+    def _own(self) -> Values:
+        """Return the last model [e] that this peer has trained itself."""
+        if (packed := self.state.packed) is None:
+            return self.state.own
+        return changed(
+            packed[_MARK:].data, None, self.initial[: self._trainable], self.initial.size
         )
 
     def reopen(self) -> None:
@@ -96,13 +135,15 @@ class LocalWork:
             request, answer = resume(program, answer), None
             match request:
                 case Judge(_, arrived):
-                    models = [self._models[j] for j in (self.index, *arrived)]
+                    models = [*map(self._model_of, (self.index, *arrived))]
                     judges = arrived and self._holds_out
                     answer = self.learner.held_losses(models) if judges else []
                 case Mix(t, choice):
                     self._mix(t, choice)
+                    self._rest()
                 case Take(t, mean):
                     answer = self._take(t, mean)
+                    self._rest()
                 case Borrow(errors, folds):
                     answer = self.finisher.borrowed(self.learner, errors, folds)
                 case Conclude(mean):
@@ -119,7 +160,7 @@ class LocalWork:
                 case Finish(step):
                     made = step(self.learner, self.state.exported)
                     if made is not self.state.exported:
-                        self.state.personal = made
+                        self.state.personal = set_aside(made)
                 case Adopt():
                     answer = self.adopt(request)
                 case _:
@@ -150,19 +191,25 @@ class LocalWork:
             self.matcher.search_next()
         return chosen
 
-    def train(
-        self, t: int, first: Vector | None = None
-    ) -> tuple[rules.Divergence, memoryview | None]:
+    def train(self, t: int, first: Vector | None = None) -> tuple[rules.Divergence, Rounded | None]:
         """Train by `rules.train`. Return the answer to `Train`, and w^{t-1/2} if quantised."""
         plan, state = self.plan, self.state
         done = rules.train(
-            partial(self._fit, t), state.model, state.own, plan, self.learner.manifest, first=first
+            partial(self._fit, t), state.model, self._own, plan, self.learner.manifest, first=first
         )
-        state.model = done.start
-        state.own, encoded = self.as_sent(t, done.start, done.model)
-        self._outer_step = rules.outer_step(plan, t, done, state.previous, self._trainable)
-        state.previous = self._set_aside(done.start) if plan.outer_momentum else None
-        return rules.Divergence(done.diverged, done.went_back), encoded
+        state.model, state.packed = set_aside(done.start), None
+        state.own, sent = self.as_sent(t, done.start, done.model)
+        error = rules.rounding_error(plan, t, done.model, sent)
+        self._rounding_error = None if sent is None or error is None else (sent.delta, error)
+        began = done._replace(start=state.model, model=state.model)
+        self._outer_step = partial(
+            rules.outer_step, plan, t, began, state.previous, self._trainable
+        )
+        state.previous = state.model if plan.outer_momentum else None
+        if is_set_aside(state.model):
+            del done
+            give_back_memory()
+        return rules.Divergence(began.diverged, began.went_back), sent
 
     def start_of(self, t: int, model: Vector) -> Vector:
         """Return the vector [e] at which the training of a `model` [e] in round t begins."""
@@ -171,27 +218,28 @@ class LocalWork:
             return model
         if has_own_step(self.learner):
             return model
-        return rules.against_drift(self.plan, t, model, self.state.own, self._trainable)
+        return rules.against_drift(self.plan, t, model, self._own(), self._trainable)
 
-    def as_sent(self, t: int, before: Vector, model: Vector) -> tuple[Vector, memoryview | None]:
-        """Return a `model` [e] made of `before` [e] as it is sent, and its bytes if quantised."""
+    def as_sent(self, t: int, before: Vector, model: Vector) -> tuple[Vector, Rounded | None]:
+        """Return a `model` [e] made of `before` [e] as it is sent, and any integers of it."""
         if not self.plan.quantisation:
             return model, None
         initial = self.initial[: self._trainable]
-        return rules.quantised(
+        made = rules.rounded_for(
             self.plan, self.index, t, before=before, model=model, initial=initial
         )
+        return (model, None) if made is None else (made[:], made)
 
     def pulled(
-        self, t: int, models: Mapping[int, Vector], samples: Mapping[int, int]
+        self, t: int, models: Mapping[int, Values], samples: Mapping[int, int]
     ) -> PulledModels:
         """Return the answer to `Pull`, of the neighbours' models [e] and numbers of samples."""
-        self._models, self._samples = {self.index: self.state.own, **models}, samples
+        self._models, self._samples = {self.index: self._own_for_mixing(), **models}, samples
         losses = partial(self._train_losses, t)
         can_validate = self.finisher.validates(self.learner)
         validates = can_validate and self.plan.validation(self.learner.samples)
         held = self.learner.held_losses if self._holds_out or validates else losses
-        model: Callable[[int], Vector] = self._models.__getitem__
+        model: Callable[[int], Vector] = self._model_of
         if seeks_groups(self.matcher):
             mixer = self._mean_of if self._shares_bodies else None
             head = [] if self._head == [slice(None)] else self._head
@@ -199,10 +247,20 @@ class LocalWork:
             reads = not is_ours and self.plan.training.statistics == "average"
             contrast = partial(self._contrast, t)
             model = Networks(
-                model, self._trainable, mixer, contrast, head, reads, is_ours, self.initial,
-                {**samples, self.index: self.learner.samples},
+                self._models.__getitem__, self._trainable, mixer, contrast, head, reads, is_ours,
+                self.initial, {**samples, self.index: self.learner.samples},
             )  # fmt: skip
         return PulledModels([*models], [], model, losses, held)
+
+    def _own_for_mixing(self) -> Values:
+        """Return w^{t-1/2} [e]. Of a large one that is packed, only the integers stay in memory."""
+        state = self.state
+        if self.packed is None or not is_set_aside(self.initial):
+            return state.own
+        state.model = self.initial if state.model is state.own else state.model
+        state.own = self.initial
+        give_back_memory()
+        return self.packed.opened(self.initial[: self._trainable], self.initial.size)
 
     def consulted(self, summaries: Mapping[int, Experience]) -> list[Experience]:
         """Return the answer to `Consult`, of the others' summaries."""
@@ -229,26 +287,40 @@ class LocalWork:
     def _mix(self, t: int, choice: Choice) -> None:
         plan, state = self.plan, self.state
         neighbours, weights, take_over = choice
+        own = partial(vector_of, self._models.get(self.index, state.own))
         shares = None
         if weights is not None:
             shares = [weights[j] for j in (rules.OWN_WEIGHT, *neighbours)]
         elif plan.matching.weighting == "samples":
             shares = [self.learner.samples, *(self._samples[j] for j in neighbours)]
-        chosen = [self._models[j] for j in neighbours]
         if take_over:
-            mixed, state.previous = chosen[0], None
+            mixed, state.previous = self._model_of(neighbours[0]), None
         elif self._shares_bodies and seeks_groups(self.matcher):
             bag = {self.index, *self.matcher.bag}
             mixed = self._mean_of([self.index, *neighbours], bag, self.matcher.damping)
         else:
-            mixed = defence.aggregate(plan.defence, state.own, state.model, chosen, shares)
+            chosen = [*map(self._model_of, neighbours)]
+            mixed = defence.aggregate(plan.defence, own(), state.model, chosen, shares)
         if plan.training.statistics == "local":
-            mixed = with_own_statistics(mixed, state.own, self._trainable)
-        if self._outer_step is not None and not take_over:
-            mixed = mixed.copy()  # a robust rule may return one of the models themselves
-            mixed[: self._trainable] += self._outer_step
-        state.t, state.model, self._outer_step = t, mixed, None
+            mixed = with_own_statistics(mixed, own(), self._trainable)
         self._models.clear()
+        state.t, state.model = t, mixed if take_over else self._moved_on(mixed)
+        self._outer_step, self._rounding_error = lambda: None, None
+
+    def _moved_on(self, mean: Vector) -> Vector:
+        """Return a `mean` [e] with the outer step and the rounding error of this round."""
+        step = self._outer_step()
+        if step is None and self._rounding_error is None:
+            return mean
+        # A robust rule may return one of the models themselves.
+        model = mean if self._shares_bodies else mean.copy()
+        if step is not None:
+            model[: self._trainable] += step
+        if self._rounding_error is not None:
+            delta, error = self._rounding_error
+            for block in blocks(self._trainable):
+                model[block] += error[block] * (delta * rules.ERROR_UNIT)
+        return model
 
     def _mean_of(
         self, peers: Sequence[int], bag: Collection[int], damping: Mapping[int, float] | None = None
@@ -262,16 +334,19 @@ class LocalWork:
         weights |= {j: factor * weights[j] for j, factor in (damping or {}).items()}
         is_uniform = not (by_samples or damping)
 
-        def mean(of: Sequence[int], part: slice) -> Vector:
-            first, *others = (self._models[j][part] for j in of)
+        def mean(of: Sequence[int], part: slice | None = None) -> Vector:
+            first, *others = (self._models[j][part] if part else self._models[j] for j in of)
             return average(first, others, None if is_uniform else [weights[j] for j in of])
 
-        mixed = mean(peers, slice(None))
+        mixed = mean(peers)
         members = [j for j in peers if j in bag]
         if len(members) < len(peers):
             for part in self._head:
                 mixed[part] = mean(members or [self.index], part)
         return mixed
+
+    def _model_of(self, j: int) -> Vector:
+        return vector_of(self._models[j])
 
     @cached_property
     def _head(self) -> list[slice]:

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from peer.aggregation.defence import admitted, refusals
+from peer.base.blocks import blocks
 from peer.base.rng import Purpose, generator
 from peer.errors import UserError
 from peer.learning.learner import Learner, Manifest, Vector, has_own_step
@@ -26,7 +27,7 @@ from peer.matching.panm.similarity import (
 )
 from peer.matching.selection import draw
 from peer.metrics.rows import WENT_BACK
-from peer.network.wire.quantisation import Quantised, quantise, step_size
+from peer.network.wire.quantisation import Rounded, Steps, Values, rounded, step_size, vector_of
 from peer.network.wire.vectors import WIDTH, Precision
 from peer.plan import NetworkPlan, Plan
 from peer.rounds import adoption
@@ -40,6 +41,9 @@ RELAXATION = 0.4
 MOST_MOMENTUM = 0.5
 """[choice] The factor of `against_drift`, and the most outer momentum that goes with it. The two
 add up, and training is unstable with a factor of 0.9, or with a momentum of 0.7."""
+COARSEST_WITH_FEEDBACK = 0.5
+"""[choice] What `peer.network.wire.quantisation.COARSEST` is with error feedback."""
+ERROR_UNIT = np.float32(1 / 128)
 
 
 class Divergence(NamedTuple):
@@ -65,14 +69,15 @@ class Trained(NamedTuple):
 def train(
     fit: Fit,
     model: Vector,
-    own: Vector,
+    own: Vector | Callable[[], Values],
     plan: Plan,
     manifest: Manifest | None = None,
     *,
     first: Vector | None = None,
 ) -> Trained:
     """Train `model`, w^{t-1} [e]. If that diverges, train `own` [e], the last model that this peer
-    trained itself (w_0 before its first). If that diverges, too, `own` stays as it is.
+    trained itself (w_0 before its first). If that diverges, too, `own` stays as it is. It is seldom
+    needed, so a function may stand for it.
 
     `first`: the result of `fit` for `model`, if it is known. Training diverges when its model has
     values that are not finite, or a norm above the plan's network.norm_limit. The `manifest` tells
@@ -86,6 +91,7 @@ def train(
     trained = fit(model) if first is None else first
     if is_usable(trained, plan, manifest):
         return Trained(model, trained)
+    own = vector_of(own()) if callable(own) else own
     if not np.array_equal(model, own):
         trained = fit(own)
         if is_usable(trained, plan, manifest):
@@ -106,7 +112,8 @@ def faded(plan: Plan, t: int, model: Vector, initial: Vector, trainable: int) ->
         return model
     model = model.copy()
     memory = plan.rounds * (4 if plan.tailored else 1)
-    model[:trainable] += (initial[:trainable] - model[:trainable]) / np.float32(memory)
+    for block in blocks(trainable):
+        model[block] += (initial[block] - model[block]) / np.float32(memory)
     return model
 
 
@@ -120,7 +127,7 @@ def model_to_train(plan: Plan, t: int, learner: Learner, model: Vector, initial:
     return faded(plan, t, model, initial, learner.manifest.trainable)
 
 
-def against_drift(plan: Plan, t: int, model: Vector, own: Vector, trainable: int) -> Vector:
+def against_drift(plan: Plan, t: int, model: Vector, own: Values, trainable: int) -> Vector:
     """Return where `auto` begins to train a user's module in round t: beyond the mean, `model` [e],
     as seen from the peer's `own` last model [e].
 
@@ -136,22 +143,48 @@ def against_drift(plan: Plan, t: int, model: Vector, own: Vector, trainable: int
     if weighs or t >= plan.rounds or not is_stable:
         return model
     start = model.copy()
-    start[:trainable] += np.float32(RELAXATION) * (model[:trainable] - own[:trainable])
+    for block in blocks(trainable):
+        start[block] += np.float32(RELAXATION) * (model[block] - own[block])
     return start
 
 
-def quantised(
+def rounded_for(
     plan: Plan, index: int, t: int, *, before: Vector, model: Vector, initial: Vector
-) -> Quantised:
+) -> Rounded | None:
     """Return the `model` [e] that peer `index` made of `before` [e] in round t, quantised around
-    w_0, `initial` [trainable]. For plans with quantisation.
+    w_0, `initial` [trainable]; None if it is sent as it is. For plans with quantisation.
 
     [choice] The peer itself goes on with the quantised model. So its evidence describes exactly
     what others receive, and the check of a sketch needs no tolerance that a liar could widen.
+
+    Where changes are sent, it rounds to the nearest and keeps the `rounding_error`. That is as free
+    of bias in the long run, has half the variance, and leaves most integers as they were.
     """
+    if plan.sends_changes:
+        delta = step_size(model, before, initial, plan.quantisation, COARSEST_WITH_FEEDBACK)
+        return rounded(model, initial, delta, None)
     delta = step_size(model, before, initial, plan.quantisation)
     rng = generator(plan.seed, Purpose.QUANTISATION, index=index, t=t)
-    return quantise(model, initial, delta, rng)
+    return rounded(model, initial, delta, rng)
+
+
+def rounding_error(plan: Plan, t: int, model: Vector, sent: Rounded | None) -> Steps | None:
+    """Return what a peer adds to its mean of round t, in `ERROR_UNIT`s of a step [trainable]: how
+    far its `model` [e] is from the one that it has `sent`. None where it adds nothing.
+
+    So a change that is too small for this round's step travels in a later one, and the mean of the
+    fleet stays what it would be without rounding. It is the error feedback of A. Koloskova, S. U.
+    Stich and M. Jaggi, "Decentralized stochastic optimization and gossip algorithms with compressed
+    communication", 2019. [choice] The rounds that merge have none: they end with one model.
+    """
+    merges = plan.merge is not None and plan.periods.merges(t, plan.matching.merge_rounds)
+    if sent is None or merges or not plan.sends_changes:
+        return None
+    error = np.empty(sent.initial.size, np.int8)
+    for block in blocks(error.size):
+        steps = (model[block] - sent[block]) / sent.delta
+        error[block] = np.rint(steps / ERROR_UNIT).clip(-127, 127)
+    return error
 
 
 def compares_updates(evidence: Evidence) -> bool:
@@ -213,8 +246,9 @@ def outer_step(
     beta = plan.outer_momentum_in(t)
     if not beta or previous is None or training.diverged:
         return None
-    step: Vector = training.start[:trainable] - previous[:trainable]
-    step *= np.float32(beta)
+    step = np.empty(trainable, np.float32)
+    for block in blocks(trainable):
+        step[block] = (training.start[block] - previous[block]) * np.float32(beta)
     return step
 
 

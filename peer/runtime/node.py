@@ -20,6 +20,7 @@ import zmq.asyncio
 
 from peer.base.audit import Audit
 from peer.base.condition import Cause, Ending
+from peer.base.home import Home
 from peer.base.logs import warn_once
 from peer.base.rng import Purpose, generator
 from peer.base.tasks import Start, background, in_own_task
@@ -151,6 +152,7 @@ class Peer:
     def _forget(self) -> None:
         """Drop all that belongs to one start."""
         self._counters = Counters()
+        self._home = Home()
         self._preparation: Preparation | None = None
         self._rounds: Rounds | None = None
         self._row: MetricRow | None = None
@@ -208,6 +210,7 @@ class Peer:
 
     async def _run(self, state: StateDirectory) -> Result:
         """Listen, get the plan and an index, and take part."""
+        self._home = Home(state.shelf)
         state.condition.clear(*Cause)
         state.condition.has_begun = False
         state.condition.apart = None
@@ -261,7 +264,8 @@ class Peer:
             rounds = await self._in_worker(rounds_for, context, joining.settings, self._hooks)
             if checkpoint is not None:
                 assert self._preparation is not None
-                _resume(rounds, await self._in_worker(self._preparation.module.resumed, checkpoint))
+                checkpoint = await self._in_worker(self._preparation.module.resumed, checkpoint)
+                self._home.run(_resume, rounds, checkpoint)
             del checkpoint  # its model is large, and will soon be an old one
             return await self._take_part(joining, context, rounds, teller)
 
@@ -530,7 +534,8 @@ class Peer:
 
     async def _in_worker(self, work: Callable[..., Item], *arguments: Any) -> Item:
         """Run long work in a thread, so that the event loop answers pings meanwhile."""
-        return await asyncio.get_running_loop().run_in_executor(self._worker, work, *arguments)
+        loop = asyncio.get_running_loop()
+        return await loop.run_in_executor(self._worker, self._home.run, work, *arguments)
 
 
 def _resume(rounds: Rounds, checkpoint: Checkpoint) -> None:

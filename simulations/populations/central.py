@@ -33,6 +33,7 @@ from peer.plan import Plan
 from peer.rounds.assignment import ClusterAssignment
 from peer.rounds.blending import BLENDING
 from peer.rounds.coordinated_task import Translation, best_model
+from peer.rounds.feedback import ErrorFeedback
 from peer.rounds.finisher import pools
 from peer.rounds.permutation import Permutation
 from simulations.populations.attacks import Models, Threat
@@ -149,9 +150,12 @@ class CentralPopulation(Population):
         self._weights: dict[int, int] | None = None
         if plan.matching.weighting == "samples":
             self._weights = dict(enumerate(clients.samples))
-        self._trainings: Counter[int] = Counter()
         self._diverged: set[int] = set()
         self._draws = 0
+        self._feedback = [ErrorFeedback(self.plan, manifest.trainable) for _ in range(plan.n)]
+        self._whole = manifest.size * WIDTH[plan.network.precision]
+        self._bytes_sent: Counter[int] = Counter()
+        self._bytes_received: Counter[int] = Counter()
 
     @property
     def exported(self) -> Models:
@@ -185,7 +189,8 @@ class CentralPopulation(Population):
         self.t += 1
         plan, everyone = self.plan, range(self.plan.n)
         renew_sums(plan, self.t, among(self.clients.learners), self._threat)
-        self._trainings.clear()
+        self._bytes_sent.clear()
+        self._bytes_received.clear()
         self._diverged.clear()
         taking_part = fedavg.participants(everyone, plan.central.fraction, plan.seed, self.t)
         rounds = self.method.round(self.t, list(everyone), taking_part, self._weights)
@@ -230,16 +235,27 @@ class CentralPopulation(Population):
             forged = self._threat.forge(self.plan, self.t, before, trained, present=list(tasks))
             for i, model in forged.items():
                 trained[i] = model
-        self._trainings.update(tasks.keys())
+        known = self.method.models()
+        for i, task in tasks.items():
+            for number in range(self.plan.c) if self.plan.c > 1 else [task.model or 0]:
+                self._bytes_received[i] += self._bytes_of(number, known[number])
         if self._weights is not None:
             self._weights.update({i: self.clients.samples[i] for i in tasks})
         return {i: self._arriving(i, before[i], trained[i]) for i in tasks}
 
+    def _bytes_of(self, number: int, model: Vector | None) -> int:
+        """Return the bytes of a coordinator's model for a peer that has its last version."""
+        if model is None:
+            return self._whole
+        return self.method.rounded.as_sent(number, model).bytes_for(self._whole)
+
     def _arriving(self, i: int, before: Vector, trained: Vector) -> Vector | None:
-        if (sent := self._translation.sent(before, trained, self._p)) is None:
+        sent = self._translation.rounded(self._feedback[i], self.t, before, trained, self._p)
+        if sent is None:
             self._diverged.add(i)
             return None
-        return arrive(sent, self.plan, trainable=self.manifest.trainable)
+        self._bytes_sent[i] += sent.bytes_for(self._whole)
+        return arrive(sent.vector, self.plan, trainable=self.manifest.trainable)
 
     def _row(
         self, i: int, assignment: ClusterAssignment, attempt: Attempt | None, scores: Scores | None
@@ -254,8 +270,6 @@ class CentralPopulation(Population):
         if self.plan.n <= LISTED:
             bag, neighbours = assignment.bag(i), assignment.neighbours(i, method)
         members = assignment.members(i, self._clusters)
-        model = self.manifest.size * WIDTH[self.plan.network.precision]
-        trainings = self._trainings[i]
         drawn = c > 1 and self.t == 1  # the last draw is what the round begins with
         notes = assignment.notes(i, self.plan)
         if attempt is not None:
@@ -269,8 +283,8 @@ class CentralPopulation(Population):
             "bag_size": members.total() - 1,
             "neighbours": neighbours,
             **precision_and_recall_of_counts(members, i, self._clusters),
-            "payload_received": c * (self._draws if drawn else trainings) * model,
-            "payload_sent": (trainings - (i in self._diverged)) * model,
+            "payload_received": c * self._draws * self._whole if drawn else self._bytes_received[i],
+            "payload_sent": self._bytes_sent[i],
             "diverged": i in self._diverged,
             "epsilon": spent_by(self.clients.learners[i]),
             "notes": notes,

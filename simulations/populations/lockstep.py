@@ -100,6 +100,10 @@ class Lockstep(Population):
     def _epsilon(self, i: int) -> float | None:
         """Return what peer i has spent of epsilon, None without privacy."""
 
+    def _sizes(self, _receiver: int, /) -> dict[int, int]:
+        """Return by sender the bytes of this round's quantised models, as a peer gets them."""
+        return self._quantised
+
     def _consulted(
         self,
         requests: Sequence[Consult],
@@ -123,7 +127,7 @@ class Lockstep(Population):
             "bag": sorted(bag),
             "neighbours": end.neighbours,
             **precision_and_recall(self.method, bag, end.neighbours, i, self._clusters),
-            "payload_received": payload.received(end.heard, end.arrived, self._quantised) + summed,
+            "payload_received": payload.received(end.heard, end.arrived, self._sizes(i)) + summed,
             "diverged": end.diverged,
             "epsilon": self._epsilon(i),
             "notes": end.notes,

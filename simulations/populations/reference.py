@@ -26,6 +26,8 @@ from peer.learning.opaque.loaders import check_all_sites
 from peer.learning.training.budget import spent_by
 from peer.learning.trial import check_same_model
 from peer.matching.base import PulledModels
+from peer.network.wire.changes import Packed
+from peer.network.wire.quantisation import Rounded
 from peer.plan import Plan
 from peer.rounds.blending import BLENDING
 from peer.rounds.local_work import LocalWork
@@ -112,6 +114,9 @@ class ReferencePopulation(Lockstep):
         self._rules = Rules.of(plan, self.manifest, self.initial, self.evidence)
         self._honest: list[SimulatedSnapshot] = []
         self._sent: list[SimulatedSnapshot] = []
+        self._rounded: dict[int, Rounded | None] = {}
+        self._packed: dict[int, Packed] = {}
+        self._changes: dict[int, dict[int, int]] = {}  # bytes by receiver and sender
 
     @property
     def models(self) -> list[Vector]:
@@ -141,6 +146,7 @@ class ReferencePopulation(Lockstep):
                 return [*map(self._train, self.peers)]
             case Publish():
                 self._publish()
+                self._encode()
             case Compare():
                 return [*map(self._compare, self.peers, requests)]
             case Pull():
@@ -162,9 +168,7 @@ class ReferencePopulation(Lockstep):
         return None
 
     def _train(self, peer: LocalWork) -> Divergence:
-        training, encoded = peer.train(self.t, self._trained_by(peer.index))
-        if encoded is not None:
-            self._quantised[peer.index] = len(encoded)
+        training, self._rounded[peer.index] = peer.train(self.t, self._trained_by(peer.index))
         return training
 
     def _publish(self) -> None:
@@ -177,11 +181,23 @@ class ReferencePopulation(Lockstep):
             return
         for i, forged in self.threat.forge(self.plan, self.t, before, trained).items():
             if forged is not trained[i]:
-                sent, encoded = self.peers[i].as_sent(self.t, before[i], forged)
+                sent, self._rounded[i] = self.peers[i].as_sent(self.t, before[i], forged)
                 feigned = self._honest[i] if self.threat.feign else None
                 self._sent[i] = SimulatedSnapshot(self._rules, before[i], sent, feigned=feigned)
-                if encoded is not None:
-                    self._quantised[i] = len(encoded)
+
+    def _encode(self) -> None:
+        """Do with this round's rounded models what live peers do, to count their bytes."""
+        rounded = {i: own for i, own in self._rounded.items() if own is not None}
+        self._rounded = {}
+        if self.plan.sends_changes:
+            self._packed = {i: self.peers[i].bases.publish(self.t, rounded[i]) for i in rounded}
+            for i, packed in self._packed.items():
+                self.peers[i].packed = packed if self._sent[i] is self._honest[i] else None
+        else:
+            self._quantised = {i: len(own.encoded()) for i, own in rounded.items()}
+
+    def _sizes(self, receiver: int, /) -> dict[int, int]:
+        return self._changes.get(receiver, self._quantised)
 
     def _compare(self, peer: LocalWork, request: Compare) -> dict[int, float]:
         heard = {j: self._sent[j] for j in request.candidates}
@@ -189,6 +205,11 @@ class ReferencePopulation(Lockstep):
 
     def _pull(self, peer: LocalWork, request: Pull) -> PulledModels:
         models = {j: w for j in request.neighbours if (w := self._sent[j].model) is not None}
+        if self.plan.sends_changes:
+            packed = {
+                j: (self.peers[j].bases, own) for j, own in self._packed.items() if j in models
+            }
+            self._changes[peer.index] = peer.bases.simulated_pulls(request.t, packed)
         return peer.pulled(request.t, models, {j: self.learners[j].samples for j in models})
 
     def _evaluate(self) -> list[Scores]:

@@ -99,7 +99,8 @@ class GatedPanm(BaseMatcher):
         if heard:
             pulled = pulled._replace(accepted=heard)
             networks = Networks.of(pulled)
-            geometry = Geometry({j: networks(j) for j in (me, *heard)}, me, networks.trainable)
+            models = {j: networks.values(j) for j in (me, *heard)}
+            geometry = Geometry(models, me, networks.trainable)
             if self._searches:
                 self._search(pulled, geometry)
             else:
@@ -198,8 +199,8 @@ class GatedPanm(BaseMatcher):
         me, networks = self._settings.index, Networks.of(pulled)
         if not networks.head:
             return []
-        peers = (me, *pulled.accepted)
-        heads = {j: np.concatenate([networks(j)[at] for at in networks.head]) for j in peers}
+        models = {j: networks.values(j) for j in (me, *pulled.accepted)}
+        heads = {j: np.concatenate([own[at] for at in networks.head]) for j, own in models.items()}
         return [Geometry(heads, me, None)]
 
     def _harm(self, pulled: PulledModels) -> Harm:

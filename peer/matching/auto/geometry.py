@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from typing import Any
 
 import numpy as np
 
-from peer.matching.base import Vector
+from peer.base.blocks import MANY, Sliced, blocks
 
-BLOCK = 1 << 14
-"""Values of each model that are copied at a time."""
 STRAY = 3.0
 """[choice] A network lies far off from so many times the usual distance between networks."""
 
@@ -17,16 +16,16 @@ STRAY = 3.0
 class Geometry:
     """The inner products of some `models` [e] by peer, over their first `trainable` values."""
 
-    def __init__(self, models: Mapping[int, Vector], me: int, trainable: int | None) -> None:
+    def __init__(self, models: Mapping[int, Sliced], me: int, trainable: int | None) -> None:
         """Differences are taken from the model of the peer `me`, which keeps them exact."""
         self._me = me
         self._places = {j: place for place, j in enumerate(models)}
         self._products = np.zeros((len(models), len(models)))
         size = trainable or models[me].size
-        for start in range(0, size, BLOCK):
-            block = slice(start, min(start + BLOCK, size))
-            values = np.stack([model[block] for model in models.values()], dtype=np.float64)
-            values -= models[me][block]
+        dtype: type[np.floating[Any]] = np.float64 if size < MANY else np.float32
+        for block in blocks(size):
+            values = np.stack([model[block] for model in models.values()], dtype=dtype)
+            values -= values[self._places[me]].copy()
             self._products += np.einsum("ie,je->ij", values, values)  # threads change no bit
 
     def cosines(self, peers: Sequence[int]) -> np.typing.NDArray[np.float64]:

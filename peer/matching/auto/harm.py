@@ -12,7 +12,7 @@ from typing import Final
 
 import numpy as np
 
-from peer.base.norms import model_norm
+from peer.base.norms import squares
 from peer.matching.abilities import Networks
 from peer.matching.base import PulledModels, Vector
 
@@ -40,12 +40,12 @@ def blown_up(pulled: PulledModels, me: int) -> list[int]:
     """Return the accepted peers whose weights have `BLOWN_UP`, or whose statistics have where the
     losses read them. BatchNorm keeps the weights usual beside inputs of any size."""
     networks = Networks.of(pulled)
-    parts = [slice(networks.trainable)]
-    if networks.read_statistics:
-        parts.append(slice(networks.trainable, None))
+    size = networks.values(me).size
+    trainable = networks.trainable or size
+    parts = [(0, trainable), (trainable, size)] if networks.read_statistics else [(0, trainable)]
     found: set[int] = set()
     for part in parts:
-        norms = {j: model_norm(networks(j)[part]) for j in (me, *pulled.accepted)}
+        norms = {j: math.sqrt(squares(networks.values(j), *part)) for j in (me, *pulled.accepted)}
         usual = max(norms[me], median_low(norms.values()))
         found.update(j for j in pulled.accepted if 0 < BLOWN_UP * usual < norms[j])
     return sorted(found)

@@ -36,9 +36,12 @@ from peer.network.wire.fields import CHUNK, Reason
 from peer.network.wire.messages import (
     KNOWS_CROWDS,
     TAKES_PATCHES,
+    TAKES_PIECES,
+    Fetch,
     Ping,
     PingRequest,
     Pong,
+    Pull,
     Refused,
     Reply,
     Request,
@@ -67,6 +70,8 @@ def _abilities_in(request: Request[Any]) -> int:
     """Return the bits of a request's id that tell what earlier releases cannot do."""
     if isinstance(request, Ping):
         return KNOWS_CROWDS
+    if isinstance(request, Pull | Fetch):
+        return TAKES_PIECES
     return TAKES_PATCHES if isinstance(request, Sync) else 0
 
 

@@ -138,6 +138,28 @@ Updates = Annotated[tuple[Update, ...], Field(max_length=MAX_UPDATES, strict=Fal
 Unanswered = Annotated[tuple[Address, ...], Field(max_length=2, strict=False)]
 
 
+class Wanted(Part):
+    """Which piece of a model a receiver wants: that from an `offset` on, for a link of `rate` bytes
+    a second. `base` is the digest of the sender's last model that it has."""
+
+    base: Digest = ""
+    offset: Annotated[int, Field(ge=0, le=2**41)] = 0
+    rate: Annotated[int, Field(ge=0, le=2**40)] = 0
+
+
+class Piece(Part):
+    """What a reply's chunks are: the bytes from an `offset` on, of a content with this `checksum`.
+
+    With a `base`, that is a change against the model of this digest. `model` is the digest of the
+    model itself, if it can be a base. See `peer.rounds.live.transfers`.
+    """
+
+    checksum: Digest
+    offset: Annotated[int, Field(ge=0, le=2**41)]
+    base: Digest = ""
+    model: Digest = ""
+
+
 class Work(StrEnum):
     """What a central coordinator can ask of a peer.
 

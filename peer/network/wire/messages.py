@@ -38,6 +38,7 @@ from peer.network.wire.fields import (
     ModelNumber,
     NamedProducts,
     Part,
+    Piece,
     Proof,
     Reason,
     Round,
@@ -48,6 +49,7 @@ from peer.network.wire.fields import (
     Unanswered,
     Update,
     Updates,
+    Wanted,
 )
 from peer.plan.tables.common import MAX_PEERS
 
@@ -58,6 +60,10 @@ count their ids from 0, and would refuse a new field."""
 TAKES_PATCHES: Final = 2**31
 """The same bit in the `id` of a `Sync`: its sender takes patches in place of a whole member list.
 Releases up to 0.6.0 do not."""
+
+TAKES_PIECES: Final = 2**31
+"""The same bit in the `id` of a `Pull` or a `Fetch`: its sender takes a model in pieces. Releases
+up to 0.6.0 do not."""
 
 DISPLACED = "another peer took its place"
 """How a bootstrap node's refusal begins when it has given an absent peer's index away."""
@@ -234,7 +240,8 @@ class Lookup(Request[Entries]):
 class Model(Reply):
     """Reply to `Pull`: chunks that hold the model's `model_bytes`, then g's `gradient_bytes`.
 
-    `samples` is the sender's number of training samples, for averages weighted by it.
+    `samples` is the sender's number of training samples, for averages weighted by it. With a
+    `piece`, the chunks are only a part of those bytes.
     """
 
     kind: Literal["model"] = "model"
@@ -242,16 +249,21 @@ class Model(Reply):
     model_bytes: Annotated[int, Field(ge=1, le=2**40)]
     gradient_bytes: Annotated[int, Field(ge=0, le=2**40)] = 0
     samples: Annotated[int, Field(ge=1, le=2**40)]
+    piece: Annotated[Piece | None, OMITTED_IF_NONE] = None
 
 
 class Pull(Request[Model]):
-    """Send your snapshot of `round`: the model, and the local update g with it if asked for."""
+    """Send your snapshot of `round`: the model, and the local update g with it if asked for.
+
+    Only a peer that has answered with a `Piece` is told what is `wanted`.
+    """
 
     kind: Literal["pull"] = "pull"
     round: Round
     staleness: Annotated[int, Field(ge=0, le=1000)] | None
     wait: Annotated[float, Field(ge=0, le=60)]
     gradient: bool = False
+    wanted: Annotated[Wanted | None, OMITTED_IF_NONE] = None
 
 
 class Summary(Reply):
@@ -374,21 +386,23 @@ class Report(_WithSummary, Request[Assignment]):
 
 class Parcel(Reply):
     """Reply to `Fetch`: chunks that hold the `size` bytes of one vector; none of a model that is
-    still the initial one."""
+    still the initial one. With a `piece`, the chunks are only a part of those bytes."""
 
     kind: Literal["parcel"] = "parcel"
     round: Round
     number: ModelNumber
     size: Annotated[int, Field(ge=0, le=2**40)]
+    piece: Annotated[Piece | None, OMITTED_IF_NONE] = None
 
 
 class Fetch(Request[Parcel]):
     """To the coordinator: send your model `number` of version `round`. From the coordinator: send
-    your result of `round` for model `number`."""
+    your result of `round` for model `number`. What is `wanted` is as in a `Pull`."""
 
     kind: Literal["fetch"] = "fetch"
     round: Round
     number: ModelNumber
+    wanted: Annotated[Wanted | None, OMITTED_IF_NONE] = None
 
 
 class Description(Reply):

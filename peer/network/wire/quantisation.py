@@ -10,20 +10,26 @@ too. A sender that lies about delta only sends another model, which is checked l
 
 The bytes are delta (float32), the values that are not trained (float32), and one Zstandard frame
 with the low bytes of all q, then their high bytes. A model that cannot be shortened in this way is
-sent in float32; its length of 4 e bytes tells this.
+sent in float32; its length of 4 e bytes tells this. `peer.network.wire.changes` has a shorter form
+of the same model, for a receiver that has an earlier one.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
+import numpy.typing as npt
+import xxhash
 import zstandard
 
+from peer.base.blocks import BLOCK, blocks
 from peer.errors import ProtocolError
-from peer.network.wire.vectors import BLOCK, Vector, check_values, decode_vector, encode_vector
+from peer.network.wire.vectors import Vector, check_values, decode_vector, encode_vector
 
 if TYPE_CHECKING:
     from peer.network.wire.fields import Buffer
@@ -33,8 +39,102 @@ COARSEST = 0.25
 is all of h, and peers are matched by it."""
 _LARGEST = 32_000
 """The largest q; two signed bytes hold it."""
-_CODER = zstandard.ZstdCompressionParameters.from_level(1, min_match=7, hash_log=6)
+CODER = zstandard.ZstdCompressionParameters.from_level(1, min_match=7, hash_log=6)
 """Little search for repetitions: the gain comes from the Huffman code."""
+
+Steps = npt.NDArray[np.signedinteger[Any]]
+"""The q of up to `BLOCK` values, in one or two bytes each."""
+
+
+@dataclass(frozen=True, eq=False)
+class Rounded:
+    """A model as its integers, which take a quarter of its memory. A slice of it is a vector.
+
+    Its trained values are `initial` [trainable] + `delta` q, with the q by blocks in `steps`. The
+    `untrained` ones follow.
+    """
+
+    initial: Vector
+    delta: np.float32
+    steps: Sequence[Steps]
+    untrained: Vector
+
+    @property
+    def size(self) -> int:
+        """e, the number of its values."""
+        return self.initial.size + self.untrained.size
+
+    @property
+    def shape(self) -> tuple[int]:
+        """That of its vector."""
+        return (self.size,)
+
+    @property
+    def nbytes(self) -> int:
+        """The memory that it takes beside w_0."""
+        return sum(q.nbytes for q in self.steps) + self.untrained.nbytes
+
+    def __getitem__(self, part: slice) -> Vector:
+        start, stop, _ = part.indices(self.size)
+        trainable = self.initial.size
+        values = np.empty(max(0, stop - start), np.float32)
+        origin, end = start - start % BLOCK, min(stop, trainable)
+        with np.errstate(all="ignore"):
+            for block in blocks(end - origin):
+                first = origin + block.start
+                low, high = max(start, first), min(end, first + BLOCK)
+                out = values[low - start : high - start]
+                out[:] = self.steps[first // BLOCK][low - first : high - first]
+                out *= self.delta
+                out += self.initial[low:high]
+        if stop > trainable:
+            low = max(start, trainable)
+            values[low - start :] = self.untrained[low - trainable : stop - trainable]
+        return values
+
+    @cached_property
+    def digest(self) -> str:
+        """32 hex digits by which two peers tell that they have the same integers."""
+        digest = xxhash.xxh3_128(self.plain)
+        for q in self.steps:
+            digest.update(q.astype("<i2").data)
+        return digest.hexdigest()
+
+    @property
+    def plain(self) -> bytes:
+        """The bytes of delta and of the untrained values."""
+        return np.append(self.delta, self.untrained).astype("<f4").tobytes()
+
+    def encoded(self) -> memoryview:
+        """Return the bytes that anybody with w_0 can decode."""
+        low, high = halves = np.empty((2, self.initial.size), np.int8)
+        for block, q in zip(blocks(self.initial.size), self.steps, strict=True):
+            low[block] = q
+            high[block] = 0 if q.itemsize == 1 else (q + 128) >> 8
+        coder = zstandard.ZstdCompressor(compression_params=CODER)
+        return memoryview(self.plain + coder.compress(halves.ravel().data))
+
+
+Values = Vector | Rounded
+"""A model [e] of which only slices are read."""
+
+
+def vector_of(model: Values) -> Vector:
+    """Return a model as a vector [e]."""
+    return model[:] if isinstance(model, Rounded) else model
+
+
+def narrowed(q: Steps) -> Steps:
+    """Return the same integers in one byte each, if they fit."""
+    return q.astype(np.int8) if q.min() >= -128 and q.max() < 128 else q
+
+
+def joined(halves: Steps, count: int) -> Steps:
+    """Return so many integers of their low bytes, which their high ones may follow."""
+    low, high = halves[:count], halves[count:]
+    if not high.size:
+        return low
+    return high.astype(np.int16) * np.int16(256) + low if high.any() else low.copy()
 
 
 class Quantised(NamedTuple):
@@ -44,48 +144,52 @@ class Quantised(NamedTuple):
     encoded: memoryview
 
 
-def step_size(model: Vector, before: Vector, initial: Vector, factor: float) -> np.float32:
+def step_size(
+    model: Vector, before: Vector, initial: Vector, factor: float, coarsest: float = COARSEST
+) -> np.float32:
     """Return delta for w^{t-1/2} and w^{t-1}, both [e], and w_0 [trainable].
 
-    It is `factor` times the root mean square of the update, within the bound `COARSEST`.
+    It is `factor` times the root mean square of the update, and at most `coarsest` times that of h.
     """
     trainable = initial.size
     with np.errstate(all="ignore"):
         g, h = (
-            sum(
-                float(np.square(model[block] - origin[block]).sum()) for block in _blocks(trainable)
-            )
+            sum(float(np.square(model[block] - origin[block]).sum()) for block in blocks(trainable))
             for origin in (before, initial)
         )
-        return np.float32(math.sqrt(min(factor**2 * g, COARSEST**2 * h) / trainable))
+        return np.float32(math.sqrt(min(factor**2 * g, coarsest**2 * h) / trainable))
+
+
+def rounded(
+    model: Vector, initial: Vector, delta: np.float32, rng: np.random.Generator | None
+) -> Rounded | None:
+    """Round a `model` [e] to steps of `delta` around w_0, `initial` [trainable]: at random by a
+    generator, and without one to the nearest.
+
+    Returns None when delta is 0, a value is too far from w_0, or no bytes are saved.
+    """
+    if not 0 < delta < math.inf:
+        return None
+    found = []
+    for block in blocks(initial.size):
+        with np.errstate(all="ignore"):
+            steps = (model[block] - initial[block]) / delta
+        if not np.abs(steps).max() <= _LARGEST:
+            return None
+        steps += 0.5 if rng is None else rng.random(steps.size, dtype=np.float32)
+        found.append(narrowed(np.floor(steps, out=steps).astype(np.int16)))
+    made = Rounded(initial, delta, found, model[initial.size :].copy())
+    # Two bytes a value and the frame are always less than four, once there are many values.
+    return made if initial.size > BLOCK or len(made.encoded()) < model.nbytes else None
 
 
 def quantise(
     model: Vector, initial: Vector, delta: np.float32, rng: np.random.Generator
 ) -> Quantised:
-    """Round a `model` [e] to steps of `delta` around w_0, `initial` [trainable], and encode it.
-
-    The model stays in float32 when delta is 0, a value is too far from w_0, or nothing is saved.
-    """
-    unchanged = Quantised(model, encode_vector(model, "float32"))
-    if not 0 < delta < math.inf:
-        return unchanged
-    rounded = model.copy()
-    low, high = halves = np.empty((2, initial.size), np.int8)
-    for block in _blocks(initial.size):
-        with np.errstate(all="ignore"):
-            steps = (model[block] - initial[block]) / delta
-        if not np.abs(steps).max() <= _LARGEST:
-            return unchanged
-        steps += rng.random(steps.size, dtype=np.float32)
-        q = np.floor(steps, out=steps).astype(np.int16)
-        rounded[block] = initial[block] + q * delta
-        low[block] = q
-        high[block] = (q + 128) >> 8
-    plain = np.append(delta, model[initial.size :]).astype("<f4").tobytes()
-    coder = zstandard.ZstdCompressor(compression_params=_CODER)
-    encoded = memoryview(plain + coder.compress(halves.ravel().data))
-    return Quantised(rounded, encoded) if len(encoded) < model.nbytes else unchanged
+    """Return a `model` [e] as it is `rounded` and encoded; in float32 if it cannot be rounded."""
+    if (made := rounded(model, initial, delta, rng)) is None:
+        return Quantised(model, encode_vector(model, "float32"))
+    return Quantised(made[:], made.encoded())
 
 
 def dequantise(chunks: Sequence[Buffer], initial: Vector, size: int, norm_limit: float) -> Vector:
@@ -94,23 +198,24 @@ def dequantise(chunks: Sequence[Buffer], initial: Vector, size: int, norm_limit:
     Raises ProtocolError for any other bytes, for values that are not finite, and for a
     `model_norm` above `norm_limit`. It never unpacks more than the bytes of such a model.
     """
+    return vector_of(decoded(chunks, initial, size, norm_limit))
+
+
+def decoded(chunks: Sequence[Buffer], initial: Vector, size: int, norm_limit: float) -> Values:
+    """Do what `dequantise` does, but leave a model that was rounded as its integers."""
     if sum(memoryview(chunk).nbytes for chunk in chunks) >= 4 * size:
         return decode_vector(chunks, size, "float32", norm_limit, initial.size)
     encoded, trainable = memoryview(b"".join(chunks)), initial.size
     head = 4 * (1 + size - trainable)
-    halves = np.frombuffer(_unpacked(encoded[head:], 2 * trainable), np.int8)
-    plain = np.frombuffer(encoded[:head], "<f4")
-    model = np.empty(size, np.float32)
-    model[trainable:] = plain[1:]
-    for block in _blocks(trainable):
-        low, high = halves.reshape(2, -1)[:, block].astype(np.int16)
-        with np.errstate(all="ignore"):
-            model[block] = initial[block] + ((high << 8) + low) * plain[0]
+    halves = np.frombuffer(unpacked(encoded[head:], 2 * trainable), np.int8).reshape(2, -1)
+    plain = np.frombuffer(bytes(encoded[:head]), "<f4")
+    steps = [joined(halves[:, own].flatten(), own.stop - own.start) for own in blocks(trainable)]
+    model = Rounded(initial, plain[0], steps, plain[1:])
     check_values(model, norm_limit, trainable)
     return model
 
 
-def _unpacked(compressed: memoryview, size: int) -> bytes:
+def unpacked(compressed: Buffer, size: int) -> bytes:
     """Return the content of a frame. Raises ProtocolError unless it has `size` bytes."""
     try:
         if zstandard.frame_content_size(compressed) != size:
@@ -118,7 +223,3 @@ def _unpacked(compressed: memoryview, size: int) -> bytes:
         return zstandard.ZstdDecompressor().decompress(compressed, allow_extra_data=False)
     except zstandard.ZstdError:
         raise ProtocolError("a quantised model is damaged") from None
-
-
-def _blocks(size: int) -> Iterator[slice]:
-    return (slice(start, min(start + BLOCK, size)) for start in range(0, size, BLOCK))

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 import numpy as np
 import numpy.typing as npt
 
+from peer.base.blocks import BLOCK, Sliced
 from peer.base.norms import model_norm
 from peer.errors import ProtocolError
 
@@ -25,8 +26,6 @@ Vector = npt.NDArray[np.float32]
 WIDTH: Final[dict[str, int]] = {"float32": 4, "float16": 2, "bfloat16": 2}
 """Bytes of a value on the wire."""
 
-BLOCK = 1 << 16
-"""Values that are converted at a time."""
 INLINE = 1 << 18
 """Values up to which a vector is decoded at once: a thread would cost more."""
 ROUGH = 1 << 22
@@ -166,9 +165,9 @@ def _is_far_below(vector: Vector, norm_limit: float) -> bool:
         return len(vector) <= ROUGH and float(np.dot(vector, vector)) + 1 < norm_limit**2 / 2
 
 
-def check_values(vector: Vector, norm_limit: float, trainable: int | None = None) -> None:
+def check_values(vector: Sliced, norm_limit: float, trainable: int | None = None) -> None:
     """Raise ProtocolError unless a received vector [e] `is_sound`."""
-    if _is_far_below(vector, norm_limit):
+    if isinstance(vector, np.ndarray) and _is_far_below(vector, norm_limit):
         return
     norm = model_norm(vector, trainable)
     # One pass for both: a NaN or an infinity anywhere makes the sum neither finite nor small.

@@ -110,6 +110,13 @@ class CentralPlan(PlanTable):
         le=1,
         description="share of the peers asked that must have answered by a round's deadline",
     )
+    quantisation: float | None = Field(
+        default=None,
+        ge=0,
+        le=16,
+        description="peers and coordinator send only a round's change, rounded to steps of this "
+        "many times its root mean square; 2 is usual; models are exact if not given",
+    )
 
 
 class CflPlan(PlanTable):

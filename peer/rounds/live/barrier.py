@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import cache, partial
 from typing import Any, Final, Protocol
@@ -67,7 +67,15 @@ class Barrier:
     `overdue` has the peers that nobody waits for, each with the kind of request that it owes.
     """
 
-    def __init__(self, plan: Plan, swarm: Swarm, snapshots: SnapshotStore, ask: Ask) -> None:
+    def __init__(
+        self,
+        plan: Plan,
+        swarm: Swarm,
+        snapshots: SnapshotStore,
+        ask: Ask,
+        is_moving: Callable[[float], bool] = lambda _overdue: False,
+    ) -> None:
+        self._is_moving = is_moving
         self._plan = plan
         self._swarm = swarm
         self._snapshots = snapshots
@@ -109,9 +117,10 @@ class Barrier:
         self._swarm.overdue(index, f"did not deliver in {self._plan.network.round_timeout:g} s")
 
     async def wait_for_stragglers(self, t: int) -> None:
-        """Wait until all have finished round t, and for one `round_timeout` at most."""
+        """Wait until all have finished round t: for one `round_timeout`, and then for as long as a
+        model of this peer is under way."""
         with suppress(TimeoutError):
-            async with asyncio.timeout(self._plan.network.round_timeout):
+            async with time_limit(self._plan.network.round_timeout, self._is_moving):
                 await self._wait_for_all(t)
             return
         if self._swarm.is_crowd:  # the tree does not tell who is late, and rumours may be old
@@ -129,7 +138,7 @@ class Barrier:
         """
         has_ended = False
         with suppress(TimeoutError):
-            async with time_limit(seconds):
+            async with time_limit(seconds, self._is_moving):
                 await self._wait_for_all(self._plan.last)
                 has_ended = True
                 while self._swarm.is_crowd and self._is_needed_below():

@@ -26,19 +26,20 @@ from peer.errors import (
 from peer.learning.learner import Scores, Vector, enter_round, local_state, restore
 from peer.network.security.limits import Allowance
 from peer.network.wire.address import HostPort, key_of, parse_address, shown_address, with_key
-from peer.network.wire.coding import split
 from peer.network.wire.counters import Fault
 from peer.network.wire.fields import Reason, Status, Task, Work
 from peer.network.wire.messages import Assignment, Fetch, Parcel, Report, Response
-from peer.network.wire.vectors import WIDTH, encode_vector, receive_vector
+from peer.network.wire.vectors import WIDTH
 from peer.plan.tables.common import MAX_PEERS
 from peer.rounds.assignment import ClusterAssignment
 from peer.rounds.coordinated_task import TaskResult, Translation, best_model, models_of
+from peer.rounds.feedback import ErrorFeedback
 from peer.rounds.finisher import Experience, Finisher
 from peer.rounds.live.attendance import watch_attendance
 from peer.rounds.live.context import LiveRounds, PeerContext
 from peer.rounds.live.lateness import Stage, in_the_rounds
 from peer.rounds.live.model_notices import note_renewal, note_step
+from peer.rounds.live.parcels import Expected, Offer, Parcels
 from peer.rounds.live.snapshots import PATIENCE, RESTING_PATIENCE
 from peer.rounds.permutation import Permutation
 from peer.rounds.result import Result
@@ -95,7 +96,10 @@ class Coordinated(LiveRounds):
         self._assignment = ClusterAssignment({})
         self._pooled: Experience = None
         self._last_reply: Assignment | None = None
-        self._result: TaskResult[memoryview] | None = None
+        self._result: TaskResult[Offer] | None = None
+        self._parcels = Parcels(plan, context.state.condition)
+        self._feedback = ErrorFeedback(plan, self.learner.manifest.trainable)
+        self._bases: dict[int, Vector] = {}  # what the coordinator has last sent, by number
         self._models: dict[int, Vector] = {}
         self._models_of: tuple[int, int] | None = None
         self._clock = Stopwatch()
@@ -119,8 +123,7 @@ class Coordinated(LiveRounds):
             or (result.task.round, result.task.model) != (request.round, request.number)
         ):
             raise RefusedError(Reason.GONE, f"nothing of round {request.round}")
-        parcel = Parcel(round=request.round, number=request.number, size=len(result.vector))
-        return parcel, split(result.vector)
+        return self._parcels.answer(request, result.vector)
 
     async def run(self) -> Result:
         """Do the coordinator's tasks until the plan's last round is closed."""
@@ -352,7 +355,7 @@ class Coordinated(LiveRounds):
         has_closed = task.work is Work.CLOSE
         self._has_just_renewed = has_closed and self.plan.periods.ends(self.status.finished)
 
-    async def _train(self, task: Task) -> memoryview | None:
+    async def _train(self, task: Task) -> Offer | None:
         """Return the vector for the coordinator, None if training diverged or epsilon is spent."""
         before = await self._model_of(task, task.model)
         self.learner = await self._refreshed(self.learner)
@@ -366,16 +369,16 @@ class Coordinated(LiveRounds):
         await self._in_worker(self._recorder.keep_spent)
         if self._budget is not None and self._budget.exhausted:
             return None
-        sent: memoryview | None = await self._in_worker(self._encoded, before, trained)
+        sent: Offer | None = await self._in_worker(self._offer, task.round, before, trained)
         if sent is None:
             self._diverged_in = task.round
             self._recorder.warn_of_divergence(task.round, "it is left out")
         return sent
 
-    def _encoded(self, before: Vector, trained: Vector) -> memoryview | None:
+    def _offer(self, t: int, before: Vector, trained: Vector) -> Offer | None:
         """Return the update from one model [e] to another as it is sent; None if it diverged."""
-        sent = self._translation.sent(before, trained, self._p)
-        return None if sent is None else encode_vector(sent, self.plan.network.precision)
+        sent = self._translation.rounded(self._feedback, t, before, trained, self._p)
+        return None if sent is None else Offer(self.plan, sent)
 
     async def _close(self, task: Task) -> None:
         """Take over the model of this peer's cluster after a round, and write the round down.
@@ -447,7 +450,7 @@ class Coordinated(LiveRounds):
         if self._models_of != (task.version, task.draw):
             self._models_of, self._models = (task.version, task.draw), {}
         if number not in self._models:
-            with self._lateness.busy():  # to the coordinator, a slow link is a slow peer
+            with self._lateness.busy():  # to the coordinator, a stalled link is a slow peer
                 received = await self._fetch(task.version, number)
             self._models[number] = await self._in_worker(
                 self._translation.model, number, task.draw, received, self._p
@@ -457,23 +460,20 @@ class Coordinated(LiveRounds):
     async def _fetch(self, version: int, number: int) -> Vector | None:
         """Return a vector [e] of the coordinator's; None for a model that is still the initial
         one. Raises UnreachableError, RefusedError or ProtocolError."""
-        network, size = self.plan.network, self._initial.size
-        expected = size * WIDTH[network.precision]
-        reply, chunks = await self._transport.request(
-            self._data,
-            Fetch(round=version, number=number),
-            timeout=network.request_timeout,
-            max_payload=expected,
-            of=self._coordinator_id,
-        )
-        if (reply.round, reply.number) != (version, number):
-            raise ProtocolError("not the model that was asked for")
-        if reply.size == 0 and not chunks:
-            return None
-        if reply.size != expected:
-            raise ProtocolError(f"a model of {reply.size} bytes, not {expected}")
+        network, manifest = self.plan.network, self.learner.manifest
+
+        async def ask(request: Fetch, most: int) -> tuple[Parcel, list[memoryview]]:
+            seconds = network.request_timeout
+            return await self._transport.request(
+                self._data, request, timeout=seconds, max_payload=most, of=self._coordinator_id
+            )
+
         # An update of CFL is the sum of one mean a round, each below the limit.
         limit = network.norm_limit * max(1, version)
-        return await receive_vector(
-            chunks, size, network.precision, limit, self.learner.manifest.trainable
-        )
+        expected = Expected(manifest.size, manifest.trainable, limit, self._bases.get(number))
+        request = Fetch(round=version, number=number)
+        received = await self._parcels.fetch(self.index, ask, request, expected)
+        if received is not None and self.plan.central.quantisation:
+            others = {} if self.plan.traits.sends_updates else self._bases
+            self._bases = others | {number: received}
+        return received

@@ -10,7 +10,9 @@ unreachable are left out, and under a pace those that are late.
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
 from pathlib import Path
@@ -19,6 +21,7 @@ from typing import TYPE_CHECKING, TypeVar
 import numpy as np
 
 from peer.aggregation.robust import norm
+from peer.base.condition import Condition
 from peer.base.files.offload import Offloaded, offload
 from peer.base.rng import Purpose, generator
 from peer.errors import ForgedError, MisdirectedError, ProtocolError, RefusedError, UnreachableError
@@ -29,9 +32,10 @@ from peer.matching.panm.sketch import CountSketch, expand, shorten
 from peer.network.security.limits import Allowance
 from peer.network.security.offences import Offence
 from peer.network.swarm.swarm import Swarm
+from peer.network.transport.strain import time_limit
 from peer.network.transport.transport import Transport
-from peer.network.wire.coding import split
-from peer.network.wire.fields import CHUNK, MAX_UPDATES, Reason, State
+from peer.network.wire.changes import Packed
+from peer.network.wire.fields import MAX_UPDATES, Reason, State
 from peer.network.wire.messages import (
     Consult,
     Lookup,
@@ -44,14 +48,17 @@ from peer.network.wire.messages import (
     Sketches,
     Summary,
 )
-from peer.network.wire.quantisation import dequantise
+from peer.network.wire.quantisation import Rounded, vector_of
 from peer.network.wire.vectors import INLINE, WIDTH, encode_vector, receive_vector
 from peer.plan import Plan
 from peer.rounds import rules
+from peer.rounds.bases import Bases
 from peer.rounds.directory import Entry, collect, read_entries, reply_with
 from peer.rounds.finisher import PLAIN, Experience, Finisher
 from peer.rounds.live.barrier import Barrier
+from peer.rounds.live.pulls import Pulls, Received
 from peer.rounds.live.snapshots import PATIENCE, Snapshot, SnapshotStore
+from peer.rounds.live.transfers import SILENCE, Arrival, Transfers
 
 if TYPE_CHECKING:
     from peer.network.security.membership_file import Credentials
@@ -85,16 +92,6 @@ class Probed:
         return cls(GradientEvidence(h[:0], h), entry.round, short=True, relayed=entry.relayed)
 
 
-@dataclass(frozen=True)
-class Received:
-    """The answer to a pull: w_j [e], g_j [trainable] if asked for, j's number of samples, round."""
-
-    model: Vector
-    gradient: Vector | None
-    samples: int
-    round: int
-
-
 @dataclass
 class Tally:
     """Counts of a round's exchanges: all, those longer than one `PATIENCE`, those given up."""
@@ -115,7 +112,8 @@ class _Followed:
     def add(self, index: int, received: Received) -> None:
         """Keep a peer's model."""
         gradient = None if received.gradient is None else self.keep(received.gradient)
-        self.models[index] = replace(received, model=self.keep(received.model), gradient=gradient)
+        model = received.model if isinstance(received.model, Rounded) else self.keep(received.model)
+        self.models[index] = replace(received, model=model, gradient=gradient)
 
 
 class SnapshotExchange:
@@ -134,13 +132,15 @@ class SnapshotExchange:
         folder: Path | None = None,
         credentials: Credentials | None = None,
         finisher: Finisher = PLAIN,
+        condition: Condition | None = None,
+        bases: Bases | None = None,
     ) -> None:
-        """`folder`: where large snapshots are kept; in memory if not given."""
+        """`folder`: where large snapshots are kept; in memory if not given. The `condition` is told
+        when models are under way."""
         self._plan = plan
         self._transport = transport
         self._swarm = swarm
         self._snapshots = snapshots
-        self._size = initial.size
         self._trainable = trainable
         self.samples = samples
         self._folder = folder
@@ -153,15 +153,26 @@ class SnapshotExchange:
         self._followed: _Followed | None = None
         self._pulls = asyncio.Semaphore(PULLS_AT_ONCE)
         self._deadline = 0.0
-        self.barrier = Barrier(plan, swarm, snapshots, self._ask)
+        self.barrier = Barrier(plan, swarm, snapshots, self._ask, self._is_moving)
+        self._bases = bases or Bases(self._start, initial.size, plan.network.history)
+        self._transfers = Transfers(condition or Condition())
+        self._models = Pulls(
+            plan, swarm, self._ask,
+            initial=self._start, size=initial.size, bases=self._bases, transfers=self._transfers,
+        )  # fmt: skip
         values = initial.size + (trainable if plan.matching.evidence == "exact" else 0)
         size = values * WIDTH[plan.network.precision]
         transport.allow(Allowance.of_snapshots(size, plan.network.history))
         self.tally = Tally()
 
-    def follow(self, keep: Callable[[Vector], Vector]) -> None:
+    def follow(self) -> None:
         """From now on take the newest snapshot of each peer, and fetch it only once."""
-        self._followed = _Followed(keep)
+        self._followed = _Followed(self._on_disk)
+
+    def _on_disk(self, vector: Vector) -> Vector:
+        """Return the same vector [e]; a large one is moved to disk, and mapped while it is read."""
+        kept = None if self._folder is None else offload(vector.data, self._folder)
+        return kept.vector() if isinstance(kept, Offloaded) else vector
 
     def stop_following(self) -> None:
         """Ask for the snapshots of each round again."""
@@ -175,6 +186,7 @@ class SnapshotExchange:
     def begin_round(self) -> None:
         """Reset the counts, and start the `round_timeout` of all exchanges of a round."""
         self.tally = Tally()
+        self._transfers.end_all(silent_for=self._plan.network.round_timeout)
         self._deadline = asyncio.get_running_loop().time() + self._plan.network.round_timeout
 
     def snapshot(
@@ -183,12 +195,17 @@ class SnapshotExchange:
         before: Vector,
         after: Vector,
         evidence: Evidence,
-        encoded: memoryview | None = None,
+        rounded: Rounded | None = None,
     ) -> tuple[Snapshot, GradientEvidence | None]:
         """Return the snapshot of round `t` from w^{t-1} and w^{t-1/2}, both [e], and this peer's
-        own evidence for gradient-based similarity, if the matcher needs it. `encoded`: the bytes of
-        `after`, if it is quantised."""
-        model = self._kept(after, encoded)
+        own evidence for gradient-based similarity, if the matcher needs it. `rounded`: the integers
+        of `after`, if it is quantised."""
+        model: memoryview | Offloaded | Packed
+        if rounded is None:
+            model = self._kept(after)
+        else:
+            sends_changes = self._plan.sends_changes
+            model = self._bases.publish(t, rounded) if sends_changes else rounded.encoded()
         if not rules.compares_updates(evidence):
             return Snapshot(t, model, memoryview(b""), None), None
         trained = after[: self._trainable]
@@ -203,9 +220,9 @@ class SnapshotExchange:
         sketches = GradientEvidence(g, self._sketch.apply(trained, self._start))
         return Snapshot(t, model, memoryview(b""), sketches), sketches
 
-    def _kept(self, vector: Vector, encoded: memoryview | None = None) -> memoryview | Offloaded:
+    def _kept(self, vector: Vector) -> memoryview | Offloaded:
         """Return a vector [e] as a snapshot keeps it."""
-        encoded = encoded or encode_vector(vector, self._plan.network.precision)
+        encoded = encode_vector(vector, self._plan.network.precision)
         return encoded if self._folder is None else offload(encoded, self._folder)
 
     def drift(self, model: Vector) -> Vector:
@@ -238,20 +255,7 @@ class SnapshotExchange:
         return reply_with((await self._snapshot_for(request)).directory, request)
 
     async def _answer_pull(self, request: Pull) -> Response:
-        snapshot = await self._snapshot_for(request)
-        parts = [snapshot.model]
-        if request.gradient:
-            if not snapshot.gradient:
-                raise RefusedError(Reason.BAD_REQUEST, "this plan sends no gradients")
-            parts.append(snapshot.gradient)
-        sizes = [len(part) for part in parts]
-        model = Model(
-            round=snapshot.t,
-            model_bytes=sizes[0],
-            gradient_bytes=sum(sizes[1:]),
-            samples=self.samples,
-        )
-        return model, [chunk for part in parts for chunk in _chunks(part)]
+        return await self._models.answer(request, await self._snapshot_for(request), self.samples)
 
     async def _answer_consult(self, request: Consult) -> Summary:
         snapshot = await self._snapshot_for(request)
@@ -366,25 +370,13 @@ class SnapshotExchange:
         takes the peer's newest snapshot, and waits no longer than for any answer.
         """
         staleness = None if newest else self._staleness
+        request = Pull(round=t, staleness=staleness, wait=self._wait, gradient=gradient)
+        check_round = partial(self._check_round, wanted=t, newest=newest)
+        arrival = Arrival()
 
         async def fetch() -> Received:
-            network = self._plan.network
-            width = WIDTH[network.precision]
-            expected = [self._size * width, self._trainable * width if gradient else 0]
             async with self._pulls:
-                reply, chunks = await self._ask(
-                    index,
-                    "data",
-                    Pull(round=t, staleness=staleness, wait=self._wait, gradient=gradient),
-                    sum(expected),
-                )
-            if self._plan.quantisation:
-                expected[0] = min(expected[0], reply.model_bytes)
-            if [reply.model_bytes, reply.gradient_bytes] != expected:
-                raise ProtocolError(f"a model of {reply.model_bytes} bytes, not {expected[0]}")
-            self._check_round(reply.round, t, newest=newest)
-            model, g = await self._decoded(reply, chunks)
-            return Received(model, g, reply.samples, reply.round)
+                return await self._models.fetch(index, request, arrival, check_round)
 
         async def ask() -> Received:
             kept = self._followed.models.get(index) if self._followed else None
@@ -394,28 +386,19 @@ class SnapshotExchange:
                 kept = None
             received = kept or await fetch()
             if probed is not None:
-                await self._check_evidence(index, received.model, received.round, probed)
+                await self._check_evidence(index, vector_of(received.model), received.round, probed)
             if self._followed and not kept:
                 await asyncio.to_thread(self._followed.add, index, received)
             return received
 
-        return await self._persist(index, "pull", ask, newest=newest)
+        try:
+            return await self._persist(index, "pull", ask, newest=newest)
+        finally:
+            self._transfers.end(index)
 
-    async def _decoded(
-        self, reply: Model, chunks: list[memoryview]
-    ) -> tuple[Vector, Vector | None]:
-        """Return the model [e] of a reply, and its g [trainable] if any. Raises ProtocolError."""
-        network, g = self._plan.network, None
-        if reply.gradient_bytes:
-            count = -(-reply.gradient_bytes // CHUNK)
-            last, chunks[-count:] = chunks[-count:], []
-            g = await receive_vector(last, self._trainable, network.precision, network.norm_limit)
-        if not self._plan.quantisation:
-            return await receive_vector(
-                chunks, self._size, network.precision, network.norm_limit, self._trainable
-            ), g
-        decode = partial(dequantise, chunks, self._start, self._size, network.norm_limit)
-        return decode() if self._size <= INLINE else await asyncio.to_thread(decode), g
+    def _is_moving(self, _overdue: float = 0.0) -> bool:
+        """Tell whether a model is under way, so that no time limit ends a wait."""
+        return self._transfers.has_moved(SILENCE * self._plan.network.request_timeout)
 
     @property
     def _wait(self) -> float:
@@ -452,14 +435,16 @@ class SnapshotExchange:
         """Return the result of `ask`, repeated as long as the mode allows; then None.
 
         In lockstep a live peer gets the round's `round_timeout`; in other modes, for the `newest`
-        snapshot, or if it is overdue, one `request_timeout`. An invalid answer ends the repetition.
+        snapshot, or if it is overdue, one `request_timeout`. Neither ends while a model is under
+        way. An invalid answer ends the repetition.
         """
-        end = asyncio.get_running_loop().time() + self._plan.network.request_timeout
+        now = asyncio.get_running_loop().time()
+        end = now + self._plan.network.request_timeout
         patient = self._staleness == 0 and not newest and (index, kind) not in self.barrier.overdue
         if patient:
             end = max(end, self._deadline)
         try:
-            async with asyncio.timeout_at(end if patient else None):
+            async with time_limit(end - now, self._is_moving) if patient else nullcontext():
                 item = await self._ask_until(end, index, ask, newest=newest)
         except TimeoutError:
             if patient:
@@ -476,7 +461,7 @@ class SnapshotExchange:
         (event loop time)."""
         lockstep = self._staleness == 0 and not newest
         was_late, misdirected = False, 0
-        while asyncio.get_running_loop().time() < end:
+        while asyncio.get_running_loop().time() < end or self._is_moving():
             pause = 0.2
             try:
                 return await ask()
@@ -488,7 +473,8 @@ class SnapshotExchange:
             except RefusedError as refusal:
                 if refusal.reason not in (Reason.NOT_YET, Reason.BUSY):
                     return None
-                if not (lockstep or newest) and self._staleness is None:
+                is_cut = self._transfers.has_moved(math.inf, index)
+                if not (lockstep or newest or is_cut) and self._staleness is None:
                     return None
             except UnreachableError as error:
                 if not lockstep:
@@ -569,7 +555,3 @@ class SnapshotExchange:
             return False
         scale = self._initial_norm + norm(trained, self._start)
         return difference > 4 * rounding * scale + 1e-6
-
-
-def _chunks(part: memoryview | Offloaded) -> Iterable[memoryview]:
-    return part.chunks(CHUNK) if isinstance(part, Offloaded) else split(part)

@@ -15,10 +15,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-import numpy as np
-
 from peer.base.condition import Cause
-from peer.base.files.offload import Offloaded, is_large, offload
 from peer.base.quorum import Quorum
 from peer.base.tasks import background
 from peer.errors import StateError, UserError
@@ -28,18 +25,21 @@ from peer.matching.base import Evidence, MatcherSettings, PulledModels
 from peer.matching.panm.similarity import GradientEvidence
 from peer.matching.registry import create_matcher
 from peer.network.swarm.rings import FEW
+from peer.network.wire.changes import Packed
 from peer.network.wire.fields import Status
+from peer.network.wire.quantisation import Rounded, vector_of
 from peer.rounds import program, rules
 from peer.rounds.addends import Mean
 from peer.rounds.finisher import Finisher
 from peer.rounds.hooks import Hooks
 from peer.rounds.live.attendance import ACQUAINTANCE, has_company, watch_attendance
 from peer.rounds.live.context import LOOK, LiveRounds, PeerContext
-from peer.rounds.live.exchange import Probed, Received, SnapshotExchange
+from peer.rounds.live.exchange import Probed, SnapshotExchange
 from peer.rounds.live.laggards import Laggards
 from peer.rounds.live.lateness import Stage, in_the_rounds
 from peer.rounds.live.model_notices import note_renewal, note_step
 from peer.rounds.live.pace import Pace
+from peer.rounds.live.pulls import Received
 from peer.rounds.live.snapshots import Snapshot, SnapshotStore
 from peer.rounds.local_work import LocalWork
 from peer.rounds.result import Result
@@ -66,13 +66,7 @@ class GossipRounds(LiveRounds):
         settings = MatcherSettings.from_plan(plan, self.index, degrees, mixing)
         self._matcher = create_matcher(plan.method, settings)
         self._work = LocalWork(
-            plan,
-            self.index,
-            self._matcher,
-            learner,
-            self._set_aside,
-            finisher=finisher,
-            initial=context.initial,
+            plan, self.index, self._matcher, learner, finisher=finisher, initial=context.initial
         )
         if context.carried is not None:
             self._work.state.model = self._work.state.own = context.carried
@@ -90,6 +84,8 @@ class GossipRounds(LiveRounds):
             folder=context.state.path,
             credentials=context.credentials,
             finisher=finisher,
+            condition=context.state.condition,
+            bases=self._work.bases,
         )
         self._laggards = Laggards(
             context, self._lateness, self.exchange.barrier, self.pace.is_hurried
@@ -291,7 +287,7 @@ class GossipRounds(LiveRounds):
                         progress = group.create_task(self._reached(), name="ask-progress")
                         pull = partial(self.exchange.pull, t=front, newest=True)
                         received = await self.exchange.gather(sources, pull)
-                    answer = {j: item.model for j, item in received.items()}, progress.result()
+                    answer = await self._in_worker(self._vectors, received), progress.result()
                 case program.Join(first):
                     self.snapshots.is_catching_up = False
                     await self._skip_to(first)
@@ -303,6 +299,10 @@ class GossipRounds(LiveRounds):
                         log.warning("no peer sent a model; starting from the initial model")
                     self._notes = notes
                     return first
+
+    @staticmethod
+    def _vectors(received: dict[int, Received]) -> dict[int, Vector]:
+        return {j: vector_of(item.model) for j, item in received.items()}
 
     async def _reached(self) -> list[int]:
         asked = self._sample(list(in_the_rounds(self.plan, self.swarm, whole=True)))
@@ -331,7 +331,7 @@ class GossipRounds(LiveRounds):
                 request = await self._in_worker(self._work.advance, steps, answer)
             match request:
                 case program.Train():
-                    answer, encoded = await self._train(t)
+                    answer, rounded = await self._train(t)
                     clock.lap("train")
                     self._lateness.begin(t, Stage.CLOSING, is_awaited=not self.snapshots.is_aside)
                 case program.Publish() if self.plan.traits.family == "sums":
@@ -339,7 +339,8 @@ class GossipRounds(LiveRounds):
                 case program.AddUp():
                     answer = await self._add_up(request)
                 case program.Publish():
-                    snapshot, own = await self._publish(t, encoded)
+                    snapshot, own = await self._publish(t, rounded)
+                    rounded = None  # its memory is needed for the others' models
                 case program.Compare(_, candidates):
                     answer, probed, models = await self._hear(snapshot, candidates, own)
                 case program.Pull(_, neighbours):
@@ -362,8 +363,8 @@ class GossipRounds(LiveRounds):
         part = await self._in_worker(self._work.part, request.of)
         return await self.service.add_up(request, part)
 
-    async def _train(self, t: int) -> tuple[rules.Divergence, memoryview | None]:
-        training, encoded = await self._in_worker(self._work.train, t)
+    async def _train(self, t: int) -> tuple[rules.Divergence, Rounded | None]:
+        training, rounded = await self._in_worker(self._work.train, t)
         note_step(self.state.condition, self.learner, t)
         self.exchange.samples = self.learner.samples  # a Flower app tells them only now
         if self.plan.privacy.enabled:
@@ -372,10 +373,10 @@ class GossipRounds(LiveRounds):
             self._recorder.warn_of_divergence(t, "this peer's own last model was trained instead")
         elif training.diverged:
             self._recorder.warn_of_divergence(t, "this peer's own last model stays as it is")
-        return training, encoded
+        return training, rounded
 
     async def _publish(
-        self, t: int, encoded: memoryview | None
+        self, t: int, rounded: Rounded | None
     ) -> tuple[Snapshot, GradientEvidence | None]:
         """Return what this peer has published of its training, and its own evidence."""
         is_needed = not (self._alone or self.snapshots.is_aside)
@@ -383,7 +384,7 @@ class GossipRounds(LiveRounds):
             # The oldest snapshot must not be dropped while another peer still needs it.
             await self.exchange.barrier.wait_for_stragglers(t - self.plan.network.history)
         self.exchange.begin_round()
-        snapshot, own = await self._in_worker(self._snapshot, t, encoded)
+        snapshot, own = await self._in_worker(self._snapshot, t, rounded)
         await self.snapshots.publish(snapshot)
         if not self.plan.defence.measures:
             # Nobody asks for w^{t-1} any more: it makes room for the others' models.
@@ -392,12 +393,14 @@ class GossipRounds(LiveRounds):
         return snapshot, own
 
     def _snapshot(
-        self, t: int, encoded: memoryview | None
+        self, t: int, rounded: Rounded | None
     ) -> tuple[Snapshot, GradientEvidence | None]:
         before, shown = self._work.state.model, self._work.state.own
         if self._forge is not None and (forged := self._forge(t, before, shown)) is not shown:
-            shown, encoded = self._work.as_sent(t, before, forged)
-        snapshot, own = self.exchange.snapshot(t, before, shown, self._matcher.evidence, encoded)
+            shown, rounded = self._work.as_sent(t, before, forged)
+        snapshot, own = self.exchange.snapshot(t, before, shown, self._matcher.evidence, rounded)
+        if isinstance(snapshot.model, Packed) and shown is self._work.state.own:
+            self._work.packed = snapshot.model
         return replace(snapshot, summary=self.finisher.experience(self.learner)), own
 
     async def _pull(
@@ -430,13 +433,11 @@ class GossipRounds(LiveRounds):
         )
         self._show_tests()
         note_renewal(self.state.condition, self.learner)
-        self._notes, state = {}, self._work.state
+        self._notes = {}
         await self._commit(self._work.saved)
         if self.plan.periods.ends(end.t) and end.t < self.plan.last:
             await self._in_worker(self._recorder.write_model, self.learner, self._exported)
             self._work.reopen()
-        if is_large(state.own.nbytes):
-            state.own = await self._in_worker(self._set_aside, state.own)
         self.swarm.close_spare_connections(self._matcher.bag)
         finished = max(end.t, self.status.finished)  # a made-up round is one that it has skipped
         await self._advance(self._recorder.status(finished, self._scores, published=end.t))
@@ -453,11 +454,6 @@ class GossipRounds(LiveRounds):
         return (
             bag if t <= self.plan.rounds else bag.intersection(self.swarm.known(self.plan.horizon))
         )
-
-    def _set_aside(self, vector: Vector) -> Vector:
-        """Return the same vector [e]; a large one is moved to disk, and mapped while it is read."""
-        kept = offload(np.ascontiguousarray(vector).data, self.state.path)
-        return kept.vector() if isinstance(kept, Offloaded) else vector
 
     @property
     def _alone(self) -> bool:
@@ -488,7 +484,7 @@ class GossipRounds(LiveRounds):
                 models = await exchange.gather(candidates, lambda j: exchange.pull(j, t))
                 similar = await self._in_worker(
                     rules.similarities_by_loss,
-                    {j: item.model for j, item in models.items()},
+                    await self._in_worker(self._vectors, models),
                     lambda vectors: self.learner.train_losses(vectors, t),
                 )
                 return similar, {}, models
@@ -500,7 +496,7 @@ class GossipRounds(LiveRounds):
         """Yield g and h of each peer heard, one at a time: each is as large as a model."""
         for j, item in models.items():
             if item.gradient is not None:
-                yield j, GradientEvidence(item.gradient, self.exchange.drift(item.model))
+                yield j, GradientEvidence(item.gradient, self.exchange.drift(vector_of(item.model)))
 
     async def _advance(self, status: Status) -> None:
         await self.snapshots.advance(status)

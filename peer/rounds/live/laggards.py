@@ -1,7 +1,8 @@
 """Names the peers that this device waits for, and under a pace goes on without them.
 
 Most slow devices step aside by themselves a moment sooner. This is for those that cannot: one of
-an earlier release, one on a slow link, or one that hangs outside its rounds.
+an earlier release, one whose link is cut, or one that hangs outside its rounds. The time in which a
+model is under way counts against nobody.
 """
 
 from __future__ import annotations
@@ -108,7 +109,7 @@ class Laggards:
             self.take_back()  # one may catch up while the round waits for another
             if self._swarm.own.status != status or self._present() != company:
                 break
-            if not self._lateness.is_busy:
+            if not (self._lateness.is_busy or self._context.state.condition.is_moving):
                 waited += TICK
             if self._plan.pace and waited == TICK:
                 await self._pass_over_as_others_do(status.published)

@@ -186,7 +186,8 @@ class Lateness:
             await self._is_busy.wait()
             step = self._step
             await asyncio.sleep(TICK)
-            if step is not None and step is self._step and self._is_busy.is_set():
+            is_fetching = self._plan.traits.is_central and self._condition.is_moving
+            if step is not None and step is self._step and self.is_busy and not is_fetching:
                 self._look_at(step)
                 if on_look is not None:
                     await on_look()

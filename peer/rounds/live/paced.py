@@ -45,7 +45,7 @@ class PacedRounds(GossipRounds):
         is_hurried = self.pace.is_hurried(self.status.reached + 1)
         if not self.snapshots.is_aside and self._lateness.should_step_aside(is_hurried=is_hurried):
             log.info("the other devices go on without this one until it has caught up")
-            self.exchange.follow(self._set_aside)
+            self.exchange.follow()
             await self._step_aside()
 
     async def _step_aside(self) -> None:
@@ -145,10 +145,11 @@ class PacedRounds(GossipRounds):
         sources = rules.catch_up_sources(self.plan, self.index, front, self._followed, bag)
         if self.plan.by_sums:
             return await self.service.newest(sources, self.learner.manifest)
-        self.exchange.follow(self._set_aside)
+        self.exchange.follow()
         pull = partial(self.exchange.pull, t=front, newest=True)
         received = await self.exchange.gather(sources, pull)
-        return {index: item.model for index, item in received.items()}
+        models: dict[int, Vector] = await self._in_worker(self._vectors, received)
+        return models
 
     def _known_in(self, t: int) -> list[int]:
         if not (self.snapshots.is_aside and self._followed):

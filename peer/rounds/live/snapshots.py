@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from peer.base.files.offload import Offloaded
 from peer.errors import RefusedError
 from peer.matching.panm.similarity import GradientEvidence
+from peer.network.wire.changes import Packed
 from peer.network.wire.fields import Reason, Status
 from peer.rounds.directory import Entry
 from peer.rounds.finisher import Experience
@@ -27,18 +28,20 @@ MAX_WAITERS = 128
 class Snapshot:
     """A peer's model after the local training of round `t`, as others may ask for it.
 
-    `model` is w^{t-1/2} [e] in the wire's precision. `gradient` is g [trainable] in the wire's
-    precision for exact evidence, else empty; `sketches` are those of g and h for sketched evidence,
-    else None. `directory` has the entries of round `t` that this peer has, its own first. `summary`
-    is that of its blend's candidates, if it gives one.
+    `model` is w^{t-1/2} [e] as it is sent, or packed where changes are. `gradient` is g [trainable]
+    in the wire's precision for exact evidence, else empty; `sketches` are those of g and h for
+    sketched evidence, else None. `directory` has the entries of round `t` that this peer has, its
+    own first. `summary` is that of its blend's candidates, if it gives one. `checksums` are those
+    of the contents that were asked for, by their base and by whether they have g.
     """
 
     t: int
-    model: memoryview | Offloaded
+    model: memoryview | Offloaded | Packed
     gradient: memoryview | Offloaded
     sketches: GradientEvidence | None
     directory: dict[int, Entry] = field(default_factory=dict)
     summary: Experience = None
+    checksums: dict[tuple[str, bool], str] = field(default_factory=dict)
 
 
 class SnapshotStore:

@@ -33,12 +33,13 @@ def return_freed_memory() -> None:
 
 
 def reuse_memory(model_bytes: int) -> None:
-    """Keep freed buffers from now on if the model is small, after `return_freed_memory` only.
+    """Keep freed buffers from now on, after `return_freed_memory` only: beside a model that is not
+    small, only those that are far smaller than it.
 
-    New pages for each batch and each copy of such a model cost more than its training does.
+    New pages for each batch and each copy of a small model cost more than its training does.
     """
-    if _is_ours and model_bytes <= SMALL:
-        _set(_M_MMAP_THRESHOLD, KEPT)
+    if _is_ours:
+        _set(_M_MMAP_THRESHOLD, KEPT if model_bytes <= SMALL else SMALL)
         _set(_M_TRIM_THRESHOLD, KEPT)
 
 

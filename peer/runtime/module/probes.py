@@ -22,7 +22,7 @@ from peer.storage.module_files import CodeAtUpgrade
 
 log = logging.getLogger(__name__)
 
-_MOST_VALUES: Final = 1 << 24
+_MOST_VALUES: Final = 1 << 22
 """[choice] A larger module is not built again at each renewal, so it has no `of_model`."""
 
 

@@ -13,6 +13,7 @@ from functools import partial
 from typing import Any, Final
 
 from peer.base.condition import Cause
+from peer.base.files.shelf import is_set_aside
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Dataset
 from peer.data.dataset.splits import keep_sides
@@ -26,7 +27,7 @@ from peer.rounds.live.hang_watch import HangWatch
 from peer.runtime.module.new_code import with_fitting
 from peer.runtime.module.probes import ProbeMaker, can_be_probed
 from peer.storage import made_alone
-from peer.storage.checkpoint import Checkpoint, newest_checkpoint
+from peer.storage.checkpoint import Checkpoint, newest_round
 from peer.storage.generations import has_federated_model
 from peer.storage.made_alone import MARK, drop_models_alone, keep_model_alone
 from peer.storage.state import StateDirectory
@@ -113,20 +114,25 @@ class ModelAlone:
         """Return True once the rounds stand still, or False once they have made a usable model.
 
         Looks are counted in place of seconds. They queue behind the worker's training, so a long
-        round of this device does not pass for a wait.
+        round of this device does not pass for a wait. Nor does a model that is under way.
         """
         while not await self._in_worker(has_federated_model, self._state.path):
-            checkpoint = await self._in_worker(newest_checkpoint, self._state.path)
-            if checkpoint is not None and checkpoint.t != self._round:
-                self._round = checkpoint.t
-                self._idle_looks = 0
-            # A fit is usually over soon, but on a slow link it takes many minutes.
-            is_fitting = Cause.FITTING in self._state.condition.notices
-            if self._is_offline or self._idle_looks >= (4 * LOOKS if is_fitting else LOOKS):
+            if await self._stands_still():
                 return True
             self._idle_looks += 1
             await asyncio.sleep(PATIENCE / LOOKS)
         return False
+
+    async def _stands_still(self) -> bool:
+        """Look at the rounds once, and tell whether they have not moved for long enough."""
+        condition = self._state.condition
+        t = await self._in_worker(newest_round, self._state.path)
+        if (t and t != self._round) or condition.is_moving:
+            self._round = t
+            self._idle_looks = 0
+        # A fit is usually over soon, but on a slow link it takes many minutes.
+        is_fitting = Cause.FITTING in condition.notices
+        return self._is_offline or self._idle_looks >= (4 * LOOKS if is_fitting else LOOKS)
 
     async def stand_in(self, tensors: LocalState | None) -> None:
         """Make a model of the last offer at once, from those of the `tensors` that fit, to stand in
@@ -151,12 +157,16 @@ class ModelAlone:
         learner, card = await watch.run(self._build, plan, dataset)
         carried = with_fitting(learner, learner.initial(), tensors or {}, even_all=True)
         model = learner.initial() if carried is None else carried
+        is_large = is_set_aside(learner.initial())
         for t in range(1, plan.rounds + 1):
             fit = partial(learner.fit, t=t)
             trained = await watch.run(rules.train, fit, model, model, plan, learner.manifest)
             if trained.diverged and not plan.blends:  # a blend has other candidates
                 raise UserError("its training has diverged")
             model = trained.model
+            if tensors is None and is_large and not await self._stands_still():
+                self.offer(served, rows)  # its memory is needed for the rounds
+                return
             if tensors is None and not await self._await_standstill():
                 return
         for step in BLENDING.steps(plan, plan.rounds, own_only=True):

@@ -56,7 +56,8 @@ def check_plan(plan: Plan, *, central: bool = False, data: str | None = None) ->
         )
     if plan.traits.is_central and (plan.network.quantisation or plan.matching.ema):
         warn_once(
-            f"{plan.method} ignores network.quantisation and matching.ema: it has a coordinator"
+            f"{plan.method} ignores network.quantisation and matching.ema: it has a coordinator, "
+            "for which central.quantisation compresses models"
         )
     if plan.method == "pfedgraph" and _asks_for_cosine_of_g(plan.matching):
         warn_once("pfedgraph ignores matching.alpha and matching.fade: pfedgraph-panm reads them")

@@ -41,6 +41,7 @@ from peer.network.wire.fields import Task, Work
 from peer.network.wire.vectors import WIDTH
 from peer.rounds.blending import BLENDING
 from peer.rounds.coordinated_task import TaskResult, Translation, best_model, models_of
+from peer.rounds.feedback import ErrorFeedback, Sent
 from peer.rounds.finisher import pools
 from peer.rounds.live.coordinated import IDLE, QUICK, SLOWEST
 from peer.rounds.live.exchange import PULLS_AT_ONCE
@@ -68,14 +69,16 @@ class CoordinatedPeer(Member):
 
     `waits`: its report waits at the coordinator for a task. `cut_off`: a message from or to it was
     lost. `held`: models of the version and draw `held_of`, by number; `closing` came with the last
-    task.
+    task. `bases` are the numbers of the models that it holds of the version before.
     """
 
-    result: TaskResult[Vector] | None = None
+    result: TaskResult[Sent] | None = None
     waits: bool = False
     cut_off: bool = False
     held: dict[int, Vector] = field(default_factory=dict)
     held_of: tuple[int, int] | None = None
+    bases: frozenset[int] = frozenset()
+    feedback: ErrorFeedback | None = None
     closing: RoundResult | None = None
 
 
@@ -85,7 +88,7 @@ class VectorPull:
 
     opened: OpenExchange
     peer: CoordinatedPeer
-    result: TaskResult[Vector]
+    result: TaskResult[Sent]
     slots: Slots
     began: float = 0.0
 
@@ -276,9 +279,7 @@ class CoordinatedFederation(VirtualFederation[CoordinatedPeer]):
 
     # Tasks, and what comes of them, at the coordinator
 
-    def _heard(
-        self, peer: CoordinatedPeer, finished: int, result: TaskResult[Vector] | None
-    ) -> None:
+    def _heard(self, peer: CoordinatedPeer, finished: int, result: TaskResult[Sent] | None) -> None:
         """A report: take in what is done, and give the next task."""
         i = peer.index
         self._decisions.report(i, Client(str(i), self.learning.learners[i].samples, finished))
@@ -302,7 +303,7 @@ class CoordinatedFederation(VirtualFederation[CoordinatedPeer]):
         size = 8 * self.plan.n if task.work is Work.CLOSE else 0
         self._send(peer, self._assigned, task, self._decisions.closing, up=False, size=size)
 
-    def _take(self, peer: CoordinatedPeer, result: TaskResult[Vector]) -> None:
+    def _take(self, peer: CoordinatedPeer, result: TaskResult[Sent]) -> None:
         """Take in what a peer says that it has done, if that is what it was to do."""
         opened, i = self._decisions.opened, peer.index
         if opened is None or not self._decisions.expects(i, result.task):
@@ -323,13 +324,16 @@ class CoordinatedFederation(VirtualFederation[CoordinatedPeer]):
         """At the peer: give out what it made, if it is still that."""
         lost = partial(self._miss, pull)
         if peer.result is pull.result:
-            self._send(peer, self._pulled, pull, up=True, size=self._model_bytes, lost=lost)
+            assert pull.result.vector is not None
+            size = pull.result.vector.bytes_for(self._model_bytes)
+            self._send(peer, self._pulled, pull, up=True, size=size, lost=lost)
         else:
             self._send(peer, self._declined, pull, up=True, lost=lost)
 
     def _pulled(self, peer: CoordinatedPeer, pull: VectorPull) -> None:
         assert pull.result.vector is not None
-        vector = arrive(pull.result.vector, self.plan, trainable=self.learning.manifest.trainable)
+        trainable = self.learning.manifest.trainable
+        vector = arrive(pull.result.vector.vector, self.plan, trainable=trainable)
         self._decisions.answer(pull.opened, peer.index, vector)
         self._end_pull(pull)
 
@@ -363,6 +367,8 @@ class CoordinatedFederation(VirtualFederation[CoordinatedPeer]):
             self.clock.after(IDLE, self._report, peer, self._life(peer))
             return
         if peer.held_of != (task.version, task.draw):
+            is_next = peer.held_of == (task.version - 1, task.draw)
+            peer.bases = frozenset(peer.held if is_next else ())
             peer.held_of, peer.held = (task.version, task.draw), {}
         peer.closing = closing
         self._fetch(peer, task)
@@ -382,7 +388,11 @@ class CoordinatedFederation(VirtualFederation[CoordinatedPeer]):
         if task.version != self._decisions.version:
             self._send(peer, self._refused, up=False)
             return
-        size = 0 if self._decisions.models[number] is None else self._model_bytes
+        size = 0
+        if (known := self._decisions.models[number]) is not None:
+            assert self._decisions.method is not None
+            sent = self._decisions.method.rounded.as_sent(number, known)
+            size = sent.bytes_for(self._model_bytes, has_base=number in peer.bases)
         model = self._offer(task, number)
         self._send(peer, self._fetched, task, number, model, up=False, size=size)
 
@@ -428,7 +438,8 @@ class CoordinatedFederation(VirtualFederation[CoordinatedPeer]):
         samples = self.learning.learners[peer.index].samples
         snapshot = VirtualSnapshot(training, samples, peer.attack, self._rules, self.backlog)
         trained, peer.epsilon = snapshot.content.sent, training.epsilon
-        sent = self._translation.sent(training.before, trained)
+        peer.feedback = peer.feedback or ErrorFeedback(self.plan, self.learning.manifest.trainable)
+        sent = self._translation.rounded(peer.feedback, task.round, training.before, trained)
         if self.plan.blends and task.round > self.plan.validated_until:
             summary = summary_of(self.learning.learners[peer.index])
             self._summaries.take(peer.index, peer.finished, summary)
@@ -531,6 +542,7 @@ class CoordinatedFederation(VirtualFederation[CoordinatedPeer]):
 
     def _stop(self, peer: CoordinatedPeer) -> None:
         peer.result, peer.held, peer.held_of, peer.closing = None, {}, None, None
+        peer.feedback = None
         peer.waits = peer.cut_off = False
         self._running.discard(peer.index)
 

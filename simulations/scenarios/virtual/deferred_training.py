@@ -17,6 +17,8 @@ from peer.learning.training.budget import spent_by
 from peer.matching.base import Evidence, MatcherSettings
 from peer.matching.panm.similarity import GradientEvidence
 from peer.matching.registry import create_matcher
+from peer.network.wire.changes import Packed
+from peer.network.wire.quantisation import Rounded
 from peer.rounds.local_work import LocalWork
 from peer.rounds.rules import sketches
 from simulations.engine.common_samples import has_own_tests
@@ -32,7 +34,7 @@ class Training:
     where whoever trained made them.
 
     `work` is the peer's, None with a coordinator. `epsilon` is what the peer has spent with this
-    training. `encoded`: the bytes of w^{t-1/2}, if it is quantised.
+    training. `rounded`: the integers of w^{t-1/2}, if it is quantised.
     """
 
     index: int
@@ -44,7 +46,7 @@ class Training:
     diverged: bool = False
     went_back: bool = False
     epsilon: float | None = None
-    encoded: memoryview | None = None
+    rounded: Rounded | None = None
 
     @property
     def start(self) -> Vector:
@@ -233,7 +235,7 @@ class Backlog:
     def _settle(self, training: Training) -> None:
         """Follow the rule for trainings that diverge, and note what is spent."""
         if (work := training.work) is not None:
-            divergence, training.encoded = work.train(training.t, training.after)
+            divergence, training.rounded = work.train(training.t, training.after)
             training.diverged, training.went_back = divergence
             training.before, training.after = work.state.model, work.state.own
             if training.diverged:
@@ -262,6 +264,7 @@ class VirtualSnapshot:
     attack: str | None
     rules: Rules
     backlog: Backlog
+    packed: Packed | None = None  # once a steady partner has asked for it
 
     @cached_property
     def content(self) -> SimulatedSnapshot:
@@ -273,12 +276,17 @@ class VirtualSnapshot:
         plan, before = self.rules.plan, own.before
         sent = forged(self.attack, plan, own.index, own.t, before=before, trained=own.after)
         if sent is not own.after and own.work is not None:
-            sent, own.encoded = own.work.as_sent(own.t, before, sent)
+            sent, own.rounded = own.work.as_sent(own.t, before, sent)
         sketches = own.sketches if self.attack is None else None
         return SimulatedSnapshot(self.rules, before, sent, sketches)
 
     @property
-    def size(self) -> int | None:
-        """The bytes of the model if it is quantised; only then the training is computed now."""
+    def rounded(self) -> Rounded | None:
+        """The model's integers if it is quantised; only then the training is computed now."""
         is_quantised = self.rules.plan.quantisation and self.content
-        return len(self.training.encoded or b"") if is_quantised else None
+        return self.training.rounded if is_quantised else None
+
+    @cached_property
+    def size(self) -> int | None:
+        """The bytes of the whole model, if it is quantised."""
+        return None if self.rounded is None else len(self.rounded.encoded())

@@ -440,7 +440,7 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
         if snapshot is None:
             self.wire.tell(exchange.j, exchange.i, self._refused, exchange, lives)
             return
-        size = self._size(exchange.kind, snapshot)
+        size = self._size(exchange, snapshot)
         server.sent += size
         self.wire.carry(
             exchange.j, exchange.i, size, self._delivered, exchange, snapshot, size, lives
@@ -456,8 +456,13 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
             return False
         return server.published < max(1, exchange.t - self._staleness)
 
-    def _size(self, kind: Kind, snapshot: VirtualSnapshot) -> int:
+    def _size(self, exchange: PendingExchange, snapshot: VirtualSnapshot) -> int:
         """Return the payload bytes of a reply, as live peers send it."""
+        kind, j, t = exchange.kind, exchange.j, snapshot.training.t
+        if self.plan.sends_changes and (rounded := snapshot.rounded) is not None:
+            sender, receiver = (self.peers[i].work.bases for i in (j, exchange.i))
+            snapshot.packed = snapshot.packed or sender.publish(t, rounded)
+            return receiver.simulated_pulls(t, {j: (sender, snapshot.packed)})[j]
         evidence = self._payload.evidence if kind in ("probe", "pull-both") else 0
         return evidence if kind in _SMALL else evidence + (snapshot.size or self._payload.model)
 

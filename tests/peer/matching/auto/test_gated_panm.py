@@ -8,10 +8,11 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
+from peer.base.blocks import BLOCK
 from peer.base.contrast import Contrast
 from peer.matching.abilities import Networks
 from peer.matching.auto.gated_panm import GatedPanm
-from peer.matching.auto.geometry import BLOCK, STRAY, Geometry
+from peer.matching.auto.geometry import STRAY, Geometry
 from peer.matching.auto.harm import blown_up
 from peer.matching.base import MatcherSettings, PulledModels
 from peer.matching.indices import others

@@ -216,3 +216,25 @@ async def test_cfl_on_digits(tmp_path: Path) -> None:
 @pytest.mark.parametrize("method", ["ifca", "fedavg"])
 async def test_others_on_digits(tmp_path: Path, method: str) -> None:
     await check(digits(method), tmp_path, trained)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("method", ["cfl", "ifca", "fedavg"])
+async def test_rounded_changes_give_the_same_bits_and_bytes_everywhere(tmp_path, method):
+    network = {"request_timeout": 60.0, "linger": 1.0, "probe_interval": 30.0}
+    plan = small(method, rounds=12, central={"quantisation": 2.0}, network=network)
+    rows = await check(plan, tmp_path)
+    exact = [row for own in laboratory(small(method, rounds=12)).run() for row in own]
+    assert rows[-1]["bag"] == exact[-1]["bag"]
+    assert rows[-1]["payload_sent"] < exact[-1]["payload_sent"] / 2
+    # These learners never lower their rate, so the noise of rounding stays.
+    assert abs(rows[-1]["loss"] - exact[-1]["loss"]) < 0.05 * exact[plan.n - 1]["loss"]
+    assert rows[-1]["loss"] != exact[-1]["loss"]
+
+    learning = LearnersLearning([Target(plan, i) for i in range(plan.n)])
+    virtual = CoordinatedFederation(Scenario(plan=plan), learning).run()
+    columns = {"t", "index", "loss", "payload_sent", "payload_received"}
+    expected = {(row.t, row.index): row.model_dump(include=columns) for row, _ in virtual}
+    for row in (row for state in tmp_path.glob("peer*") for row in read_metrics(state)):
+        assert row.model_dump(include=columns) == expected.pop((row.t, row.index))
+    assert not expected

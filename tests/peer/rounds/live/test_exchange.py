@@ -23,7 +23,8 @@ from peer.network.wire.vectors import encode_vector
 from peer.plan import Plan
 from peer.rounds.directory import Entry
 from peer.rounds.live import snapshots as module
-from peer.rounds.live.exchange import Probed, Received, SnapshotExchange
+from peer.rounds.live.exchange import Probed, SnapshotExchange
+from peer.rounds.live.pulls import Received
 from peer.rounds.live.snapshots import Snapshot, SnapshotStore
 from peer.rounds.rules import confirmed, typical
 

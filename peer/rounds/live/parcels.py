@@ -1,0 +1,171 @@
+"""Both sides of a vector's transfer between a peer and its coordinator, in either direction.
+
+It travels in pieces, and as a change if the receiver has its base. A side of release 0.6.0 or
+earlier neither sets `TAKES_PIECES` nor answers with a `Piece`, and gets whole vectors at once.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable, Hashable
+from dataclasses import dataclass
+from functools import partial
+
+from peer.base.condition import Condition
+from peer.errors import ProtocolError, RefusedError, UnreachableError
+from peer.network.wire.changes import changed
+from peer.network.wire.coding import split
+from peer.network.wire.fields import Piece, Reason, Wanted
+from peer.network.wire.messages import TAKES_PIECES, Fetch, Parcel, Response
+from peer.network.wire.vectors import WIDTH, Vector, check_values, encode_vector, receive_vector
+from peer.plan import Plan
+from peer.rounds.feedback import Sent, digest_of
+from peer.rounds.live.transfers import (
+    SILENCE,
+    Arrival,
+    Transfers,
+    checksum_of,
+    piece_of,
+    piece_size,
+)
+
+Ask = Callable[[Fetch, int], Awaitable[tuple[Parcel, list[memoryview]]]]
+"""Sends a request whose reply may have so many bytes. Raises like a request."""
+
+
+class Offer:
+    """A vector that waits to be fetched, in the forms that it can travel in."""
+
+    def __init__(self, plan: Plan, sent: Sent) -> None:
+        self._contents = {"": encode_vector(sent.vector, plan.network.precision)}
+        if sent.change is not None:
+            self._contents[sent.change.base] = sent.change.content
+        self._checksums = {base: checksum_of([own]) for base, own in self._contents.items()}
+
+    def form_for(self, base: str) -> tuple[str, memoryview, str]:
+        """Return the base, bytes and checksum of the form for a receiver that has a `base`."""
+        base = base if base in self._contents else ""
+        return base, self._contents[base], self._checksums[base]
+
+
+@dataclass(frozen=True)
+class Expected:
+    """A vector of `size` values, of which the first `trainable` are weights of at most this `norm`.
+    The receiver has a `base` [size] for it, or None."""
+
+    size: int
+    trainable: int
+    norm: float
+    base: Vector | None = None
+
+
+class Parcels:
+    """The transfers of a peer or a coordinator. The `condition` tells whether one of them moves."""
+
+    def __init__(self, plan: Plan, condition: Condition) -> None:
+        self._plan = plan
+        self._transfers = Transfers(condition)
+        self._arrivals: dict[int, tuple[Hashable, Arrival]] = {}  # by sender, with their names
+
+    def is_moving(self, index: int, peer: str) -> bool:
+        """Tell whether a vector is under way from the peer of an `index`, or to that of an id."""
+        seconds = SILENCE * self._plan.network.request_timeout
+        return any(self._transfers.has_moved(seconds, own) for own in (index, peer))
+
+    def forget(self) -> None:
+        """Drop all unfinished transfers, because their vectors are of no use any more."""
+        self._arrivals.clear()
+        self._transfers.end_all(silent_for=0.0)
+
+    def answer(self, request: Fetch, offer: Offer) -> Response:
+        """Return the reply to a request for a vector."""
+        wanted = request.wanted or Wanted()
+        takes_pieces = request.id & TAKES_PIECES
+        base, content, checksum = offer.form_for(wanted.base if takes_pieces else "")
+        parcel = partial(Parcel, round=request.round, number=request.number, size=len(content))
+        if not takes_pieces:
+            return parcel(), split(content)
+        size = piece_size(len(content), wanted.rate)
+        if not wanted.offset:
+            self._transfers.end(request.sender)
+        self._transfers.note(request.sender, wanted.offset + size, len(content))
+        piece = Piece(checksum=checksum, offset=wanted.offset, base=base)
+        return parcel(piece=piece), piece_of([content], wanted.offset, size)
+
+    async def fetch(
+        self, index: int, ask: Ask, request: Fetch, expected: Expected
+    ) -> Vector | None:
+        """Return the vector [e] of the sender of an `index`; None if it says that it has none.
+
+        Raises like a request. Another call for the same vector goes on with the pieces so far.
+        """
+        name = request.round, request.number
+        if self._arrivals.get(index, (None,))[0] != name:
+            self._transfers.end(index)
+            self._arrivals[index] = name, Arrival()
+        arrival = self._arrivals[index][1]
+        network, base = self._plan.network, expected.base
+        digest = "" if base is None else digest_of(base)
+        try:
+            reply, chunks = await self._pieces(
+                index, ask, request, arrival, expected, digest=digest
+            )
+        except UnreachableError:
+            self._transfers.note_failure(index)
+            raise
+        except (ProtocolError, RefusedError) as error:
+            if not (isinstance(error, RefusedError) and error.reason == Reason.BUSY):
+                self._arrivals.pop(index, None)
+            raise
+        self._arrivals.pop(index, None)
+        if reply.size == 0:
+            return None
+        if base is not None and reply.piece is not None and reply.piece.base:
+            return await asyncio.to_thread(_changed, chunks[0], base, expected)
+        return await receive_vector(
+            chunks, expected.size, network.precision, expected.norm, expected.trainable
+        )
+
+    async def _pieces(
+        self,
+        index: int,
+        ask: Ask,
+        request: Fetch,
+        arrival: Arrival,
+        expected: Expected,
+        *,
+        digest: str,
+    ) -> tuple[Parcel, list[memoryview]]:
+        """Return the last reply and all bytes, for a receiver whose base has this `digest`."""
+        whole = expected.size * WIDTH[self._plan.network.precision]
+        while True:
+            offset, wanted, asked = len(arrival.content), Wanted(), request
+            if offset or digest:  # either shows that the sender knows the field
+                wanted = Wanted(base=digest, offset=offset, rate=self._transfers.rate_of(index))
+                asked = request.model_copy(update={"wanted": wanted})
+            began = time.monotonic()
+            reply, chunks = await ask(asked, whole)
+            if (reply.round, reply.number) != (request.round, request.number):
+                raise ProtocolError("not the vector that was asked for")
+            base = "" if reply.piece is None else reply.piece.base
+            if base not in ("", digest):
+                raise ProtocolError("a change against another base than was asked for")
+            if reply.size == 0 and not chunks:
+                return reply, chunks
+            if reply.size > whole or (reply.size < whole and not base):
+                raise ProtocolError(f"a vector of {reply.size} bytes, not {whole}")
+            if reply.piece is None:
+                return reply, chunks
+            content = self._transfers.receive(
+                index, arrival, reply.piece, chunks,
+                t=reply.round, total=reply.size, rate=wanted.rate, began=began,
+            )  # fmt: skip
+            if content is not None:
+                return reply, [content]
+
+
+def _changed(content: memoryview, base: Vector, expected: Expected) -> Vector:
+    vector = changed(content, None, base[: expected.trainable], expected.size)[:]
+    check_values(vector, expected.norm, expected.trainable)
+    return vector

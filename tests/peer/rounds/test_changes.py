@@ -1,0 +1,92 @@
+"""Error feedback loses nothing, and partners never disagree about a base, whatever gets lost."""
+
+import numpy as np
+import pytest
+
+from peer.errors import ProtocolError
+from peer.network.wire.changes import Packed
+from peer.network.wire.quantisation import decoded, rounded
+from peer.plan import Plan
+from peer.rounds import rules
+from peer.rounds.bases import Bases, check_digest
+from peer.rounds.feedback import ErrorFeedback
+
+SIZE = 3000
+INITIAL = np.linspace(-1, 1, SIZE, dtype=np.float32)
+
+
+def walk(rng, rounds):
+    """Yield the rounded models of a peer that keeps learning."""
+    model = INITIAL
+    for _ in range(rounds):
+        model = model + np.float32(rng.normal(0.01, 0.01, SIZE))
+        yield rounded(model, INITIAL, np.float32(rng.uniform(0.015, 0.03)), None)
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_lost_and_repeated_answers_and_restarts_cost_only_bytes(seed):
+    rng = np.random.default_rng(seed)
+    sender, receiver = (Bases(INITIAL, SIZE, history=4) for _ in range(2))
+    changes = wholes = 0
+    for t, model in enumerate(walk(rng, 40), 1):
+        if rng.random() < 0.1:
+            sender = Bases(INITIAL, SIZE, history=4)
+        if rng.random() < 0.1:
+            receiver = Bases(INITIAL, SIZE, history=4)
+        published = sender.publish(t, model)
+        for _ in range(rng.choice([0, 1, 1, 2])):
+            base = receiver.base_of(1)
+            content = sender.content(published, base.digest if base else "")
+            if rng.random() < 0.2:
+                continue
+            if content.base:
+                got = receiver.model_of(content.encoded, base)
+            else:
+                got = decoded([content.encoded], INITIAL, SIZE, np.inf)
+            changes, wholes = changes + bool(content.base), wholes + (not content.base)
+            assert got[:].tobytes() == model[:].tobytes()
+            receiver.keep(1, t, Packed.of(got))
+    assert changes > wholes > 0
+
+
+def test_a_change_against_another_base_is_noticed():
+    first, second, third = walk(np.random.default_rng(0), 3)
+    bases = Bases(INITIAL, SIZE, history=4)
+    packed = [bases.publish(t, model) for t, model in enumerate((first, second, third), 1)]
+    change = bases.content(packed[2], packed[1].digest).encoded
+    check_digest(bases.model_of(change, packed[1]), third.digest)
+    with pytest.raises(ProtocolError, match="digest"):
+        check_digest(bases.model_of(change, packed[0]), third.digest)
+
+
+def test_a_peer_keeps_what_rounding_has_left_out():
+    plan = Plan(n=4, method="auto", model="custom", data="own", tailored=True)
+    assert plan.sends_changes
+    model = INITIAL + np.float32(np.random.default_rng(0).normal(0, 0.01, SIZE))
+    sent = rules.rounded_for(plan, 0, 1, before=INITIAL, model=model, initial=INITIAL)
+    error = rules.rounding_error(plan, 1, model, sent) * (sent.delta * rules.ERROR_UNIT)
+    assert np.abs(sent[:] - model).max() > 0.4 * sent.delta
+    assert np.abs(sent[:] + error - model).max() < 0.01 * sent.delta
+
+
+@pytest.mark.parametrize("factor", [0.5, 2, 16])
+def test_a_coordinated_sender_is_never_more_than_half_a_step_behind(factor):
+    """Half of the weights move too slowly for any single step."""
+    plan = Plan(n=4, method="fedavg", central={"quantisation": factor})
+    feedback = ErrorFeedback(plan, SIZE)
+    change = np.float32(np.tile([0.01, 0.0001], SIZE // 2))
+    model = INITIAL
+    for t in range(2, 402):
+        model = feedback.sent(t, model + change, model).vector
+    step = factor * np.sqrt(np.mean(change**2))
+    assert np.abs(model - INITIAL - 400 * change).max() < 0.51 * step + 1e-4
+
+
+@pytest.mark.parametrize("method", ["fedavg", "cfl", "ifca"])
+def test_a_coordinator_is_exact_unless_the_plan_asks(method):
+    plan = Plan(n=4, method=method, network={"quantisation": 4})
+    model = INITIAL + np.float32(0.1)
+    sent = ErrorFeedback(plan, SIZE).sent(5, model, INITIAL)
+    assert sent.vector is model
+    assert sent.change is None
+    assert plan.digest == Plan(n=4, method=method).digest
