@@ -11,12 +11,16 @@ import os
 import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from pathlib import Path
 from typing import Final
 
 from peer.base.files.secrets import check_keeps_secrets
+from peer.base.files.shelf import SHELF
+from peer.base.home import Home
 from peer.base.logs import collected_warnings
 from peer.base.user_code import with_place
 from peer.cli import what_leaves
+from peer.cli.needs_findings import needs_findings
 from peer.cli.own_code_findings import own_code_findings
 from peer.data.dataset.dataset import Dataset
 from peer.data.loading.local_data import LocalData
@@ -41,7 +45,7 @@ from peer.runtime.owner.limits import with_kept_limits
 from peer.runtime.start.first_round import FirstRound
 from peer.runtime.start.own_measure import with_own_measure, word_for_device
 from peer.settings import PeerSettings
-from peer.storage.checkpoint import CHECKPOINTS, newest_checkpoint
+from peer.storage.checkpoint import CHECKPOINTS, newest_checkpoint, shelved_for
 from peer.storage.kept_models import MOST_KEPT, kept_models
 from peer.storage.state import stored_spent
 from peer.text.terminal import print
@@ -57,7 +61,8 @@ def doctor(settings: PeerSettings) -> bool:
     network, preview = asyncio.run(check_network(settings))
     settings = with_last_data(settings, None)
     guard = Guard(settings, is_trial=True)
-    findings = check_data(settings, preview, guard)
+    with Home().in_use():
+        findings = check_data(settings, preview, guard)
     is_opaque = findings[0].text == _LOADERS
     are_read = guard.data is not None or is_opaque
     has_data = are_read and findings[0].level is not Level.FAILED
@@ -157,6 +162,8 @@ def check_data(
     if first.is_opaque and first.has_begun:
         found = Finding("data", Level.OK, _LOADERS)
     of_code = own_code_findings(first, plan, has_failed=bool(failures))
+    if first.timed is not None and plan is not None:
+        of_code += needs_findings(first.timed, plan, settings, len(preview.members))
     return [found, *of_code, *failures, *map(_noted, notes)]
 
 
@@ -242,6 +249,11 @@ def _without_plan(spec: str, *, is_invited: bool) -> Finding:
     return Finding("data", Level.WARNING, f"{size}; {unchecked}", hint)
 
 
+def _size_with_shelf(checkpoint: Path) -> int:
+    shelved = (checkpoint.parent / SHELF / name for name in shelved_for([checkpoint]))
+    return sum(file.stat().st_size for file in (checkpoint, *shelved))
+
+
 def _disk(settings: PeerSettings) -> Iterator[Finding]:
     state = settings.state
     nearest = next(path for path in (state, *state.resolve().parents) if path.exists())
@@ -260,7 +272,7 @@ def _disk(settings: PeerSettings) -> Iterator[Finding]:
         return
     sizes = [0]
     with suppress(OSError):  # a running peer replaces them
-        sizes += [file.stat().st_size for file in state.glob(CHECKPOINTS)]
+        sizes += [*map(_size_with_shelf, state.glob(CHECKPOINTS))]
     kept = len(kept_models(state))
     still_to_keep = max(0, MOST_KEPT - kept) if kept else 0
     free = shutil.disk_usage(nearest).free

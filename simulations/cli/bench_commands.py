@@ -88,6 +88,14 @@ def bench(
             help="Instead, compare simulate_sites on a 1-D CNN with a plain loop of FedAvg.",
         ),
     ] = False,
+    devices: Annotated[
+        bool,
+        typer.Option(
+            "--devices",
+            help="Instead, run four real devices with a ResNet-18 and with a LoRA, beside a plain "
+            "loop, and measure their memory, disk, traffic and CPU time.",
+        ),
+    ] = False,
     flower: Annotated[
         bool,
         typer.Option("--flower", help="Instead, compare fedavg with Flower's on one Flower app."),
@@ -148,7 +156,7 @@ def bench(
         "--tables": tables, "--relay": relay, "--images": images, "--large": large,
         "--ray": cluster.ray, "--live": live, "--whole": whole, "--sites": sites or label or site,
         "--profile": profile, "--trees": trees, "--own-module": own_module,
-        "--crowd": crowd or busy or kill, "--flower": flower,
+        "--crowd": crowd or busy or kill, "--flower": flower, "--devices": devices,
     }  # fmt: skip
     asked = _asked_modes(modes)
     if tables:
@@ -176,8 +184,8 @@ def bench(
         names = _built_in(models)
         shares = _measured(lambda: {name: operations.shares_of(name) for name in names}, table)
         print(operations.shares_text(shares))
-    elif own_module or trees or flower:
-        _bench_rival(repeats, table, own_module=own_module, trees=trees)
+    elif own_module or trees or flower or devices:
+        _bench_rival(repeats, table, own_module=own_module, trees=trees, devices=devices)
     elif "--crowd" in asked:
         _bench_crowd(sizes or CROWDS, table, busy=busy, kill=kill)
     else:
@@ -223,14 +231,20 @@ def _bench_images(images: int, models: list[str], table: Path | None) -> None:
         print(peer_needs.images_line(row), flush=True)
 
 
-def _bench_rival(repeats: int, table: Path | None, *, own_module: bool, trees: bool) -> None:
-    """Compare an own module with a plain loop, the trees with LightGBM, or fedavg with Flower."""
+def _bench_rival(
+    repeats: int, table: Path | None, *, own_module: bool, trees: bool, devices: bool
+) -> None:
+    """Compare an own module or devices with a plain loop, the trees with LightGBM, or fedavg with
+    Flower."""
+    from simulations.experiments.bench.devices.needs import devices_text, run_devices
     from simulations.experiments.bench.flower.speed import flower_table, run_flower
     from simulations.experiments.bench.module_speed import module_line, run_module
     from simulations.experiments.bench.tree_speed import run_trees, trees_table
 
     if own_module:
         print(module_line(_measured(partial(run_module, repeats=repeats), table)))
+    elif devices:
+        print(devices_text([*_recorded(run_devices(), table)]))
     elif trees:
         print(trees_table(_recorded(run_trees(), table)))
     else:

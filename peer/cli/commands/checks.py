@@ -83,10 +83,13 @@ def doctor(context: typer.Context, *, flags: DoctorFlags) -> None:
     """Check this device's data, ticket, network and disk, and list what it would send.
 
     Run it before you join: the ticket stays unused. It runs your own training step and evaluation
-    once, and shows their numbers. It exits with 1 if a check fails.
+    once, and shows their numbers. For a large model it estimates memory, disk, traffic and time.
+    It exits with 1 if a check fails.
     """
     from peer.cli.doctor import doctor as examine
+    from peer.runtime.health.allocator import return_freed_memory
 
+    return_freed_memory()  # as a peer does, whose memory it estimates
     settings = settings_of(context, **flags)
     for module in settings.imports:
         import_module(module, "--import")

@@ -14,6 +14,8 @@ import numpy as np
 
 from peer.learning.learner import ATTRIBUTES, Learner, Vector, Wrapper, has_own_step, local_state
 from peer.learning.task_check import metric_name
+from peer.plan import Plan
+from peer.runtime.start.needs import Timed, timed
 from peer.settings import PeerSettings
 
 
@@ -53,6 +55,7 @@ class FirstRound:
 
     stepped: Stepped | None = None
     evaluated: Evaluated | None = None
+    timed: Timed | None = None
     is_opaque: bool = False
     has_begun: bool = False
     _returned: dict[str, dict[str, float]] = field(default_factory=dict)
@@ -77,8 +80,14 @@ class FirstRound:
 
         return call
 
-    def run(self, learner: Learner) -> None:
-        """Train and score an unused learner, if the user's code does either. Raises UserError."""
+    def run(self, learner: Learner, plan: Plan | None = None) -> None:
+        """Train and score an unused learner, if the user's code does either. A large one is also
+        `timed`, if its `plan` is known. Raises UserError."""
+        self._try_own_code(learner)
+        if plan is not None:
+            self.timed = timed(learner, plan, has_trained=self.has_begun)
+
+    def _try_own_code(self, learner: Learner) -> None:
         from peer.learning.measured.learner import Measured
 
         layers = [learner]

@@ -106,7 +106,7 @@ def rehearse(
     learner, card = build_learner(plan, index, settings, dataset, budget=budget, start=start)
     fit_to_checkpoint(learner, card, checkpoint, plan, settings)
     if first_round is not None:
-        first_round.run(learner)
+        first_round.run(learner, plan)
 
     if theirs is None:
         is_settled = checkpoint or first or card.is_opaque or (card.encoding and not card.base)
