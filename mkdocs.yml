@@ -56,6 +56,7 @@ nav:
       - Flower apps: guides/flower.md
       - Setting up a consortium: guides/consortium.md
       - A fleet of devices: guides/fleet.md
+      - Large models and slow links: guides/large-models.md
       - What leaves a site: guides/what-leaves.md
       - Using the model: guides/using-the-model.md
       - A site's report: guides/site-report.md
