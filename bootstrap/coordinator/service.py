@@ -207,6 +207,8 @@ class Coordinator:
 
     async def fetch(self, request: Fetch) -> Response:
         """Return a model. Raises RefusedError."""
+        if (begun := self._parcels.begun(request)) is not None:
+            return self._parcels.answer(request, begun)
         version, models = self._decisions.version, self._decisions.models
         if request.round != version:
             raise RefusedError(Reason.GONE, f"the models here are those of round {version}")

@@ -67,16 +67,26 @@ class Parcels:
         self._plan = plan
         self._transfers = Transfers(condition)
         self._arrivals: dict[int, tuple[Hashable, Arrival]] = {}  # by sender, with their names
+        self._served: dict[str, tuple[Hashable, Offer]] = {}  # likewise by receiver
+        self._silence = SILENCE * plan.network.request_timeout
 
     def is_moving(self, index: int, peer: str) -> bool:
         """Tell whether a vector is under way from the peer of an `index`, or to that of an id."""
-        seconds = SILENCE * self._plan.network.request_timeout
-        return any(self._transfers.has_moved(seconds, own) for own in (index, peer))
+        return any(self._transfers.has_moved(self._silence, own) for own in (index, peer))
 
     def forget(self) -> None:
-        """Drop all unfinished transfers, because their vectors are of no use any more."""
+        """Drop what is kept of the last version, but for the offers that are still under way."""
         self._arrivals.clear()
-        self._transfers.end_all(silent_for=0.0)
+        self._transfers.end_all(silent_for=self._silence)
+        moves = partial(self._transfers.has_moved, self._silence)
+        self._served = {peer: own for peer, own in self._served.items() if moves(peer)}
+
+    def begun(self, request: Fetch) -> Offer | None:
+        """Return the offer of which a request wants a further piece. Without it, a peer whose
+        transfers outlast the rounds would never get a model."""
+        name, offer = self._served.get(request.sender, (None, None))
+        goes_on = request.wanted is not None and request.wanted.offset > 0
+        return offer if goes_on and name == (request.round, request.number) else None
 
     def answer(self, request: Fetch, offer: Offer) -> Response:
         """Return the reply to a request for a vector."""
@@ -89,6 +99,8 @@ class Parcels:
         size = piece_size(len(content), wanted.rate)
         if not wanted.offset:
             self._transfers.end(request.sender)
+        if size < len(content):
+            self._served[request.sender] = (request.round, request.number), offer
         self._transfers.note(request.sender, wanted.offset + size, len(content))
         piece = Piece(checksum=checksum, offset=wanted.offset, base=base)
         return parcel(piece=piece), piece_of([content], wanted.offset, size)

@@ -124,7 +124,8 @@ class Transfers:
     def has_moved(self, seconds: float, transfer: Hashable | None = None) -> bool:
         """Tell whether an unfinished transfer, or any, has moved within the last `seconds`."""
         since = time.monotonic() - seconds
-        return any(at > since for own, (_, at) in self._moved.items() if transfer in (None, own))
+        asked = self._moved.keys() if transfer is None else self._moved.keys() & {transfer}
+        return any(self._moved[own][1] > since for own in asked)
 
     def _tell(self) -> None:
         times = [at + STALL for _, at in self._moved.values()]
