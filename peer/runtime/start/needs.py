@@ -20,13 +20,16 @@ from peer.rounds import rules
 from peer.runtime.health.allocator import reuse_memory
 from peer.storage.kept_models import MOST_KEPT
 
-BESIDE_TRAINING: Final = 1.0
+BESIDE_TRAINING: Final = 4.5
 """[choice] The vectors that a device holds beyond what a first training has held."""
-OF_CHANGE: Final = 0.8
-"""[choice] The bytes of a round's change, as a share of those of the model of round 1."""
+EARLY_CHANGE: Final = 1.15
+LATER_CHANGE: Final = 0.7
+PACKED: Final = 3
+"""[choice] The bytes of a change until the first model and after it, and those of a later rounded
+model, as multiples of those of the model of round 1."""
 EVALUATIONS: Final = 4
 """[choice] Those of an average round: its scores, and the tests of its partners."""
-ROUNDINGS: Final = 8
+ROUNDINGS: Final = 24
 """[choice] All other arithmetic of a round takes as long as so many roundings of the model."""
 TUNING_ROUNDS: Final = 20
 CANDIDATES: Final = 4
@@ -118,8 +121,8 @@ def needs_of(timed: Timed, plan: Plan, devices: int) -> Needs:
     """Return what a device needs among so many `devices`, this one included."""
     state = timed.size + timed.optimiser
     partners = 1 if plan.traits.is_central else min(plan.matching.k, devices - 1)
-    sent = partners * timed.sent * (OF_CHANGE if plan.sends_changes else 1.0)
-    sent = 0.0 if plan.traits.is_alone else sent
+    sent = 0 if plan.traits.is_alone else partners * timed.sent
+    early, later = (EARLY_CHANGE, LATER_CHANGE) if plan.sends_changes else (1.0, 1.0)
 
     trainings = plan.rounds * (1 + timed.trains_alone) + TUNING_ROUNDS * timed.chooses
     beside = EVALUATIONS * timed.evaluation + ROUNDINGS * timed.rounding
@@ -129,12 +132,13 @@ def needs_of(timed: Timed, plan: Plan, devices: int) -> Needs:
     on_disk += networks * timed.size * (1 if plan.until is None else MOST_KEPT)
 
     rounds_a_day = DAY / plan.pace if plan.pace else None
-    written = state + timed.sent + (networks - 1) * timed.size / plan.periods.every
+    own = PACKED * timed.sent if plan.sends_changes else timed.size
+    written = state + own + (networks - 1) * timed.size / plan.periods.every
     return Needs(
         memory=timed.peak + BESIDE_TRAINING * timed.size,
         disk=on_disk,
         seconds=trainings * timed.training + plan.rounds * beside,
-        first_sent=plan.rounds * sent,
-        daily_sent=rounds_a_day and rounds_a_day * sent,
+        first_sent=plan.rounds * early * sent,
+        daily_sent=rounds_a_day and rounds_a_day * later * sent,
         daily_written=rounds_a_day and rounds_a_day * written,
     )

@@ -81,11 +81,17 @@ class Fleet:
                 process.kill()
             process.wait()
 
-    def serving(self) -> ExitStack:
-        """Return the context in which the bootstrap node runs."""
-        stack = ExitStack()
-        stack.enter_context(self._running("node.log", "bootstrap", "--state", "fleet"))
-        return stack
+    @contextmanager
+    def serving(self) -> Iterator[None]:
+        """Let the bootstrap node listen during a block. Raises FederationError if it ends first."""
+        with self._running("node.log", "bootstrap", "--state", "fleet") as node:
+            while node.poll() is None:
+                if any(own.status == psutil.CONN_LISTEN for own in node.net_connections()):
+                    yield
+                    return
+                time.sleep(0.1)
+        log = (self._folder / "node.log").read_text(encoding="utf-8")
+        raise FederationError(f"the bootstrap node has ended:\n{log[-2000:]}")
 
     def doctor_flags(self) -> list[str]:
         """Return the flags of `peer doctor` for a device that has not joined."""
