@@ -27,6 +27,7 @@ from peer.learning.training.own_step.attributes import names_in
 from peer.learning.training.torch_learner import TorchLearner
 
 _CHECKED_SAMPLES: Final = 2
+_COUNT: Final = "num_batches_tracked"
 _PLAIN: Final = (str, int, float, bool, type(None))
 
 
@@ -136,7 +137,9 @@ class LoadedNetworks:
             is_usual = is_usual and not isinstance(part, torch.jit.ScriptModule)
             is_set_on = any(path.startswith(name) for path in attributes)
             if weights and weights <= frozen_ids and is_usual and not is_set_on:
-                key = name, *map(fingerprint, part.buffers())
+                # Tuning counts further batches in BatchNorm, which only training reads.
+                read = (own for at, own in part.named_buffers() if not at.endswith(_COUNT))
+                key = name, *map(fingerprint, read)
                 vars(part)["forward"] = partial(self._answers.of, key, part.forward)
                 shared.append((key, part))
         return shared

@@ -6,6 +6,7 @@ from peer.learning.blend.finishing import Finishing
 from peer.learning.training.budget import SharedBudget
 from peer.masking.masks import Masks
 from peer.network.security.member_list import ListedCredentials
+from peer.rounds.live import pulls
 from peer.storage.checkpoint import usable_checkpoint
 from peer.storage.generations import model_directory
 from peer.tables.common.live.holding import Holding
@@ -40,6 +41,7 @@ class Invariants:
         self._before(Holding, "take", self._no_worse_models)
         self._before(Finishing, "fit", self._no_stump)
         self._before(SummedCandidates, "site", self._no_stump)
+        self._before(pulls, "check_digest", self._bases_agree)
         self._after(SharedBudget, "__init__", self._spent_stays)
         self._after(SharedBudget, "pay", self._spent_stays)
         self._after(Paid, "add", self._count_opened)
@@ -112,6 +114,10 @@ class Invariants:
         rows_after = sum(self._events.most_rows[name] for name in after)
         is_worse = not has_revoked and rows_after < 0.8 * rows_before
         return is_worse and f"replaces the models of {sorted(before)} by those of {sorted(after)}"
+
+    def _bases_agree(self, _, model, digest):
+        """Cuts, kills and delays lose and repeat changes, which must never give another model."""
+        return model.digest != digest and "gets another model than its partner has sent"
 
     def _no_stump(self, site, holder, *_):
         if site.rounds is not None:
