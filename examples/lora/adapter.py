@@ -1,10 +1,12 @@
 """A LoRA on DistilGPT2 that learns a made-up service's way of writing. Each device has a topic."""
 
 import itertools
+import logging
 import random
 
 import torch
 from peft import LoraConfig, PeftModel, get_peft_model
+from torch.nn.functional import cross_entropy
 from torch.utils.data import DataLoader
 from transformers import AutoModelForCausalLM, AutoTokenizer, BatchEncoding
 
@@ -15,6 +17,9 @@ THINGS = [
     ["door", "window", "lift", "roof", "lock", "lamp"],
 ]
 FAULTS = ["is broken", "is noisy", "is too hot", "has stopped"]
+
+for client in ("httpx", "httpx2"):  # or a peer's log has each request to the model hub
+    logging.getLogger(client).setLevel(logging.WARNING)
 
 
 def network() -> PeftModel:
@@ -50,5 +55,12 @@ def train(model: PeftModel, loader: DataLoader, _t: int) -> None:
         optimiser.step()
 
 
-def evaluate(model: PeftModel, loader: DataLoader) -> dict[str, float]:
-    return {"loss": torch.stack([model(**batch).loss for batch in loader]).mean().item()}
+def evaluate(model: PeftModel, loader: DataLoader) -> dict[str, torch.Tensor]:
+    """Return the loss of each text, of which the verdict gets its interval."""
+    losses = []
+    for batch in loader:
+        labels = batch["labels"][:, 1:]
+        logits = model(batch["input_ids"], attention_mask=batch["attention_mask"]).logits[:, :-1]
+        of_tokens = cross_entropy(logits.flatten(0, 1), labels.flatten(), reduction="none")
+        losses.append(of_tokens.view_as(labels).sum(1) / (labels >= 0).sum(1))
+    return {"loss": torch.cat(losses)}

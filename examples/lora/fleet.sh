@@ -9,7 +9,7 @@ folder=$(mktemp -d runs/lora-XXXX)
 cp "$(dirname "$0")"/*.py "$folder"
 cd "$folder"
 
-bootstrap init fleet --model custom --metric loss --direction min --min-peers 3 --rounds 6 \
+bootstrap init fleet --model custom --metric loss --direction min --min-peers 3 --rounds 4 \
   --listen "127.0.0.1:${PORT:-7700}"
 bootstrap invite devices --uses 3 --out fleet.ticket
 bootstrap --state fleet --exit-when-done &

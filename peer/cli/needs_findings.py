@@ -20,7 +20,7 @@ _SMALLER = "freeze more of the model, or train a LoRA adapter"
 def needs_findings(timed: Timed, plan: Plan, settings: PeerSettings, members: int) -> list[Finding]:
     """Return the estimates of a `timed` round, in a federation that has so many `members` yet."""
     needs = needs_of(timed, plan, max(plan.n, plan.quorum, members + 1))
-    text = f"about {duration(needs.seconds)} of one core until the first model, beside any waiting"
+    text = f"about {duration(needs.seconds)} of one core for the rounds until the first model"
     return [
         _of_memory(needs),
         _of_storage(needs, settings),

@@ -212,6 +212,8 @@ def newest_checkpoint(path: Path) -> Checkpoint | None:
     for file in files:  # one after the other: models may be large
         if (checkpoint := read_checkpoint(file)) is not None:
             return checkpoint
+    if shelved_for(files) and not (path / SHELF).exists():
+        raise StateError(f"{path} lacks its folder {SHELF}", "copy a state with all its folders")
     if files:
         raise StateError(f"every checkpoint in {path} is damaged", RESTORE_OR_LEAVE)
     return None

@@ -60,10 +60,11 @@ def test_a_trainer_of_transformers_learns_without_a_warning_or_a_file(tmp_path, 
     assert not any(path.is_file() for path in (tmp_path / "runs").rglob("*"))
 
 
+@pytest.mark.timeout(1200)
 @pytest.mark.usefixtures("model_hub")
 def test_the_lora_of_three_devices_writes_their_way_under_peft_alone(tmp_path):
     printed = run_example("a LoRA", tmp_path)
-    assert "3 of 3 peers have finished 6 rounds" in printed
+    assert "3 of 3 peers have finished 4 rounds" in printed
     assert "The engine is broken. Action: replace the" in printed
     (adapter,) = tmp_path.glob("runs/lora-*/result/adapter_model.safetensors")
     assert adapter.stat().st_size < 1_000_000

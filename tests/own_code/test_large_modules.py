@@ -29,10 +29,11 @@ class Body(nn.Module):
     def __init__(self, dtype):
         super().__init__()
         self.words = nn.Embedding(WORDS, 128, dtype=dtype).requires_grad_(False)
+        self.norm = nn.BatchNorm1d(128, affine=False)
 
     def forward(self, x):
         CALLS["body"] += 1
-        return self.words(x).float().mean(1)
+        return self.norm(self.words(x).float().mean(1))
 
 
 class Net(nn.Module):
@@ -100,7 +101,7 @@ def test_a_module_whose_hook_has_captured_it_is_built_anew():
 
     with Home().in_use():
         first, second = (instantiate(load_factory(hooked), (3,), 2, seed=0) for _ in range(2))
-    x = torch.ones(1, 3, dtype=torch.int64)
+    x = torch.arange(6).reshape(2, 3)
     before = second(x)
     first.head.bias.data += 1
     assert torch.equal(second(x), before)
@@ -147,3 +148,13 @@ def test_doctor_estimates_the_needs_and_warns_of_too_little_memory(tmp_path, mon
     for start in ("memory", "storage", "traffic", "time"):
         assert re.search(rf"{start}: about \d", printed), printed
     assert ("take smaller batches" in printed) == (not free)
+
+
+def test_doctor_counts_the_final_file_and_warns_of_a_cap_on_bytes(tmp_path):
+    plan = panmesh.Plan(n=4, model="custom", data="own", method="random", rounds=5000)
+    given = {"model": f"{__name__}:net", "data": f"{__name__}:loaders(0)", "daily-bytes": "1MB"}
+    _, printed = doctor(tmp_path, plan, **given, train=None, evaluate=None)
+    assert 1e6 * float(re.search(r"storage: about (\S+) MB", printed)[1]) == pytest.approx(
+        BASE, 0.1
+    )
+    assert "warning traffic" in printed

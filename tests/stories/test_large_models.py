@@ -6,13 +6,15 @@
 import asyncio
 import json
 import random
+import shutil
 from collections import Counter
 
 import numpy as np
 import pytest
 
 from peer.base.files import shelf
-from peer.storage.checkpoint import CHECKPOINTS, read_checkpoint
+from peer.errors import StateError
+from peer.storage.checkpoint import CHECKPOINTS, newest_checkpoint, read_checkpoint
 from peer.storage.runs.rows import read_topology
 from tests.support.simulator.loop import PROCESS
 from tests.support.simulator.seams import simulate, simulated
@@ -195,3 +197,6 @@ async def test_kills_and_lost_or_late_answers_leave_whole_states(tmp_path, seed)
             assert not site.logged("digest")
             assert not site.logged("another base")
             assert not site.logged("damaged")
+        copy = shutil.copytree(site.state, tmp_path / "copy", ignore=lambda *_: [shelf.SHELF])
+        with pytest.raises(StateError, match="lacks its folder shelf"):
+            newest_checkpoint(copy)

@@ -23,10 +23,11 @@ _INSPECT = "write peer inspect FILE --label COLUMN, or peer inspect --state DIR"
 _OF_CODE = ("model", "task", "train", "evaluate", "imports")
 _OF_DATA = ("data", *_OF_CODE, "dealt", "share", "epsilon", "members")
 _OF_JOINING = ("bootstrap", "state", "listen", "federation", "plan", "index", "peer")
+_OF_DEVICE = ("secret_file", "daily_bytes")
 _OF_BROKER = ("mqtt", "mqtt_ca", "mqtt_password_file")
 _OF_APP = ("flower", "run_config", "node_config")
 DoctorFlags = Annotated[
-    Flags, setting_flags(*_OF_DATA, *_OF_APP, *_OF_JOINING, *_OF_BROKER, "secret_file")
+    Flags, setting_flags(*_OF_DATA, *_OF_APP, *_OF_JOINING, *_OF_BROKER, *_OF_DEVICE)
 ]
 
 

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple, TypeVar, cast
 from peer.base.files.shelf import LARGE
 from peer.base.memory import peak_memory
 from peer.learning.blend.access import concluding_in
-from peer.learning.learner import STEP, Learner, Vector, innermost, local_state
+from peer.learning.learner import STEP, Learner, Vector, innermost, local_state, tensors_of
 from peer.network.wire.changes import Packed
 from peer.network.wire.vectors import WIDTH
 from peer.plan import Plan
@@ -44,6 +44,7 @@ class Timed(NamedTuple):
 
     Attributes:
         size, optimiser: the bytes of its vector, and of what the user's step keeps.
+        whole: those of the file with all its tensors, if the plan writes one.
         sent: the bytes that a partner gets of its model.
         peak: the most memory that this process has had.
         training, evaluation, rounding: the CPU seconds of these parts of a round.
@@ -53,6 +54,7 @@ class Timed(NamedTuple):
 
     size: int
     optimiser: int
+    whole: int
     sent: int
     peak: int
     training: float
@@ -93,6 +95,9 @@ def timed(learner: Learner, plan: Plan, *, has_trained: bool) -> Timed | None:
     if not has_trained:
         trainer.fit(initial, 1)
     model, training = _with_seconds(lambda: trainer.fit(initial, min(2, plan.rounds)))
+    whole = 0
+    if not (plan.pace and plan.tailors_blend):  # see `Recorder.write_model`
+        whole = sum(own.nbytes for own in tensors_of(trainer, model).values())
     peak = peak_memory()
     sent, rounding = _with_seconds(lambda: _bytes_sent(plan, trainer, model))
     _, evaluation = _with_seconds(lambda: learner.evaluate(learner.initial()))
@@ -101,7 +106,7 @@ def timed(learner: Learner, plan: Plan, *, has_trained: bool) -> Timed | None:
     chooses = plan.blends and concluding is not None and concluding.validates
     has_verdict = concluding is not None and plan.has_verdict
     return Timed(
-        4 * manifest.size, kept, sent, peak, training, evaluation, rounding,
+        4 * manifest.size, kept, whole, sent, peak, training, evaluation, rounding,
         chooses, chooses or has_verdict,
     )  # fmt: skip
 
@@ -133,10 +138,10 @@ def needs_of(timed: Timed, plan: Plan, devices: int) -> Needs:
 
     rounds_a_day = DAY / plan.pace if plan.pace else None
     own = PACKED * timed.sent if plan.sends_changes else timed.size
-    written = state + own + (networks - 1) * timed.size / plan.periods.every
+    written = state + own + ((networks - 1) * timed.size + timed.whole) / plan.periods.every
     return Needs(
         memory=timed.peak + BESIDE_TRAINING * timed.size,
-        disk=on_disk,
+        disk=on_disk + timed.whole,
         seconds=trainings * timed.training + plan.rounds * beside,
         first_sent=plan.rounds * early * sent,
         daily_sent=rounds_a_day and rounds_a_day * later * sent,
