@@ -166,6 +166,8 @@ class Pulls:
             check_round(reply.round)
             if reply.piece is None:
                 return reply, chunks
+            if not self._plan.quantisation and any(len(chunk) % width for chunk in chunks):
+                raise ProtocolError("a chunk splits a value")
             if member is not None:
                 self._takes_pieces[index] = member.record
             total = reply.model_bytes + reply.gradient_bytes

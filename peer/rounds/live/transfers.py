@@ -34,9 +34,10 @@ pass before a cut is even noticed."""
 
 
 def piece_size(total: int, rate: int) -> int:
-    """Return the bytes of a piece of `total` bytes, for a link of `rate` bytes a second."""
+    """Return the bytes of a piece of `total` bytes, for a link of `rate` bytes a second. It
+    splits no value of a vector."""
     wanted = min(max(total // PIECES, rate * SHORTEST), rate * LONGEST)
-    return int(min(max(LEAST, wanted), MOST))
+    return int(min(max(LEAST, wanted), MOST)) // 4 * 4
 
 
 def checksum_of(parts: Sequence[memoryview | Offloaded]) -> str:
