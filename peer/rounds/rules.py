@@ -43,6 +43,9 @@ MOST_MOMENTUM = 0.5
 add up, and training is unstable with a factor of 0.9, or with a momentum of 0.7."""
 COARSEST_WITH_FEEDBACK = 0.5
 """[choice] What `peer.network.wire.quantisation.COARSEST` is with error feedback."""
+FEW_WEIGHTS = 1024
+"""[choice] Below so many, steps are half as large by default. A change is then hardly longer than
+its headers, and the errors of few weights do not average out in a network's answers."""
 ERROR_UNIT = np.float32(1 / 128)
 
 
@@ -162,6 +165,8 @@ def rounded_for(
     """
     if plan.sends_changes:
         delta = step_size(model, before, initial, plan.quantisation, COARSEST_WITH_FEEDBACK)
+        if initial.size < FEW_WEIGHTS and plan.network.quantisation is None:
+            delta /= np.float32(2)
         return rounded(model, initial, delta, None)
     delta = step_size(model, before, initial, plan.quantisation)
     rng = generator(plan.seed, Purpose.QUANTISATION, index=index, t=t)
