@@ -44,11 +44,12 @@ def give_back_memory() -> None:
             ctypes.CDLL(None).malloc_trim(0)
 
 
-def peak_memory() -> int:
-    """Return the largest resident set size that this process has had, in bytes."""
+def peak_memory(pid: int | None = None) -> int:
+    """Return the largest resident set size that this process has had, in bytes; on Linux, that of
+    another one, if its `pid` is given."""
     try:
         # Not getrusage: on Linux its peak includes that of the parent before exec.
-        status = Path("/proc/self/status").read_text(encoding="ascii")
+        status = Path(f"/proc/{pid or 'self'}/status").read_text(encoding="ascii")
     except OSError:
         unit = 1 if sys.platform == "darwin" else 1024
         return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * unit

@@ -65,7 +65,9 @@ def test_a_bag_has_exactly_those_whose_labels_agree(seed):
 
 def test_groups_share_the_body_and_keep_their_heads():
     torch.manual_seed(0)
-    peers = population([site(i % 2) for i in range(6)], **{"matching.outer_momentum": 0})
+    # With either of these, a peer adds something of its own to the mean.
+    keys = {"matching.outer_momentum": 0, "network.quantisation": 0}
+    peers = population([site(i % 2) for i in range(6)], **keys)
     for _ in range(4):
         peers.step(evaluate=False)
     first, stranger, member = map(peers.manifest.unflatten, peers.models[:3])

@@ -93,7 +93,7 @@ def check_quantised(plan: Plan, model: str | None = None, workers: int = 0) -> N
     )
     with (
         Laboratory(plan, plan.method, model=model, workers=workers) as laboratory,
-        mock.patch.object(rules, "quantise", wraps=rules.quantise) as quantise,
+        mock.patch.object(rules, "rounded", wraps=rules.rounded) as quantise,
     ):
         assert laboratory.engine.stacked
         for _ in range(plan.rounds):

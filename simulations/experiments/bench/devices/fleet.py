@@ -20,6 +20,7 @@ from typing import Final, NamedTuple
 
 import psutil
 
+from peer.base.memory import peak_memory
 from peer.errors import FederationError
 from simulations.experiments.bench.harness import announce
 
@@ -139,9 +140,8 @@ class Fleet:
             return None
         if row["t"] != t or row["missing"]:
             raise FederationError(f"round {t} has lacked models; is the machine busy?")
-        status = Path(f"/proc/{device.pid}/status").read_text(encoding="utf-8")
         return Spent(
-            peak=1024 * int(status.partition("VmHWM:")[2].split()[0]),
+            peak=peak_memory(device.pid),
             written=device.io_counters().write_bytes,
             sent=row["wire_sent"],
             cpu=sum(device.cpu_times()[:2]),

@@ -8,6 +8,7 @@ CPU time of training and of forward passes in the file `CLOCK`, the same way und
 from __future__ import annotations
 
 import os
+import resource
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
@@ -175,8 +176,8 @@ def _plain_loop(name: str) -> None:
         with torch.no_grad():
             for x, _y in test:
                 module.eval()(x)
-    peak = Path("/proc/self/status").read_text().partition("VmHWM:")[2].split()[0]
-    print(1024 * int(peak), sum(own.nbytes for own in module.parameters() if own.requires_grad))
+    peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss  # the parent's is far smaller
+    print(1024 * peak, sum(own.nbytes for own in module.parameters() if own.requires_grad))
 
 
 if __name__ == "__main__":
