@@ -29,7 +29,7 @@ class Body(nn.Module):
     def __init__(self, dtype):
         super().__init__()
         self.words = nn.Embedding(WORDS, 128, dtype=dtype).requires_grad_(False)
-        self.norm = nn.BatchNorm1d(128, affine=False)
+        self.norm = nn.BatchNorm1d(128, momentum=0.0, affine=False)  # it only counts its batches
 
     def forward(self, x):
         CALLS["body"] += 1
