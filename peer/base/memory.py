@@ -11,8 +11,6 @@ from pathlib import Path
 
 import psutil
 
-from peer.base.files.shelf import release
-
 _CGROUPS, _OWN_CGROUPS = Path("/sys/fs/cgroup"), Path("/proc/self/cgroup")
 _LIMITS = {"": "memory.max", "memory": "memory.limit_in_bytes"}
 """The file of a cgroup's limit by its controller, which has no name in version 2."""
@@ -37,8 +35,7 @@ def free_for_processes() -> int:
 
 
 def give_back_memory() -> None:
-    """Return to the system what the C allocator keeps unused, and what was read of the shelf."""
-    release()
+    """Return to the system what the C allocator keeps unused."""
     if sys.platform.startswith("linux"):
         with suppress(OSError, AttributeError):  # only glibc has it
             ctypes.CDLL(None).malloc_trim(0)

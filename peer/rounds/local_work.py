@@ -14,7 +14,7 @@ from peer.aggregation import defence
 from peer.aggregation.mean import average, bounded, with_own_statistics
 from peer.base.blocks import blocks
 from peer.base.contrast import Contrast
-from peer.base.files.shelf import is_idle_on_disk, is_set_aside, set_aside
+from peer.base.files.shelf import is_idle_on_disk, is_set_aside, release, set_aside
 from peer.base.memory import give_back_memory
 from peer.learning.learner import (
     Learner,
@@ -52,6 +52,12 @@ from peer.storage.checkpoint import PeerState
 
 _MARK: Final = 16
 """Bytes of the checksum of w_0, with which `PeerState.packed` begins."""
+
+
+def _shrink() -> None:
+    """Give back what was read of the shelf, and the memory of freed vectors."""
+    release()
+    give_back_memory()
 
 
 class LocalWork:
@@ -108,7 +114,7 @@ class LocalWork:
         state.own = state.model if is_same or packed is not None else set_aside(state.own)
         if packed is not None:
             state.packed = np.frombuffer(self._mark_of_initial + packed.content, np.uint8)
-        give_back_memory()
+        _shrink()
 
     @cached_property
     def _mark_of_initial(self) -> bytes:
@@ -208,7 +214,7 @@ class LocalWork:
         state.previous = state.model if plan.outer_momentum else None
         if is_set_aside(state.model):
             del done
-            give_back_memory()
+            _shrink()
         return rules.Divergence(began.diverged, began.went_back), sent
 
     def start_of(self, t: int, model: Vector) -> Vector:
@@ -259,7 +265,7 @@ class LocalWork:
             return state.own
         state.model = self.initial if state.model is state.own else state.model
         state.own = self.initial
-        give_back_memory()
+        _shrink()
         return self.packed.opened(self.initial[: self._trainable], self.initial.size)
 
     def consulted(self, summaries: Mapping[int, Experience]) -> list[Experience]:

@@ -11,9 +11,7 @@ from pathlib import Path
 
 from peer.base.files.atomic import copy_atomically, link_or_copy, sync_directory
 from peer.base.files.formats import STATE
-from peer.base.files.shelf import SHELF
 from peer.errors import StateError
-from peer.storage.checkpoint import CHECKPOINTS, USABLE, shelved_for
 
 log = logging.getLogger(__name__)
 
@@ -47,6 +45,10 @@ def keep_original(first: Path) -> None:
 
 def _shelved_for(file: Path) -> list[Path]:
     """Return what a file needs of the shelf beside it, if it is a checkpoint."""
+    # These load numpy, without which the node's command starts.
+    from peer.base.files.shelf import SHELF
+    from peer.storage.checkpoint import CHECKPOINTS, USABLE, shelved_for
+
     is_checkpoint = file.name == USABLE or file.match(CHECKPOINTS)
     return [file.parent / SHELF / name for name in shelved_for([file] * is_checkpoint)]
 
