@@ -60,7 +60,8 @@ async def test_a_node_from_before_the_joins_recovers_members_and_task(tmp_path, 
         await restart_from(world, invited if has_invitations else founded)
         await learn_together(world, *sites)
         assert world.node.logged("recovered the membership of a, b")
-        assert sites[0].logged("does not know this device")
+        # Whoever calls first is refused, and brings the list by which the others get in.
+        assert any(site.logged("does not know this device") for site in sites)
         assert (await world.node.run(bootstrap_status(world.node.state))).code == 0
         assert peer_status(sites[0].state).code == 0
 
