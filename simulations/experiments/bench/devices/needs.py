@@ -50,7 +50,8 @@ def measured(model: str, rounds: int) -> Row:
         folder = Path(name).absolute()
         shutil.copy(Path(__file__).with_name("workloads.py"), folder)
         fleet = Fleet(folder, flags, rounds)
-        plain, size = map(int, fleet.run("workloads", model).split())
+        fleet.run("workloads", model)
+        plain, size = map(int, (folder / "plain").read_text().split())
         with fleet.serving():
             said = fleet.run("peer", "doctor", *fleet.doctor_flags())
             spent = fleet.measured()

@@ -2,7 +2,7 @@
 
 The benchmark copies this file beside its devices, so it imports nothing of panmesh. It counts the
 CPU time of training and of forward passes in the file `CLOCK`, the same way under every release.
-`python workloads.py NAME` is the plain loop, and prints its peak memory and its trained bytes.
+`python workloads.py NAME` is the plain loop; the file `plain` gets its peak and its trained bytes.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ def _counted() -> Iterator[None]:
         if not _spent["depth"] and "SITE" in os.environ:
             _spent["seconds"] += time.thread_time() - began
             with CLOCK.open("a") as file:
-                print(_spent["seconds"], file=file)
+                file.write(f"{_spent['seconds']}\n")
 
 
 class _Block(nn.Module):
@@ -177,7 +177,8 @@ def _plain_loop(name: str) -> None:
             for x, _y in test:
                 module.eval()(x)
     peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss  # the parent's is far smaller
-    print(1024 * peak, sum(own.nbytes for own in module.parameters() if own.requires_grad))
+    size = sum(own.nbytes for own in module.parameters() if own.requires_grad)
+    Path("plain").write_text(f"{1024 * peak} {size}")
 
 
 if __name__ == "__main__":
