@@ -306,9 +306,7 @@ class LearnedModel:
     @cached_property
     def _loaded(self) -> LoadedModel | None:
         """What answers faster than the learner, for a large module of the user's."""
-        manifest = self._learner.manifest
-        size = 4 * (manifest.size + sum(entry.size for entry in manifest.frozen))
-        if size < LARGE or self.card.factory is None:
+        if self._learner.manifest.whole_bytes < LARGE or self.card.factory is None:
             return None
         from peer.export.answers.loaded import loaded_model
 

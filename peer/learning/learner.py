@@ -91,6 +91,11 @@ class Manifest:
         """The number of values that are trained."""
         return sum(entry.size for entry in self.entries if entry.trainable)
 
+    @property
+    def whole_bytes(self) -> int:
+        """The bytes of a model and of the frozen tensors together, in float32."""
+        return 4 * (self.size + sum(entry.size for entry in self.frozen))
+
     def unflatten(self, vector: Vector) -> dict[str, Vector]:
         """Return {name: view of `vector` [e] in the entry's shape}.
 
@@ -247,7 +252,8 @@ class Learner(Protocol):
         ...
 
     def fit(self, model: Vector, t: int) -> Vector:
-        """Return w^{t-1/2} [e]: `model` after the plan's local epochs of round t (1-based)."""
+        """Return w^{t-1/2} [e]: `model` after the plan's local epochs of round t (1-based). The
+        caller may change a new array that it gets."""
         ...
 
     def train_losses(self, models: list[Vector], t: int) -> list[float]:

@@ -20,7 +20,7 @@ import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 import numpy.typing as npt
@@ -29,7 +29,7 @@ import zstandard
 
 from peer.base.blocks import BLOCK, blocks
 from peer.errors import ProtocolError
-from peer.network.wire.vectors import Vector, check_values, decode_vector, encode_vector
+from peer.network.wire.vectors import Vector, check_values, decode_vector
 
 if TYPE_CHECKING:
     from peer.network.wire.fields import Buffer
@@ -92,6 +92,14 @@ class Rounded:
             values[low - start :] = self.untrained[low - trainable : stop - trainable]
         return values
 
+    def vector(self, out: Vector | None = None) -> Vector:
+        """Return its vector [e], in the memory of `out` [e] if that is given."""
+        if out is None:
+            return self[:]
+        for block in blocks(self.size):
+            out[block] = self[block]
+        return out
+
     @cached_property
     def digest(self) -> str:
         """32 hex digits by which two peers tell that they have the same integers."""
@@ -137,13 +145,6 @@ def joined(halves: Steps, count: int) -> Steps:
     return high.astype(np.int16) * np.int16(256) + low if high.any() else low.copy()
 
 
-class Quantised(NamedTuple):
-    """A model [e] as every receiver decodes it, and its bytes."""
-
-    model: Vector
-    encoded: memoryview
-
-
 def step_size(
     model: Vector, before: Vector, initial: Vector, factor: float, coarsest: float = COARSEST
 ) -> np.float32:
@@ -183,26 +184,13 @@ def rounded(
     return made if initial.size > BLOCK or len(made.encoded()) < model.nbytes else None
 
 
-def quantise(
-    model: Vector, initial: Vector, delta: np.float32, rng: np.random.Generator
-) -> Quantised:
-    """Return a `model` [e] as it is `rounded` and encoded; in float32 if it cannot be rounded."""
-    if (made := rounded(model, initial, delta, rng)) is None:
-        return Quantised(model, encode_vector(model, "float32"))
-    return Quantised(made[:], made.encoded())
-
-
-def dequantise(chunks: Sequence[Buffer], initial: Vector, size: int, norm_limit: float) -> Vector:
-    """Return the model [size] that `quantise` has encoded around w_0, `initial` [trainable].
+def decoded(chunks: Sequence[Buffer], initial: Vector, size: int, norm_limit: float) -> Values:
+    """Return the model [size] of the bytes of `Rounded.encoded` around w_0, `initial` [trainable],
+    or of those of a vector in float32.
 
     Raises ProtocolError for any other bytes, for values that are not finite, and for a
     `model_norm` above `norm_limit`. It never unpacks more than the bytes of such a model.
     """
-    return vector_of(decoded(chunks, initial, size, norm_limit))
-
-
-def decoded(chunks: Sequence[Buffer], initial: Vector, size: int, norm_limit: float) -> Values:
-    """Do what `dequantise` does, but leave a model that was rounded as its integers."""
     if sum(memoryview(chunk).nbytes for chunk in chunks) >= 4 * size:
         return decode_vector(chunks, size, "float32", norm_limit, initial.size)
     encoded, trainable = memoryview(b"".join(chunks)), initial.size

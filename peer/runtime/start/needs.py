@@ -18,6 +18,7 @@ from peer.network.wire.vectors import WIDTH
 from peer.plan import Plan
 from peer.rounds import rules
 from peer.runtime.health.allocator import reuse_memory
+from peer.runtime.owner.daily_bytes import DAY
 from peer.storage.kept_models import MOST_KEPT
 
 BESIDE_TRAINING: Final = 4.5
@@ -29,12 +30,11 @@ PACKED: Final = 3
 model, as multiples of those of the model of round 1."""
 EVALUATIONS: Final = 4
 """[choice] Those of an average round: its scores, and the tests of its partners."""
-ROUNDINGS: Final = 24
+ROUNDINGS: Final = 16
 """[choice] All other arithmetic of a round takes as long as so many roundings of the model."""
 TUNING_ROUNDS: Final = 20
 CANDIDATES: Final = 4
 """[choice] The rounds in which a renewal tunes, and the networks that it writes."""
-DAY: Final = 86_400
 
 Item = TypeVar("Item")
 
@@ -87,7 +87,7 @@ def timed(learner: Learner, plan: Plan, *, has_trained: bool) -> Timed | None:
     Unless it `has_trained` already, a first round comes before. Raises UserError.
     """
     manifest = learner.manifest
-    if 4 * (manifest.size + sum(entry.size for entry in manifest.frozen)) < LARGE:
+    if manifest.whole_bytes < LARGE:
         return None
     trainer = cast(Learner, innermost(learner))  # the others would train further networks
     initial = trainer.initial()

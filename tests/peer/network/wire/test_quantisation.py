@@ -12,13 +12,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from peer.errors import ProtocolError
-from peer.network.wire.quantisation import COARSEST, dequantise, quantise, step_size
+from peer.network.wire.quantisation import COARSEST, decoded, rounded, step_size, vector_of
 from peer.network.wire.vectors import BLOCK, is_sound
 
 rng = np.random.default_rng
 ZERO = np.zeros(500, np.float32)
 MODEL = rng(0).standard_normal(500, np.float32)
-SENT = bytes(quantise(MODEL, ZERO, np.float32(0.25), rng(0)).encoded)
+SENT = bytes(rounded(MODEL, ZERO, np.float32(0.25), rng(0)).encoded())
 
 
 @given(
@@ -34,24 +34,25 @@ def test_the_receiver_has_the_senders_bits_and_no_value_moves_more_than_a_step(
     initial, model = (
         draws.standard_normal(e, np.float32) for e in (trainable, trainable + buffers)
     )
-    rounded, encoded = quantise(model, initial, delta, draws)
+    made = rounded(model, initial, delta, draws)
+    sent, encoded = (model, model.tobytes()) if made is None else (made[:], made.encoded())
     assert len(encoded) <= model.nbytes
-    assert dequantise([encoded], initial, model.size, 1e9).tobytes() == rounded.tobytes()
-    assert np.abs(rounded - model).max() <= delta * (1 + 1e-6) + 2e-6  # float32's own rounding
-    assert np.array_equal(rounded[trainable:], model[trainable:])
+    assert vector_of(decoded([encoded], initial, model.size, 1e9)).tobytes() == sent.tobytes()
+    assert np.abs(sent - model).max() <= delta * (1 + 1e-6) + 2e-6  # float32's own rounding
+    assert np.array_equal(sent[trainable:], model[trainable:])
 
 
 def test_rounding_has_no_bias_and_leaves_untrained_values_alone() -> None:
     model = np.tile(np.array([0.0, 0.1, -2.7], np.float32), 50_000)
-    rounded = quantise(model, np.zeros_like(model), np.float32(1), rng(0)).model.reshape(-1, 3)
-    assert rounded.mean(axis=0) == pytest.approx([0.0, 0.1, -2.7], abs=0.006)
-    assert not rounded[:, 0].any()
+    sent = rounded(model, np.zeros_like(model), np.float32(1), rng(0))[:].reshape(-1, 3)
+    assert sent.mean(axis=0) == pytest.approx([0.0, 0.1, -2.7], abs=0.006)
+    assert not sent[:, 0].any()
 
 
 def test_a_model_takes_little_more_than_its_entropy() -> None:
     model = rng(0).standard_normal(200_000, np.float32)
-    sent = quantise(model, np.zeros_like(model), np.float32(0.25), rng(1))
-    assert 8 * len(sent.encoded) / model.size < math.log2(4 * math.sqrt(2 * math.pi * math.e)) + 0.3
+    encoded = rounded(model, np.zeros_like(model), np.float32(0.25), rng(1)).encoded()
+    assert 8 * len(encoded) / model.size < math.log2(4 * math.sqrt(2 * math.pi * math.e)) + 0.3
 
 
 def test_the_step_follows_the_update_up_to_a_share_of_h() -> None:
@@ -61,7 +62,7 @@ def test_the_step_follows_the_update_up_to_a_share_of_h() -> None:
 
 @pytest.mark.parametrize("delta", [0.0, 1e-9, math.inf, math.nan])
 def test_without_a_usable_step_a_model_is_sent_in_full(delta: float) -> None:
-    assert bytes(quantise(MODEL, ZERO, np.float32(delta), rng(0)).encoded) == MODEL.tobytes()
+    assert rounded(MODEL, ZERO, np.float32(delta), rng(0)) is None
 
 
 @pytest.mark.parametrize(
@@ -78,10 +79,11 @@ def test_without_a_usable_step_a_model_is_sent_in_full(delta: float) -> None:
 )
 def test_a_lie_about_scale_or_length_is_refused(lie: bytes) -> None:
     with pytest.raises(ProtocolError):
-        dequantise([lie], ZERO, 500, 1e6)
+        decoded([lie], ZERO, 500, 1e6)
 
 
 @given(place=st.integers(0, len(SENT)), junk=st.binary(max_size=8), cut=st.integers(0, 8))
 def test_damaged_bytes_are_refused_or_a_sound_model(place: int, junk: bytes, cut: int) -> None:
     with suppress(ProtocolError):
-        assert is_sound(dequantise([SENT[:place], junk, SENT[place + cut :]], ZERO, 500, 1e6), 1e6)
+        model = decoded([SENT[:place], junk, SENT[place + cut :]], ZERO, 500, 1e6)
+        assert is_sound(vector_of(model), 1e6)
