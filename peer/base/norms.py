@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from weakref import WeakKeyDictionary
 
 import numpy as np
 
@@ -11,6 +12,8 @@ from peer.base.blocks import MANY, Sliced, blocks
 STATISTICS = 1e9
 """[choice] The values that are not trained may be so many times larger than the weights. A running
 variance is the square of its inputs' unit: incomes that vary by 15,000 give it 2e8."""
+_KNOWN: WeakKeyDictionary[Sliced, dict[tuple[int, int], float]] = WeakKeyDictionary()
+"""The `squares` of models that only make slices. These never change, and are costly to read."""
 
 
 def model_norm(model: Sliced, trainable: int | None = None) -> float:
@@ -21,9 +24,16 @@ def model_norm(model: Sliced, trainable: int | None = None) -> float:
     return math.sqrt(weights + statistics / STATISTICS**2)
 
 
-@np.errstate(all="ignore")
 def squares(model: Sliced, start: int, stop: int) -> float:
     """Return the sum of the squares of a model's values from `start` until `stop`."""
+    known = {} if isinstance(model, np.ndarray) else _KNOWN.setdefault(model, {})
+    if (start, stop) not in known:
+        known[start, stop] = _squares(model, start, stop)
+    return known[start, stop]
+
+
+@np.errstate(all="ignore")
+def _squares(model: Sliced, start: int, stop: int) -> float:
     if stop - start < MANY:
         part = model[start:stop]
         return float(np.einsum("i,i->", part, part, dtype=np.float64))
@@ -32,5 +42,5 @@ def squares(model: Sliced, start: int, stop: int) -> float:
         first, last = start + block.start, start + block.stop
         part = model[first:last]
         rough = float(np.einsum("i,i->", part, part))
-        total += rough if math.isfinite(rough) else squares(model, first, last)
+        total += rough if math.isfinite(rough) else _squares(model, first, last)
     return total

@@ -16,8 +16,8 @@ from peer.network.wire.quantisation import Rounded
 from peer.network.wire.vectors import Vector
 
 LEAST_ROOM: Final = 16 << 20
-"""[choice] The others' bases may take so many bytes, or as many as one model does."""
-
+ROOM_IN_MODELS: Final = 2
+"""[choice] The others' bases may take so many bytes, or as many as so many models do."""
 
 Base = Rounded | Packed
 """Packing takes time, so the others' bases are packed only where they would not fit otherwise."""
@@ -41,6 +41,7 @@ class Bases:
         self._size = size
         self._history = history
         self._own: dict[int, Packed] = {}  # by round
+        self._open: dict[str, Rounded] = {}  # the last two of them, by digest
         self._contents: dict[tuple[str, str], Content] = {}  # by the digests of model and base
         self._theirs: dict[int, tuple[int, Base]] = {}  # by peer, with their rounds
         self._lock = threading.RLock()
@@ -49,6 +50,7 @@ class Bases:
         """Keep the own model of round t, and return it as it is kept."""
         packed = Packed.of(model)
         with self._lock:
+            self._open = dict([*self._open.items()][-1:]) | {packed.digest: model}
             self._own = {u: own for u, own in self._own.items() if u > t - self._history}
             self._own[t] = packed
             self._contents = {}  # whoever still asks for these gets the same bytes again
@@ -60,14 +62,13 @@ class Bases:
             known = next((own for own in self._own.values() if own.digest == base), None)
             key = model.digest, base if known else ""
             if key not in self._contents:
-                self._contents[key] = self._encoded(self._opened(model), known)
+                self._contents[key] = self._encoded(self.opened(model), known)
+                if known and known is not model:  # its steady partners all get these bytes
+                    self._open.pop(base, None)
             return self._contents[key]
 
     def _encoded(self, model: Rounded, base: Packed | None) -> Content:
-        if (
-            base is not None
-            and len(change := change_of(model, self._opened(base))) < 4 * model.size
-        ):
+        if base is not None and len(change := change_of(model, self.opened(base))) < 4 * model.size:
             return Content(memoryview(change), base.digest)
         return Content(model.encoded())
 
@@ -77,13 +78,13 @@ class Bases:
 
     def model_of(self, change: Buffer, base: Base) -> Rounded:
         """Return a partner's model of its change. Raises ProtocolError."""
-        return changed(change, self._opened(base), self._initial, self._size)
+        return changed(change, self.opened(base), self._initial, self._size)
 
     def keep(self, j: int, t: int, model: Base) -> None:
         """Make the model of peer j in round t its base. The oldest ones make room for it."""
         with self._lock:
             found = self._theirs | {j: (t, model)}
-            self._theirs, room = {}, max(LEAST_ROOM, 4 * self._size)
+            self._theirs, room = {}, max(LEAST_ROOM, ROOM_IN_MODELS * 4 * self._size)
             found = {i: own for i, own in found.items() if own[0] > t - self._history}
             if sum(base.nbytes for _, base in found.values()) > room:
                 found = {i: (u, _packed(base)) for i, (u, base) in found.items()}
@@ -108,8 +109,11 @@ class Bases:
             self.keep(j, t, model)
         return sizes
 
-    def _opened(self, model: Base) -> Rounded:
-        return model if isinstance(model, Rounded) else model.opened(self._initial, self._size)
+    def opened(self, model: Base) -> Rounded:
+        """Return the integers of a model that is kept."""
+        if isinstance(model, Rounded):
+            return model
+        return self._open.get(model.digest) or model.opened(self._initial, self._size)
 
 
 def _packed(model: Base) -> Packed:

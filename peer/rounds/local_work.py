@@ -60,6 +60,12 @@ def _shrink() -> None:
     give_back_memory()
 
 
+def _is_new(training: rules.Trained) -> bool:
+    """Tell whether a training has made a vector of its own, which nobody else refers to."""
+    flags = training.model.flags
+    return flags.owndata and flags.writeable and training.model is not training.start
+
+
 class LocalWork:
     """Peer `index` at w_0. From `train` to `Mix`, its `state` has w^{t-1} as `model` and w^{t-1/2}
     as `own`. `initial` [e] replaces the learner's w_0."""
@@ -80,8 +86,8 @@ class LocalWork:
         self.state = PeerState(0, self.initial, self.initial, {})
         self._trainable = learner.manifest.trainable
         self.bases = Bases(self.initial[: self._trainable], self.initial.size, plan.network.history)
-        # What `Mix` adds to the mean. The outer step is made only then, since it is large.
-        self._outer_step: Callable[[], Vector | None] = lambda: None
+        # What `Mix` adds to the mean. The outer step is made only then, and by blocks.
+        self._outer_step: Callable[[slice], Vector | None] = lambda _: None
         self.packed: Packed | None = None
         """This round's own model, if the driver has packed it: that is then all that is kept."""
         self._rounding_error: tuple[np.float32, Steps] | None = None
@@ -204,13 +210,14 @@ class LocalWork:
             partial(self._fit, t), state.model, self._own, plan, self.learner.manifest, first=first
         )
         state.model, state.packed = set_aside(done.start), None
-        state.own, sent = self.as_sent(t, done.start, done.model)
+        sent = self._rounded(t, done.start, done.model)
         error = rules.rounding_error(plan, t, done.model, sent)
         self._rounding_error = None if sent is None or error is None else (sent.delta, error)
+        # New memory for a large vector costs more time than all of its arithmetic.
+        is_spare = first is None and is_set_aside(state.model) and _is_new(done)
+        state.own = done.model if sent is None else sent.vector(done.model if is_spare else None)
         began = done._replace(start=state.model, model=state.model)
-        self._outer_step = partial(
-            rules.outer_step, plan, t, began, state.previous, self._trainable
-        )
+        self._outer_step = partial(rules.outer_step, plan, t, began, state.previous)
         state.previous = state.model if plan.outer_momentum else None
         if is_set_aside(state.model):
             del done
@@ -228,13 +235,16 @@ class LocalWork:
 
     def as_sent(self, t: int, before: Vector, model: Vector) -> tuple[Vector, Rounded | None]:
         """Return a `model` [e] made of `before` [e] as it is sent, and any integers of it."""
+        made = self._rounded(t, before, model)
+        return (model, None) if made is None else (made[:], made)
+
+    def _rounded(self, t: int, before: Vector, model: Vector) -> Rounded | None:
         if not self.plan.quantisation:
-            return model, None
+            return None
         initial = self.initial[: self._trainable]
-        made = rules.rounded_for(
+        return rules.rounded_for(
             self.plan, self.index, t, before=before, model=model, initial=initial
         )
-        return (model, None) if made is None else (made[:], made)
 
     def pulled(
         self, t: int, models: Mapping[int, Values], samples: Mapping[int, int]
@@ -266,7 +276,7 @@ class LocalWork:
         state.model = self.initial if state.model is state.own else state.model
         state.own = self.initial
         _shrink()
-        return self.packed.opened(self.initial[: self._trainable], self.initial.size)
+        return self.bases.opened(self.packed)
 
     def consulted(self, summaries: Mapping[int, Experience]) -> list[Experience]:
         """Return the answer to `Consult`, of the others' summaries."""
@@ -311,20 +321,19 @@ class LocalWork:
             mixed = with_own_statistics(mixed, own(), self._trainable)
         self._models.clear()
         state.t, state.model = t, mixed if take_over else self._moved_on(mixed)
-        self._outer_step, self._rounding_error = lambda: None, None
+        self._outer_step, self._rounding_error = lambda _: None, None
 
     def _moved_on(self, mean: Vector) -> Vector:
         """Return a `mean` [e] with the outer step and the rounding error of this round."""
-        step = self._outer_step()
-        if step is None and self._rounding_error is None:
+        if self._outer_step(slice(0)) is None and self._rounding_error is None:
             return mean
         # A robust rule may return one of the models themselves.
         model = mean if self._shares_bodies else mean.copy()
-        if step is not None:
-            model[: self._trainable] += step
-        if self._rounding_error is not None:
-            delta, error = self._rounding_error
-            for block in blocks(self._trainable):
+        for block in blocks(self._trainable):
+            if (step := self._outer_step(block)) is not None:
+                model[block] += step
+            if self._rounding_error is not None:
+                delta, error = self._rounding_error
                 model[block] += error[block] * (delta * rules.ERROR_UNIT)
         return model
 

@@ -240,10 +240,10 @@ def similarities_by_loss(models: Mapping[int, Vector], losses: Losses) -> dict[i
 
 
 def outer_step(
-    plan: Plan, t: int, training: Trained, previous: Vector | None, trainable: int
+    plan: Plan, t: int, training: Trained, previous: Vector | None, part: slice
 ) -> Vector | None:
-    """Return beta (w^{t-1} - w^{t-2}) [trainable], which outer momentum adds to the average of
-    round t; None where it adds nothing. `previous` is w^{t-2} [e], None where there is none.
+    """Return a `part` of beta (w^{t-1} - w^{t-2}), which outer momentum adds to the trained values
+    of round t's average; None where it adds nothing. `previous` is w^{t-2} [e], if there is one.
 
     Heavy-ball momentum (B. T. Polyak, 1964) on whole rounds instead of steps. [choice] It has no
     part in the rounds that merge at the end, and none where training has diverged.
@@ -251,10 +251,7 @@ def outer_step(
     beta = plan.outer_momentum_in(t)
     if not beta or previous is None or training.diverged:
         return None
-    step = np.empty(trainable, np.float32)
-    for block in blocks(trainable):
-        step[block] = (training.start[block] - previous[block]) * np.float32(beta)
-    return step
+    return (training.start[part] - previous[part]) * np.float32(beta)
 
 
 def gate(plan: Plan, pulled: PulledModels, losses: Sequence[float]) -> PulledModels:

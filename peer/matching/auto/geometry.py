@@ -23,10 +23,17 @@ class Geometry:
         self._products = np.zeros((len(models), len(models)))
         size = trainable or models[me].size
         dtype: type[np.floating[Any]] = np.float64 if size < MANY else np.float32
+        others = [j for j in models if j != me]
+        upper = np.zeros((len(others), len(others)))
         for block in blocks(size):
-            values = np.stack([model[block] for model in models.values()], dtype=dtype)
-            values -= values[self._places[me]].copy()
-            self._products += np.einsum("ie,je->ij", values, values)  # threads change no bit
+            own = models[me][block]
+            values = np.empty((len(others), own.size), dtype)
+            for i, j in enumerate(others):
+                np.subtract(models[j][block], own, out=values[i], dtype=dtype)
+                # Unlike in a matrix product, threads change no bit of this.
+                upper[: i + 1, i] += np.einsum("ie,e->i", values[: i + 1], values[i])
+        places = [self._places[j] for j in others]
+        self._products[np.ix_(places, places)] = upper + np.triu(upper, 1).T
 
     def cosines(self, peers: Sequence[int]) -> np.typing.NDArray[np.float64]:
         """Return the cosines [m] of m peers' updates with that of `me`, as in PANM's equation 4.

@@ -32,6 +32,10 @@ if TYPE_CHECKING:
 
 _RECORD: Final = struct.Struct("<IB")
 _MOST_DIGITS: Final = 4
+_WHOLE: Final = np.float32(3 << 22)
+"""A sum with this is rounded to a whole number, which the low bits of the float32 then hold."""
+_OWN_CODE: Final = 1024
+"""Bytes from which a Huffman code saves more than its table takes."""
 
 
 @dataclass(frozen=True)
@@ -63,7 +67,7 @@ def change_of(model: Rounded, base: Rounded | None) -> bytes:
     parts = [model.plain]
     for q, predicted in zip(model.steps, _predictions(base, model.delta), strict=False):
         digits = _bytes(q) if predicted is None else _digits(q - predicted)
-        frame = coder.compress(b"".join(digits))
+        frame = _frame(coder, digits)
         parts += [_RECORD.pack(len(frame), len(digits)), frame]
     return b"".join(parts)
 
@@ -95,6 +99,18 @@ def changed(content: Buffer, base: Rounded | None, initial: Vector, size: int) -
     return Rounded(initial, plain[0], steps, plain[1:])
 
 
+def _frame(coder: zstandard.ZstdCompressor, digits: list[bytes]) -> bytes:
+    """Return one frame in which each place has a Huffman code of its own: the lowest digits are
+    nearly noise, and the highest nearly all the same."""
+    if len(digits[0]) < _OWN_CODE:
+        return coder.compress(b"".join(digits))
+    stream = coder.compressobj(size=sum(map(len, digits)))
+    parts = []
+    for place in digits:
+        parts += [stream.compress(place), stream.flush(zstandard.COMPRESSOBJ_FLUSH_BLOCK)]
+    return b"".join([*parts, stream.flush()])
+
+
 def _predictions(base: Rounded | None, delta: np.float32) -> Iterator[Steps | None]:
     """Yield the base by blocks in steps of `delta`. IEEE 754 gives every machine the same bits."""
     if base is None:
@@ -105,7 +121,8 @@ def _predictions(base: Rounded | None, delta: np.float32) -> Iterator[Steps | No
     for q in base.steps:
         scaled = q.astype(np.float32)
         scaled *= ratio
-        yield np.rint(scaled, out=scaled).astype(np.int32).astype(np.int16)
+        scaled += _WHOLE
+        yield scaled.view(np.int32).astype(np.int16)
 
 
 def _bytes(q: Steps) -> list[bytes]:
@@ -130,11 +147,10 @@ def _digits(numbers: Steps) -> list[bytes]:
 def _numbers(digits: bytes, count: int) -> Steps:
     """Return the numbers, and a last 0 if they were odd, of so many places of `_digits`."""
     places = np.frombuffer(digits, np.uint8).reshape(count, -1)
-    digit = np.empty((2, places.shape[1]), np.uint8)
-    numbers = np.zeros(digit.size, np.int16)
-    for place, pairs in enumerate(places):
-        np.bitwise_and(pairs, 15, out=digit[0])
-        np.floor_divide(pairs, 16, out=digit[1])
-        digit -= 8
-        numbers += digit.ravel().view(np.int8).astype(np.int16) * np.int16(16**place)
-    return numbers
+    unsigned = np.concatenate([places & 15, places // 16], axis=1).astype(np.uint16)
+    numbers = unsigned[-1]
+    for lower in unsigned[-2::-1]:
+        numbers *= 16
+        numbers += lower
+    numbers -= 0x8888 % 16**count  # each digit was raised by 8
+    return np.asarray(numbers.view(np.int16))
