@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from typing import TYPE_CHECKING, NamedTuple, Self, TypeVar, cast
 
 from peer.base.files.shelf import is_idle_on_disk, set_aside
@@ -85,7 +85,7 @@ class Networks:
         if rounds and rounds[0] == 1 and network.local.keys() == network.finished().local.keys():
             network = Network(network.vector, _without_attributes(network.local))
         learner, model = self.learner.following(plan), network.vector
-        with self._as(network):
+        with self._as(network), getattr(learner, "watching_base", nullcontext)():
             for t in rounds:
                 fitted = learner.fit(model, t)
                 norm = model_norm(fitted, learner.manifest.trainable)

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from functools import cached_property
 from weakref import WeakValueDictionary
 
@@ -38,6 +39,7 @@ class FrozenTensors:
             digests = [tensor_digest(name, tensor) for name, tensor in self._tensors.items()]
             self._held = [*map(_hold, self._tensors.values(), digests)]
         self._versions = {name: tensor._version for name, tensor in self._tensors.items()}
+        self._is_watched = False
         self.entries = tuple(
             Entry(name, tuple(tensor.shape), trainable=False)
             for name, tensor in self._tensors.items()
@@ -49,13 +51,20 @@ class FrozenTensors:
         return {name: tensor.float().numpy(force=True) for name, tensor in self._tensors.items()}
 
     @cached_property
-    def sums(self) -> dict[str, str]:
+    def _sums(self) -> dict[str, str]:
         """The first checksum of each, in which a change through `.data` shows, too."""
         return {name: fingerprint(own) for name, own in self._tensors.items()}
 
-    def check_sums(self, before: dict[str, str]) -> None:
-        """Raise UserError if a user's step has changed one, since it had these `sums`."""
-        tensors = self._tensors.items()
+    @contextmanager
+    def watched(self) -> Iterator[None]:
+        """Raise UserError after a block in which a user's step has changed one. That reads them
+        all, so of nested blocks only the outermost does it."""
+        before, was_watched, self._is_watched = self._sums, self._is_watched, True
+        try:
+            yield
+        finally:
+            self._is_watched = was_watched
+        tensors = () if was_watched else self._tensors.items()
         if changed := [name for name, own in tensors if fingerprint(own) != before[name]]:
             raise UserError(
                 f"the training step changes {changed[0]}, which is frozen, and so is neither "

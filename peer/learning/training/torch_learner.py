@@ -286,7 +286,8 @@ class TorchLearner:
             return model.copy()
         self._begin(t)
         if self._step is not None:
-            return self._fit_by_step(self._step, model, t)
+            with self.watching_base():
+                return self._fit_by_step(self._step, model, t)
         lr = learning_rate(self._plan, t) * self._damping
         x, y = self._train
         is_plain = self._written_out and anchor is None
@@ -330,6 +331,12 @@ class TorchLearner:
         flat, plan = self._flat, self._plan
         return small_network(flat, plan, self.caller, self._loss, self._prior, trains=trains)
 
+    def watching_base(self) -> AbstractContextManager[None]:
+        """Return a block after which UserError is raised if a user's step has changed a frozen
+        tensor. It may hold several calls of `fit`."""
+        frozen = self._frozen
+        return nullcontext() if frozen is None or self._step is None else frozen.watched()
+
     def _fit_by_step(self, step: OwnStep, model: Vector, t: int) -> Vector:
         before = step.state
         local = self._flat.local_state()
@@ -338,7 +345,6 @@ class TorchLearner:
             self._flat.load(model)
             self._beside.restore_tensors(self._flat, local)
 
-        frozen = {} if self._frozen is None else self._frozen.sums
         with self._seeded(t):
             has_trained = step.run(lambda: self._feed.for_step(self._plan, t), t, load_weights)
         step.rest()
@@ -350,8 +356,6 @@ class TorchLearner:
         if next(self._module.parameters()).device != self._flat.flat.device:
             self._module.to(self._device)  # the step has moved it, also what is not in the vector
         self._flat.gather()
-        if self._frozen is not None:
-            self._frozen.check_sums(frozen)
         trained = self._flat.vector()
         if not np.isfinite(trained).all():  # the peer goes back, and so must its optimiser
             step.state = before

@@ -72,6 +72,7 @@ class Attributes:
         self._objects = {id(own) for own in self._places.objects.values()}
         self._look_up_names()
         self._initial = {path: self._as_it_is(place) for path, place in self._places}
+        self._filled = dict(self._places.listed(with_empty_hooks=False))
         self._learned: dict[str, list[Tensor]] = {}  # see `TreeWriter`
         self._held: object = None
         self.lost: list[str] = []
@@ -162,15 +163,16 @@ class Attributes:
 
     def _changed_places(self) -> list[tuple[str, Place]]:
         self._look_up_names()
-        places = dict(self._places)
+        places = dict(self._places.listed(with_empty_hooks=False))
         changed = {
             path: place
             for path, place in places.items()
             if path not in self._initial or self._initial[path].signature != self._state_of(place)
         }
-        missing = (path for path in self._initial if path not in places)
-        for path in missing:
-            if (place := self._initial[path].place).is_empty:
+        for path in self._filled.keys() - places.keys():
+            place = self._filled[path]
+            has_lost_hooks = place.key in HOOKS and bool(self._initial[path].signature)
+            if place.is_empty or has_lost_hooks:
                 changed[path] = place
         return [(path, changed[path]) for path in sorted(changed)]
 

@@ -24,6 +24,7 @@ _NO_PLACES: Final = (_OF_EVERY_MODULE - HOOKS) | {
     "_flat_weight_refs",
     "_output_capturing_hooks_installed",  # transformers would believe it of a new module, too
 }
+_NO_ATTRIBUTES: Final = _NO_PLACES | HOOKS
 _OF_TRAINERS: Final = frozenset(
     {"_trainer", "_current_fx_name", "_metric_attributes"}  # Lightning's
     | {"_is_accelerate_prepared", "_original_forward"}
@@ -62,7 +63,7 @@ class Place(NamedTuple):
         """Whether a file may give it a value. A file may come from anybody, so it replaces no
         method, hook, layer or parameter."""
         key = self.key
-        if key.startswith("__") or key in _NO_PLACES | HOOKS or key == "_compiled_call_impl":
+        if key.startswith("__") or key in _NO_ATTRIBUTES or key == "_compiled_call_impl":
             return False
         of_class = inspect.getattr_static(type(self.owner), key, None)
         is_method = callable(of_class) or hasattr(type(of_class), "__get__")
@@ -131,10 +132,14 @@ class Places:
                     self.objects[path] = value
 
     def __iter__(self) -> Iterator[tuple[str, Place]]:
+        return self.listed(with_empty_hooks=True)
+
+    def listed(self, *, with_empty_hooks: bool) -> Iterator[tuple[str, Place]]:
+        """Yield the places by path. Most of all are those of hooks that nobody has set."""
         of_step = {name.partition("/")[0] for name in kept_by(self._module)}
         for prefix, part in self.parts.items():
             dot = f"{prefix}." if prefix else ""
-            for key in _keys_of(part):
+            for key in _keys_of(part, with_empty_hooks=with_empty_hooks):
                 if dot + key not in of_step and dot + key not in self._stored:
                     yield dot + key, Place(part, key)
         for path, owner in self.objects.items():
@@ -154,7 +159,7 @@ class Places:
         return self.parts | {name: own for name, own in tensors if name in self._stored}
 
 
-def _keys_of(part: Any) -> list[str]:
+def _keys_of(part: Any, *, with_empty_hooks: bool) -> list[str]:
     if isinstance(part, torch.jit.ScriptModule):
         of_script = torch._C._jit_debug_module_iterators(part._c)  # type: ignore[attr-defined]
         values = dict(of_script["named_attributes"]) | vars(part)
@@ -162,7 +167,9 @@ def _keys_of(part: Any) -> list[str]:
         return [key for key in keys if Place(part, key).may_be_set]
     # The old weight_norm, spectral_norm and pruning compute a weight in every call.
     derived = {own.rpartition("_")[0] for own in part._parameters if own.endswith(("_orig", "_g"))}
-    return [*(vars(part).keys() - _NO_PLACES - derived), *part._buffers]
+    fields = vars(part)
+    hooks = [key for key in HOOKS if fields.get(key) or (with_empty_hooks and key in fields)]
+    return [*(fields.keys() - _NO_ATTRIBUTES - derived), *hooks, *part._buffers]
 
 
 def has_fields(value: Any) -> bool:
