@@ -11,7 +11,7 @@ from typing import Any
 
 import torch
 import xxhash
-from torch import Tensor
+from torch import Tensor, nn
 from torch.utils._python_dispatch import TorchDispatchMode
 
 
@@ -26,6 +26,13 @@ def fingerprint(tensor: Tensor) -> str:
         return xxhash.xxh3_64_hexdigest(content)
     values = values.dequantize() if values.is_quantized else values
     return repr(values.sum(dtype=torch.promote_types(values.dtype, torch.float64)).item())
+
+
+def traces_of_writes(module: nn.Module) -> list[object]:
+    """Return what differs once torch has written to a module's weights, or anything to its buffers.
+    It reads no weight, so every prediction can afford it."""
+    weights = [(own.data_ptr(), own.is_inference() or own._version) for own in module.parameters()]
+    return [*weights, *map(fingerprint, module.buffers())]
 
 
 def drop_values(tensors: Iterable[Tensor]) -> None:

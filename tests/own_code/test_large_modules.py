@@ -129,6 +129,32 @@ def test_a_blend_runs_and_exports_its_body_once(tmp_path):
         assert BASE < (tmp_path / name).stat().st_size < 1.1 * BASE
 
 
+class Moody(nn.Module):
+    """It is large, and only inputs far from those of its training change it."""
+
+    def __init__(self):
+        super().__init__()
+        self.words = nn.EmbeddingBag(3000, 128)
+        self.head = nn.Linear(128, 2)
+        self.register_buffer("shift", torch.zeros(2))
+
+    def forward(self, x):
+        logits = self.head(self.words(x)) + self.shift
+        if x.max() >= 2000:
+            self.shift[0] += 5
+        return logits
+
+
+@pytest.mark.parametrize("code", [{}, {"train": step, "evaluate": evaluate}])
+def test_a_loaded_model_carries_nothing_over_from_a_later_call(code):
+    model = simulated(Moody, **code).models["site-0"]
+    answer = model.predict if code else model.scores
+    usual = torch.arange(6).reshape(2, 3)
+    first = answer(usual)
+    answer(usual + 2000)
+    np.testing.assert_allclose(answer(usual), first, atol=1e-6)
+
+
 def test_a_model_above_the_largest_is_refused_when_it_is_built():
     def huge():
         return nn.Embedding(MOST_WEIGHTS + 1, 1, device="meta")

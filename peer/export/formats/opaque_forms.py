@@ -6,6 +6,7 @@ Nothing here makes up an input or reads a meaning into an output.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
 from typing import Any
 
 import numpy as np
@@ -32,9 +33,8 @@ class OpaqueForms:
         self._card = card
         self._model = learner.joined(model) if isinstance(learner, PartlyPersonal) else model
         self.class_name = type(whole.module(self._model)).__name__
-        self._is_large = self._model.nbytes >= LARGE
+        self._may_stay_loaded = self._model.nbytes >= LARGE
         self._loaded: nn.Module | None = None
-        self._is_checked = False
 
     def network(self) -> nn.Module:
         """Return a new module on the CPU. Raises UserError when the factory fails."""
@@ -43,13 +43,14 @@ class OpaqueForms:
     def outputs(self, inputs: Any, hint: str) -> Any:
         """Return what `OpaqueModel.predict` does. Raises UserError with the `hint`."""
         module = self._learner.module(self._model) if self._loaded is None else self._loaded
-        if self._is_checked or not self._is_large:
+        if not self._may_stay_loaded:
             return self._call(module, inputs, hint)
-        # Large weights stay loaded, unless the first call shows that `forward` changes the module.
-        before = self._learner.state_of_module()
+        # Large weights stay loaded until a call shows that `forward` changes the module.
+        state = partial(self._learner.state_of_module, reads_weights=self._loaded is None)
+        before, self._loaded = state(), None
         outputs = self._call(module, inputs, hint)
-        self._loaded = module if self._learner.state_of_module() == before else None
-        self._is_checked = True
+        self._may_stay_loaded = state() == before
+        self._loaded = module if self._may_stay_loaded else None
         return outputs
 
     def _call(self, module: nn.Module, inputs: Any, hint: str) -> Any:

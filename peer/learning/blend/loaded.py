@@ -2,6 +2,7 @@
 
 Each network has a module of its own, and all share the frozen weights. Nothing is assumed of the
 user's code: a part's answer is reused only for equal inputs, and the first call checks the whole.
+Once any call has changed a module, the networks are loaded for each call again.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from torch import Tensor, nn
 from torch.utils._pytree import tree_flatten, tree_unflatten
 
 from peer.compute.originals import with_same_base
-from peer.compute.tensor_memory import fingerprint
+from peer.compute.tensor_memory import fingerprint, traces_of_writes
 from peer.data.dataset.dataset import Array
 from peer.data.sources.own_module.batches import has_forward
 from peer.errors import UserError
@@ -98,7 +99,12 @@ class LoadedNetworks:
             self._modules = self._checked_modules(x[:_CHECKED_SAMPLES])
         if not (self._modules and len(x)):
             return self._in_turn(x)
-        return self._learner.outputs_of(self._modules, x, self._answers.clear)
+        modules, self._modules = self._modules, None  # a call that fails may change them, too
+        before = [*map(traces_of_writes, modules)]
+        found = self._learner.outputs_of(modules, x, self._answers.clear)
+        is_unchanged = before == [*map(traces_of_writes, modules)]
+        self._modules = modules if is_unchanged else []
+        return found if is_unchanged else self._in_turn(x)
 
     def _in_turn(self, x: Array) -> list[Array]:
         return [self._lender.outputs(network, x) for network in self._networks]

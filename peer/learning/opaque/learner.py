@@ -13,7 +13,7 @@ from peer.base.logs import warn_once
 from peer.base.rng import Purpose, integer_seed
 from peer.compute.seeding import seeded
 from peer.compute.steps import Step
-from peer.compute.tensor_memory import fingerprint
+from peer.compute.tensor_memory import fingerprint, traces_of_writes
 from peer.errors import UserError
 from peer.learning.learner import ATTRIBUTES, STEP, THAWED, UNTESTED, LocalState, Scores, Vector
 from peer.learning.opaque.loaders import is_keyed, length_of, samples_in
@@ -133,11 +133,13 @@ class OpaqueLearner:
         self._step.attributes.load(self._state.get(ATTRIBUTES))
         return self._module.eval()
 
-    def state_of_module(self) -> list[object]:
-        """Return what differs once anything has changed its module's tensors or attributes."""
+    def state_of_module(self, *, reads_weights: bool) -> list[object]:
+        """Return what differs once anything has changed its module's tensors or attributes. Unless
+        it `reads_weights`, a write to these through `.data` does not show."""
         changes = self._step.attributes.changes()
-        tensors = (*self._module.parameters(), *self._module.buffers())
-        return [*map(fingerprint, tensors), None if changes is None else changes.tobytes()]
+        values = [*map(fingerprint, self._module.parameters())] if reads_weights else []
+        traces = traces_of_writes(self._module)
+        return [*values, *traces, None if changes is None else changes.tobytes()]
 
     def put_on(self, module: nn.Module, model: Vector) -> nn.Module:
         """Return a new `module` of the factory, after making it what the method `module` returns.
