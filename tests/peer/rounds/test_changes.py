@@ -59,6 +59,19 @@ def test_a_change_against_another_base_is_noticed():
         check_digest(bases.model_of(change, packed[0]), third.digest)
 
 
+def test_steady_partners_unpack_no_model_that_they_keep(monkeypatch):
+    sender, receiver = (Bases(INITIAL, SIZE, history=4) for _ in range(2))
+    monkeypatch.delattr(Packed, "opened")
+    for t, model in enumerate(walk(np.random.default_rng(0), 6), 1):
+        published = sender.publish(t, model)
+        if base := receiver.base_of(1):
+            for _ in range(3):
+                got = receiver.model_of(sender.content(published, base.digest).encoded, base)
+                assert got.digest == model.digest
+        assert sender.opened(published) is model
+        receiver.keep(1, t, model)
+
+
 def test_a_peer_keeps_what_rounding_has_left_out():
     plan = Plan(n=4, method="auto", model="custom", data="own", tailored=True)
     assert plan.sends_changes

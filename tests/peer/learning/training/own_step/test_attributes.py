@@ -168,6 +168,15 @@ def test_what_cannot_be_stored_is_named_and_left_on_the_module(monkeypatch):
     assert net.function is len and net.body._forward_hooks and not hasattr(net, "small")
 
 
+def test_a_step_that_removes_the_factorys_only_hook_is_named():
+    net = Net()
+    hook = net.body.register_forward_hook(print)
+    kept = Attributes(net)
+    assert kept.changes() is None and not kept.lost
+    hook.remove()
+    assert kept.changes() is None and kept.lost == ["body._forward_hooks"]
+
+
 def file_of(**changes):
     return np.frombuffer(save({"tree": tree_as_array(changes), "a": np.ones(1)}), np.uint8)
 
