@@ -113,6 +113,9 @@ class Alone:
                 self._offer(network)
             if now == self._last:
                 self._learner = None
+                self._network = self._network.set_aside()
+                network = network._replace(vector=self._network.vector)
+                del model
                 self._tune(network, self._network.local)
         if self._network is not None:
             self._network = self._network.set_aside()
@@ -121,9 +124,11 @@ class Alone:
         """Give it the tuning that the federated network gets, or further epochs would count as a
         gain of the federation."""
         if self._plan.blends and self._measured.validates:
+            self._measured.rest()
             for _, tuned in tuned_forms(self._make, network, state, self._last, self._plan):
                 self._offer(tuned)
                 self._measured.rest()
+                del tuned  # or it would stay in memory while the next one is trained
 
     def _offer(self, network: Network) -> None:
         merit = self._measured.merit_of(network)

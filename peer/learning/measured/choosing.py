@@ -139,11 +139,13 @@ class Choosing(Wrapper):
         most = measured.merit_of(federated)
         if measured.ignored.argument:
             return name, best
+        measured.rest()
         for other, network in self._candidates(federated, t):
             merit = measured.merit_of(network)
             if merit > most or (math.isnan(most) and math.isfinite(merit)):
                 name, best, most = other, network.set_aside(), merit
             measured.rest()
+            del network  # or it would stay in memory while the next one is trained
         if best is not federated:
             lead = measured.judge.lead(best, federated, measured.for_choices)
             if lead.spread is not None and lead.size <= lead.spread.error:
