@@ -176,6 +176,15 @@ def test_doctor_estimates_the_needs_and_warns_of_too_little_memory(tmp_path, mon
     assert ("take smaller batches" in printed) == (not free)
 
 
+@pytest.mark.parametrize("until", [None, "open"])
+def test_doctor_gives_figures_of_a_day_only_if_rounds_follow_the_first_model(tmp_path, until):
+    plan = panmesh.Plan(n=4, model="custom", data="own", method="auto", until=until, pace=10)
+    given = {"model": f"{__name__}:net", "data": f"{__name__}:loaders(0)"}
+    _, printed = doctor(tmp_path, plan, **given, train=None, evaluate=None)
+    assert "until the first model" in printed
+    assert ("written a day" in printed) == bool(until)
+
+
 def test_doctor_counts_the_final_file_and_warns_of_a_cap_on_bytes(tmp_path):
     plan = panmesh.Plan(n=4, model="custom", data="own", method="random", rounds=5000)
     given = {"model": f"{__name__}:net", "data": f"{__name__}:loaders(0)", "daily-bytes": "1MB"}

@@ -66,7 +66,7 @@ class Timed(NamedTuple):
 
 class Needs(NamedTuple):
     """Estimates for a device, in bytes. It needs so many CPU `seconds`, and sends `first_sent`,
-    until its first model. The figures of a day are None without a pace."""
+    until its first model. The figures of a day are None unless paced rounds follow it."""
 
     memory: float
     disk: float
@@ -136,7 +136,8 @@ def needs_of(timed: Timed, plan: Plan, devices: int) -> Needs:
     on_disk = 2 * state + 2 * timed.size + 3 * state * timed.trains_alone
     on_disk += networks * timed.size * (1 if plan.until is None else MOST_KEPT)
 
-    rounds_a_day = DAY / plan.pace if plan.pace else None
+    later_rounds = plan.last - plan.rounds
+    rounds_a_day = min(DAY / plan.pace, later_rounds) if plan.pace and later_rounds else None
     own = PACKED * timed.sent if plan.sends_changes else timed.size
     written = state + own + ((networks - 1) * timed.size + timed.whole) / plan.periods.every
     return Needs(
