@@ -252,8 +252,7 @@ class Learner(Protocol):
         ...
 
     def fit(self, model: Vector, t: int) -> Vector:
-        """Return w^{t-1/2} [e]: `model` after the plan's local epochs of round t (1-based). The
-        caller may change a new array that it gets."""
+        """Return w^{t-1/2} [e]: `model` after the plan's local epochs of round t (1-based)."""
         ...
 
     def train_losses(self, models: list[Vector], t: int) -> list[float]:

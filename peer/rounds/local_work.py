@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property, partial
@@ -60,10 +61,11 @@ def _shrink() -> None:
     give_back_memory()
 
 
-def _is_new(training: rules.Trained) -> bool:
-    """Tell whether a training has made a vector of its own, which nobody else refers to."""
-    flags = training.model.flags
-    return flags.owndata and flags.writeable and training.model is not training.start
+def _is_unshared(training: rules.Trained) -> bool:
+    """Tell whether nothing else refers to a training's model. A user's learner may keep it."""
+    unshared = training._replace(model=np.empty(0, np.float32))
+    is_only_here = sys.getrefcount(training.model) == sys.getrefcount(unshared.model)
+    return is_only_here and training.model.flags.owndata and training.model.flags.writeable
 
 
 class LocalWork:
@@ -214,7 +216,7 @@ class LocalWork:
         error = rules.rounding_error(plan, t, done.model, sent)
         self._rounding_error = None if sent is None or error is None else (sent.delta, error)
         # New memory for a large vector costs more time than all of its arithmetic.
-        is_spare = first is None and is_set_aside(state.model) and _is_new(done)
+        is_spare = is_set_aside(state.model) and _is_unshared(done)
         state.own = done.model if sent is None else sent.vector(done.model if is_spare else None)
         began = done._replace(start=state.model, model=state.model)
         self._outer_step = partial(rules.outer_step, plan, t, began, state.previous)

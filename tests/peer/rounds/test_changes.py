@@ -1,15 +1,22 @@
 """Error feedback loses nothing, and partners never disagree about a base, whatever gets lost."""
 
+from types import SimpleNamespace
+
 import numpy as np
 import pytest
 
+from peer.base.files.shelf import LARGE, Shelf
 from peer.errors import ProtocolError
+from peer.learning.learner import Entry, Manifest
+from peer.matching.base import MatcherSettings
+from peer.matching.registry import create_matcher
 from peer.network.wire.changes import Packed
 from peer.network.wire.quantisation import decoded, rounded
 from peer.plan import Plan
 from peer.rounds import rules
 from peer.rounds.bases import Bases, check_digest
 from peer.rounds.feedback import ErrorFeedback
+from peer.rounds.local_work import LocalWork
 
 SIZE = 3000
 INITIAL = np.linspace(-1, 1, SIZE, dtype=np.float32)
@@ -103,3 +110,27 @@ def test_a_coordinator_is_exact_unless_the_plan_asks(method):
     assert sent.vector is model
     assert sent.change is None
     assert plan.digest == Plan(n=4, method=method).digest
+
+
+@pytest.mark.parametrize("keeps", [False, True])
+def test_a_large_trained_vector_is_rounded_in_place_unless_its_learner_keeps_it(tmp_path, keeps):
+    size = LARGE // 4
+    step = np.float32(np.random.default_rng(0).normal(0, 0.01, size))
+    kept, addresses = [], []
+
+    def fit(model, _):
+        trained = model + step
+        addresses.append(trained.ctypes.data)
+        kept.extend([trained[:10]] * keeps)
+        return trained
+
+    manifest = Manifest((Entry("weights", (size,), trainable=True),))
+    learner = SimpleNamespace(manifest=manifest, fit=fit, initial=lambda: np.zeros_like(step))
+    plan = Plan(n=4, method="random", network={"quantisation": 2})
+    matcher = create_matcher(plan.method, MatcherSettings.from_plan(plan, 0))
+    work = LocalWork(plan, 0, matcher, learner)
+    with Shelf(tmp_path).in_use():
+        _, sent = work.train(1)
+    np.testing.assert_array_equal(work.state.own, sent[:])
+    assert (work.state.own.ctypes.data == addresses[0]) == (not keeps)
+    assert all(np.array_equal(own, step[:10]) for own in kept)
