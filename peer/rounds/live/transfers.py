@@ -22,8 +22,8 @@ from peer.network.wire.fields import CHUNK, Piece, Reason
 
 LEAST: Final = 8 * 1024
 MOST: Final = 64 * CHUNK
-"""Bytes of a piece."""
-PIECES: Final = 32
+"""Bytes of a piece. The least is half of that, if this gives a model its `PIECES`."""
+PIECES: Final = 48
 """[choice] A slow link gets a model in at least so many."""
 SHORTEST: Final = 0.05
 LONGEST: Final = 2.0
@@ -36,8 +36,10 @@ pass before a cut is even noticed."""
 def piece_size(total: int, rate: int) -> int:
     """Return the bytes of a piece of `total` bytes, for a link of `rate` bytes a second. It
     splits no value of a vector."""
-    wanted = min(max(total // PIECES, rate * SHORTEST), rate * LONGEST)
-    return int(min(max(LEAST, wanted), MOST)) // 4 * 4
+    share = total // PIECES + 4  # rounded down, it would leave a last piece of a few bytes
+    wanted = min(max(share, rate * SHORTEST), rate * LONGEST)
+    least = share if LEAST // 2 <= share < LEAST else LEAST
+    return int(min(max(least, wanted), MOST)) // 4 * 4
 
 
 def checksum_of(parts: Sequence[memoryview | Offloaded]) -> str:
