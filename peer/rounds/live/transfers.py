@@ -22,7 +22,7 @@ from peer.network.wire.fields import CHUNK, Piece, Reason
 
 LEAST: Final = 8 * 1024
 MOST: Final = 64 * CHUNK
-"""Bytes of a piece. The least is half of that, if this gives a model its `PIECES`."""
+"""Bytes of a piece. It may be as short as half of `LEAST`, if a model then has its `PIECES`."""
 PIECES: Final = 48
 """[choice] A slow link gets a model in at least so many."""
 SHORTEST: Final = 0.05

@@ -135,7 +135,7 @@ class Places:
         return self.listed(with_empty_hooks=True)
 
     def listed(self, *, with_empty_hooks: bool) -> Iterator[tuple[str, Place]]:
-        """Yield the places by path. Most of all are those of hooks that nobody has set."""
+        """Yield the places by path. Most of them are hooks that nobody has set."""
         of_step = {name.partition("/")[0] for name in kept_by(self._module)}
         for prefix, part in self.parts.items():
             dot = f"{prefix}." if prefix else ""
