@@ -176,6 +176,10 @@ class SilentError(UnreachableError):
     """Nothing was heard at an address, and no handshake tells why."""
 
 
+class GivenUpError(UnreachableError):
+    """This node has closed the connection itself, before the answer could come."""
+
+
 class NotAdmittedError(UnreachableError):
     """A node that was asked does not take this one for a member of its federation."""
 

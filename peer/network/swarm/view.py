@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, TypeVar
 
 from peer.base.tasks import wait_at_most
-from peer.errors import MisdirectedError, ProtocolError, UnreachableError
+from peer.errors import GivenUpError, MisdirectedError, ProtocolError, UnreachableError
 from peer.network.security.offences import Offence
 from peer.network.swarm.duplicates import Duplicates
 from peer.network.swarm.member import PRESENT, Change
@@ -31,6 +31,9 @@ Item = TypeVar("Item")
 
 GOSSIP = 10
 """Updates that ride on a ping."""
+PING_REPEATS = 3
+"""[choice] How often a ping is sent again that this peer has cut off itself. Without a bound, a
+member could hold it for ever by saying again and again that it has restarted."""
 LAST_ANSWER = 1.0
 """Seconds for which the connections stay open to a member of a crowd that has left at the end."""
 LEAST_SAMPLE = 3
@@ -274,9 +277,7 @@ class View:
 
         Raises UnreachableError, RefusedError or ProtocolError.
         """
-        pong, _ = await self.transport.request(
-            address, Ping(updates=tuple(updates)), timeout=patience, of=of
-        )
+        pong = await self._send_ping(address, Ping(updates=tuple(updates)), patience, of)
         if not pong.updates or pong.plan != self.transport.plan:
             raise ProtocolError(f"{address} answers a ping by an empty or foreign pong")
         own, *others = pong.updates
@@ -293,6 +294,24 @@ class View:
         self._note_lies(self.membership.confirm(own, address, time.monotonic()), own.record.peer)
         self.hear(others, own.record.peer, named=named)
         return pong
+
+    async def _send_ping(self, address: str, ping: Ping, patience: float, of: str | None) -> Pong:
+        """Send a ping, and send it again if this peer cuts it off while a member answers there.
+
+        The news of a restart closes the connections to a member, and comes with an answer of that
+        member. Another ping that is under way at that moment must not count as its silence.
+        """
+        repeats = 0
+        while True:
+            try:
+                pong, _ = await self.transport.request(address, ping, timeout=patience, of=of)
+            except GivenUpError:
+                member = self.living_at(address)
+                if member is None or self.is_unreachable(member.index) or repeats == PING_REPEATS:
+                    raise
+                repeats += 1
+            else:
+                return pong
 
     def living_at(self, address: str) -> PeerRecord | None:
         """Return the live peer that is believed to answer at an address."""

@@ -15,6 +15,7 @@ import zmq
 import zmq.asyncio
 
 from peer.errors import (
+    GivenUpError,
     MisdirectedError,
     NotAdmittedError,
     ProtocolError,
@@ -152,10 +153,10 @@ class Client:
         return reply, chunks
 
     def forget(self, address: str) -> None:
-        """Close the connections to `address`; requests on them become unreachable."""
+        """Close the connections to `address`; requests on them raise GivenUpError."""
         for link in [*self._links.values(), *self._retired, *self._set_aside.values()]:
             if link.address == address:
-                link.fail(UnreachableError(f"{shown_address(address)} was given up"))
+                link.fail(GivenUpError(f"{shown_address(address)} was given up"))
                 self._retire(link)
 
     def connected_at(self, address: str) -> float | None:

@@ -167,7 +167,7 @@ class Transport(Endpoint):
         return cast("ReplyT", reply), chunks
 
     def forget(self, address: str) -> None:
-        """Close the connections to `address`; requests on them become unreachable."""
+        """Close the connections to `address`; requests on them raise GivenUpError."""
         self._client.forget(address)
 
     def connected_at(self, address: str) -> float | None:
