@@ -17,6 +17,7 @@ from torch.utils.data import DataLoader, TensorDataset
 import panmesh
 from panmesh import PanmeshWarning, Plan, UserError
 from peer.base.sources import Sources
+from peer.learning.blend.networks import Networks
 from peer.learning.build import prepare
 from peer.storage.checkpoint import Checkpoint, newest_checkpoint
 from simulations.running.maker import ComputeOptions, PopulationMaker
@@ -282,6 +283,23 @@ def test_a_step_that_changes_a_frozen_weight_is_refused():
     module[1].requires_grad_(False)
     with pytest.raises(UserError, match=r"changes 1\.bias, which is frozen"):
         federated(loaders(clouds), module, train=averaging)
+
+
+@pytest.mark.parametrize("faulty_round", [1, 2, 3])
+def test_a_frozen_weight_that_changes_in_one_of_several_rounds_is_refused(faulty_round):
+    def averaging(module, batches, t):
+        step(module, batches, t)
+        if t == faulty_round:
+            module[1].bias.data.mul_(0.9)
+
+    module = network(6, 3)
+    module[1].requires_grad_(False)
+    plan = Plan(n=2, data="own", model="custom")
+    sources = Sources(loaders(clouds)["north"], module, step=averaging)
+    networks = Networks(prepare(plan, 0, sources=sources)[0])
+    networks.trained(networks.initial(), plan, range(1, faulty_round))
+    with pytest.raises(UserError, match=r"changes 1\.bias, which is frozen"):
+        networks.trained(networks.initial(), plan, range(1, 4))
 
 
 def test_the_step_tells_the_order_of_inputs_that_look_alike():
