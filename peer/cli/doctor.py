@@ -113,6 +113,14 @@ def _fingerprint(settings: PeerSettings) -> str:
     return IdentityKey.load(file).peer if has_key else ""
 
 
+def _count_others(settings: PeerSettings, preview: Preview) -> int:
+    """Return how many members are known beside this device."""
+    others = set(preview.members)
+    with suppress(UserError, StateError):  # the check of the keys says why
+        others.discard(_fingerprint(settings))
+    return len(others)
+
+
 def _print_what_leaves(
     settings: PeerSettings, preview: Preview, data: LocalData | None, *, is_opaque: bool
 ) -> None:
@@ -163,7 +171,7 @@ def check_data(
         found = Finding("data", Level.OK, _LOADERS)
     of_code = own_code_findings(first, plan, has_failed=bool(failures))
     if first.timed is not None and plan is not None:
-        of_code += needs_findings(first.timed, plan, settings, len(preview.members))
+        of_code += needs_findings(first.timed, plan, settings, _count_others(settings, preview))
     return [found, *of_code, *failures, *map(_noted, notes)]
 
 

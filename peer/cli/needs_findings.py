@@ -17,14 +17,15 @@ from peer.storage.checkpoint import CHECKPOINTS
 _SMALLER = "freeze more of the model, or train a LoRA adapter"
 
 
-def needs_findings(timed: Timed, plan: Plan, settings: PeerSettings, members: int) -> list[Finding]:
-    """Return the estimates of a `timed` round, in a federation that has so many `members` yet."""
-    needs = needs_of(timed, plan, max(plan.n, plan.quorum, members + 1))
+def needs_findings(timed: Timed, plan: Plan, settings: PeerSettings, others: int) -> list[Finding]:
+    """Return the estimates of a `timed` round, beside so many `others` that are members yet."""
+    devices = max(plan.n, plan.quorum, others + 1)
+    needs = needs_of(timed, plan, devices)
     text = f"about {duration(needs.seconds)} of one core for the rounds until the first model"
     return [
         _of_memory(needs),
         _of_storage(needs, settings),
-        _of_traffic(needs, settings),
+        _of_traffic(needs, settings, devices),
         Finding("time", Level.OK, text),
     ]
 
@@ -49,10 +50,11 @@ def _of_storage(needs: Needs, settings: PeerSettings) -> Finding:
     return Finding("storage", Level.WARNING, text, f"give a --state with more room, or {_SMALLER}")
 
 
-def _of_traffic(needs: Needs, settings: PeerSettings) -> Finding:
+def _of_traffic(needs: Needs, settings: PeerSettings, devices: int) -> Finding:
     text = f"about {human_bytes(needs.first_sent)} each way until the first model"
     if needs.daily_sent is not None:
         text += f", then {human_bytes(needs.daily_sent)} a day"
+    text += f", in a federation of {devices}"
     cap = settings.daily_bytes
     if cap is None or 2 * max(needs.first_sent, needs.daily_sent or 0) <= cap:
         return Finding("traffic", Level.OK, text)

@@ -12,9 +12,12 @@ from torch.utils.data import DataLoader, TensorDataset
 import panmesh
 from peer.base.home import Home
 from peer.cli import needs_findings
+from peer.cli.doctor import check_data
 from peer.compute.factories import MOST_WEIGHTS, instantiate, load_factory
 from peer.errors import UserError
+from peer.joining.preview import Preview
 from peer.learning.blend.blend import shares_of
+from peer.network.security.identity import KEY_FILE, IdentityKey
 from tests.own_code.opaque.test_commands import doctor
 
 pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")]
@@ -183,6 +186,24 @@ def test_doctor_gives_figures_of_a_day_only_if_rounds_follow_the_first_model(tmp
     _, printed = doctor(tmp_path, plan, **given, train=None, evaluate=None)
     assert "until the first model" in printed
     assert ("written a day" in printed) == bool(until)
+
+
+def test_doctor_counts_a_device_once_before_and_after_it_has_joined(tmp_path):
+    plan = panmesh.Plan(n=0, model="custom", data="own", method="auto", until="open", pace=10)
+    code = {"model": f"{__name__}:net", "data": f"{__name__}:loaders(0)"}
+    settings = panmesh.PeerSettings(state=tmp_path, **code)
+    own = IdentityKey.generate()
+    own.save(tmp_path / KEY_FILE)
+
+    def traffic(members):
+        preview = Preview(plan=plan.to_toml(), members=dict.fromkeys(members, "name"))
+        (text,) = [line.text for line in check_data(settings, preview) if line.check == "traffic"]
+        return text
+
+    others = ["a" * 32, "b" * 32]
+    before = traffic(others)
+    assert before.endswith("in a federation of 3")
+    assert traffic([*others, own.peer]) == before
 
 
 def test_doctor_counts_the_final_file_and_warns_of_a_cap_on_bytes(tmp_path):
