@@ -203,17 +203,25 @@ def shelved_for(checkpoints: Iterable[Path]) -> set[str]:
     return {name for header in map(header_of, checkpoints) if header for name in header.shelved}
 
 
+def _read_in_state(file: Path) -> Checkpoint | None:
+    """Return `read_checkpoint`. A copy without its shelf is refused: to take the file for damaged
+    would put an older model in the place of one that the original still has."""
+    state = file.parent
+    if not (state / SHELF).exists() and shelved_for([file]):
+        raise StateError(f"{state} lacks its folder {SHELF}", "copy a state with all its folders")
+    return read_checkpoint(file)
+
+
 def newest_checkpoint(path: Path) -> Checkpoint | None:
     """Return the newest whole checkpoint in a state directory; None where there has never been one.
 
-    Raises StateError when there are some and none is whole, or one is of a newer release.
+    Raises StateError when there are some and none is whole, when one is of a newer release, or
+    when the directory lacks the shelf that the newest needs.
     """
     files = sorted(path.glob(CHECKPOINTS), key=_claimed_round, reverse=True)
     for file in files:  # one after the other: models may be large
-        if (checkpoint := read_checkpoint(file)) is not None:
+        if (checkpoint := _read_in_state(file)) is not None:
             return checkpoint
-    if shelved_for(files) and not (path / SHELF).exists():
-        raise StateError(f"{path} lacks its folder {SHELF}", "copy a state with all its folders")
     if files:
         raise StateError(f"every checkpoint in {path} is damaged", RESTORE_OR_LEAVE)
     return None
@@ -223,9 +231,9 @@ def usable_checkpoint(path: Path) -> Checkpoint | None:
     """Return the checkpoint whose model a state directory offers for use: `USABLE`, else the
     newest. Raises as `newest_checkpoint`."""
     file = path / USABLE
-    usable = read_checkpoint(file) if file.exists() and _claimed_round(file) > 0 else None
+    usable = _read_in_state(file) if file.exists() and _claimed_round(file) > 0 else None
     found = usable or newest_checkpoint(path)
-    if found is None and file.exists() and (found := read_checkpoint(file)) is None:
+    if found is None and file.exists() and (found := _read_in_state(file)) is None:
         raise StateError(
             f"{file} is damaged", "restore it from a copy, or choose another by peer rollback"
         )
