@@ -51,7 +51,7 @@ def _of_storage(needs: Needs, settings: PeerSettings) -> Finding:
 
 
 def _of_traffic(needs: Needs, settings: PeerSettings, devices: int) -> Finding:
-    text = f"about {human_bytes(needs.first_sent)} each way until the first model"
+    text = f"about {human_bytes(needs.first_sent)} each way for networks until the first model"
     if needs.daily_sent is not None:
         text += f", then {human_bytes(needs.daily_sent)} a day"
     text += f", in a federation of {devices}"
