@@ -84,7 +84,7 @@ def test_every_command_of_the_page_runs(command: str, folder: Path) -> None:
     assert all(float(row["accuracy_mean"]) > 0.2 for row in rows.values())
 
 
-@pytest.mark.in_ci("laboratory", "one-process")
+@pytest.mark.in_ci("one-process")
 @pytest.mark.parametrize("backend", ["laboratory", "one-process", "processes"])
 def test_a_metric_is_in_every_row_and_its_mean_in_the_summary(backend: str, folder: Path) -> None:
     (command,) = (

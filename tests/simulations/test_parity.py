@@ -176,7 +176,7 @@ def test_trainings_with_privacy_are_the_same_everywhere(tmp_path: Path, method: 
     check_virtual(plan, results)
 
 
-@pytest.mark.in_ci("panm-grad", "panm-loss")
+@pytest.mark.in_ci("panm-grad")
 @pytest.mark.parametrize("method", ["panm-grad", "panm-loss", "pens", "random"])
 def test_a_neighbour_that_is_not_there_is_nobodys_choice(tmp_path: Path, method: str) -> None:
     """The laboratory has no such peer; live and virtual peers choose among the same others."""
@@ -261,7 +261,7 @@ def test_exact_evidence_and_half_precision_are_the_same_everywhere(
     check(plan.model_copy(update={"network": network}), tmp_path)
 
 
-@pytest.mark.system
+@pytest.mark.in_ci("gate, clip")
 @pytest.mark.parametrize(
     "defence",
     [{"gate": True, "clip": 0.5}, {"gate": True, "rule": "centred-clipping", "steps": 2}],
@@ -285,7 +285,7 @@ def test_every_rule_is_the_same_everywhere(tmp_path: Path, rule: str) -> None:
     )
 
 
-@pytest.mark.in_ci("panm-grad-changes1-0", "kith-changes3-2")
+@pytest.mark.in_ci("panm-grad-changes1-0")
 @pytest.mark.parametrize(
     ("method", "changes", "workers"),
     [

@@ -87,7 +87,7 @@ def test_late_and_dead_peers_leave_the_others_their_gain(staleness, tmp_path):
     assert min(own.difference for own in verdicts.values()) > 0
 
 
-@pytest.mark.system
+@pytest.mark.slow
 def test_live_processes_gain_after_kill_9(tmp_path):
     plan = changed(PLAN, {"rounds": 30, "training.epochs": 10, "network.history": 8})
     # With 50 rows and so many epochs, one peer is as good alone, to one test row, even without a

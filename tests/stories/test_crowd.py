@@ -86,6 +86,7 @@ async def test_all_notice_a_silent_death_as_soon_as_a_few_do(tmp_path, is_workin
         await world.until(lambda: all_count(sites, 39), 60)
 
 
+@pytest.mark.slow
 @simulated
 async def test_a_frozen_loop_is_noticed_although_its_zeromq_greets(tmp_path):
     async with crowd(tmp_path, 20) as (world, (frozen, *others)):
@@ -183,6 +184,7 @@ async def test_a_farewell_may_overtake_the_last_answer(tmp_path, seed):
         check_lockstep(world, sites)
 
 
+@pytest.mark.slow
 @simulated
 async def test_peers_that_stop_together_are_not_taken_for_dead(tmp_path):
     async with crowd(tmp_path, 24, pace=3600, **OPEN) as (world, sites):
@@ -254,7 +256,7 @@ async def test_a_paced_crowd_goes_on_without_a_slow_device(tmp_path, seconds, ca
         )
 
 
-@pytest.mark.in_ci("1")
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 @simulated
 async def test_the_survivors_finish_whoever_goes_or_restarts(tmp_path, seed):

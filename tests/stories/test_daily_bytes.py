@@ -22,6 +22,7 @@ QUICK = {"method": "panm-loss", "pace": 20, "final": {"verdict": False, "sums": 
 NOW = 1.9e9
 
 
+@pytest.mark.in_ci("False-panm-loss", "True-fedavg")
 @pytest.mark.parametrize(
     ("tickets", "method"), [(True, "panm-loss"), (False, "panm-loss"), (True, "fedavg")]
 )

@@ -253,7 +253,7 @@ async def test_a_sleeper_causes_no_fit_without_it(tmp_path):
         assert (len(b.logged(f"{FITTED} 3")), len(b.logged("meeting the other"))) == (1, 2)
 
 
-@pytest.mark.in_ci("1")
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 @simulated
 async def test_a_leader_that_keeps_dozing_holds_nobody_up_for_long(tmp_path, seed):

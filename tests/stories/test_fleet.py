@@ -42,6 +42,7 @@ async def test_a_change_brings_in_a_new_class_and_ends_no_device(tmp_path, form)
         assert not said.peers_with(Cause.CLASSES_LEFT_OUT)
 
 
+@pytest.mark.in_ci("dataset")
 @pytest.mark.parametrize("form", FORMS)
 @simulated
 async def test_a_device_with_a_new_class_learns_on_after_a_power_cut(tmp_path, form):
@@ -80,6 +81,7 @@ async def test_a_hanging_device_holds_up_nobody_and_status_names_it(tmp_path, me
         assert (await world.status()).code == 0
 
 
+@pytest.mark.in_ci("function")
 @pytest.mark.parametrize("form", ["function", "dataset"])
 @simulated
 async def test_new_samples_that_are_in_no_watched_file_are_learned(tmp_path, form):

@@ -77,6 +77,7 @@ async def test_a_crash_in_the_fit_leaves_a_group_of_two_without_totals(tmp_path)
         assert sums.too_few == []
 
 
+@pytest.mark.slow
 @LEVELS
 @simulated
 async def test_a_revocation_leaves_a_group_of_two_without_totals(tmp_path, share):

@@ -41,7 +41,7 @@ def assert_is_in_group(site, group):
     assert site.row.accuracy > 0.7
 
 
-@pytest.mark.in_ci("auto")
+@pytest.mark.slow
 @pytest.mark.parametrize("method", PLANS)
 @simulated
 async def test_a_join_costs_a_bystander_at_most_three_rounds(tmp_path, method):

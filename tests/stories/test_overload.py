@@ -46,6 +46,7 @@ async def test_a_starved_peer_blames_nobody_and_is_waited_for(tmp_path, size):
         check_lockstep(world, sites)
 
 
+@pytest.mark.slow
 @simulated
 async def test_only_the_dead_are_declared_dead_under_overload(tmp_path):
     async with crowd(tmp_path, 24, processor=slow_processor(20)) as (world, sites):

@@ -50,6 +50,7 @@ async def with_other_code(world):
     return [index for one in found for index in one["peers"]]
 
 
+@pytest.mark.in_ci("auto")
 @pytest.mark.parametrize("method", ["auto", "panm-grad", "cfl"])
 @simulated
 async def test_a_restart_a_server_and_a_pin_keep_code_and_weights_together(tmp_path, method):

@@ -47,7 +47,7 @@ async def restart(device):
     device.start()
 
 
-@pytest.mark.in_ci("one_cycle-evaluate", "falling-guess")
+@pytest.mark.in_ci("one_cycle-evaluate")
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("measure", MEASURES)
 @pytest.mark.parametrize("schedule", ["falling", "one_cycle", "table", "rising_again", "cycling"])

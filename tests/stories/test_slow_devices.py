@@ -117,7 +117,7 @@ async def test_the_first_rounds_go_on_without_a_hanging_device(tmp_path, way):
         assert is_averaged(slow, others)
 
 
-@pytest.mark.in_ci("sums")
+@pytest.mark.slow
 @every_way
 @simulated
 async def test_a_fleet_that_is_slower_than_its_pace_stays_together(tmp_path, way):
@@ -145,7 +145,7 @@ async def test_a_first_step_that_hangs_everywhere_is_told(tmp_path, way):
         assert await named(world) == (1, dict.fromkeys("abcd", "hangs"))
 
 
-@pytest.mark.in_ci("auto")
+@pytest.mark.slow
 @every_way
 @simulated
 async def test_a_fleet_whose_first_step_is_very_slow_comes_together(tmp_path, way):
@@ -180,7 +180,7 @@ async def test_status_names_the_device_that_a_round_must_wait_for(tmp_path, way,
         assert await named(world) == (1, {"c": "hangs"})
 
 
-@pytest.mark.in_ci("cfl")
+@pytest.mark.slow
 @every_way
 @simulated
 async def test_a_device_that_hangs_through_an_edit_is_named_as_hanging(tmp_path, way):

@@ -21,8 +21,8 @@ def export(state, out, *flags):
     return CliRunner().invoke(app, arguments, catch_exceptions=False).stdout
 
 
+@pytest.mark.in_ci("True")
 @pytest.mark.parametrize("noise", [False, True])
-@pytest.mark.system
 def test_the_common_model_is_the_same_file_at_every_site(noise, tmp_path):
     data = write(tmp_path, 3)
     plan = private_plan(data) if noise else summed_plan(share="sums")

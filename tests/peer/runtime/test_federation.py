@@ -49,7 +49,7 @@ def accuracy(row: MetricRow) -> float:
     return row.accuracy
 
 
-@pytest.mark.system
+@pytest.mark.slow
 def test_a_killed_peer_goes_on_where_it_was(federation: Start) -> None:
     # However long a busy machine takes to start it again, the others wait for it.
     plan = small(n=3, network={**NETWORK, "request_timeout": 60.0, "suspicion": 60.0})
@@ -264,7 +264,7 @@ def other(shape, classes):
 """
 
 
-@pytest.mark.system
+@pytest.mark.in_ci("custom")
 @pytest.mark.parametrize("model", ["custom", "sklearn-sgd"])
 def test_own_data_and_own_models(
     federation: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, model: str

@@ -35,7 +35,7 @@ def test_live_peers_beside_the_exact_laboratory(tmp_path: Path) -> None:
     assert f"| {found['live']['run_s'] / found['exact']['run_s']:.2f} |" in said
 
 
-@pytest.mark.system
+@pytest.mark.slow
 def test_a_small_crowd(tmp_path: Path) -> None:
     (found,), said = bench(tmp_path, "--crowd", "--sizes", "8")
     assert (found["rounds"], found["rounds_due"], found["false_deaths"]) == (80, 80, 0)

@@ -258,7 +258,7 @@ def test_class_names_stay_text(tmp_path):
     np.testing.assert_allclose(full.iloc[:, 2:].sum(axis=1), 1, rtol=1e-6)
 
 
-@pytest.mark.in_ci("auto---label state --omit cost")
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("method", "flags"),
     [

@@ -142,6 +142,7 @@ print(found(1e6) == found(0))
 """
 
 
+@pytest.mark.slow
 @pytest.mark.cold("multiprocessing's own start of a script is what is tested")
 def test_a_programs_own_code_gives_the_same_scores_and_its_notes_in_workers(tmp_path):
     command = [sys.executable, "-c", SCRIPT]  # like a notebook, it has no file and no main guard
