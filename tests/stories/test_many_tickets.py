@@ -53,7 +53,7 @@ async def follow_the_list(folder, size):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("size", [140, pytest.param(300, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("size", [140, 300])
 def test_following_the_list_costs_as_much_among_many_as_among_20(tmp_path, size):
     few, many = (costs_among(own, follow_the_list, tmp_path) for own in (20, size))
     assert grown(few, many) == []

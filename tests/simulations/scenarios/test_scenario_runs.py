@@ -239,7 +239,6 @@ def test_what_the_command_refuses(
     assert not (tmp_path / "runs").exists()
 
 
-@pytest.mark.slow
 @pytest.mark.study
 def test_a_healed_partition_is_made_good_within_ten_rounds(tmp_path: Path) -> None:
     parted = load(find("partition-heals"))
