@@ -334,6 +334,15 @@ class AppLearner(ABC):
     def exported(self, model: Vector, state: LocalState) -> LocalState:
         """Return the tensors of a `model` [e] and a local `state`, as the app has them."""
 
+    @abstractmethod
+    def settle_training(self) -> LocalState:
+        """Let the last training count for good, since its model is about to leave. Return what must
+        be stored before that, which may be nothing."""
+
+    @abstractmethod
+    def resume_training(self, settled: LocalState) -> None:
+        """Go on from what `settle_training` has returned since the last checkpoint, if anything."""
+
 
 @runtime_checkable
 class Opaque(Protocol):

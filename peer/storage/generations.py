@@ -27,6 +27,7 @@ from peer.storage.checkpoint import (
     usable_file,
 )
 from peer.storage.kept_models import keep_model, kept_models, pin_notice, pinned_model
+from peer.storage.last_training import LAST_TRAINING
 from peer.storage.made_alone import MADE_ALONE, STAND_IN, STANDS_IN, end_of_stand_in, models_alone
 from peer.storage.originals import copy_whole
 from peer.storage.remembered import REMEMBERED
@@ -44,8 +45,9 @@ from peer.storage.state import (
 FORMER = "former"
 """The folder with the models of a device's earlier memberships."""
 _OF_MODEL = (
-    CHECKPOINTS, USABLE, MODEL_CARD, CARD_COPY, SIDES, NOTES, run.START, f"{run.MODELS}/*",
-    "sums-*.safetensors", run.METRICS, run.TOPOLOGY, run.SUMMARY, run.TRAFFIC, run.PLAN,
+    LAST_TRAINING, CHECKPOINTS, USABLE, MODEL_CARD, CARD_COPY, SIDES, NOTES, run.START,
+    f"{run.MODELS}/*", "sums-*.safetensors", run.METRICS, run.TOPOLOGY, run.SUMMARY, run.TRAFFIC,
+    run.PLAN,
 )  # fmt: skip
 """The files of one generation, in the order of their removal. The plan goes last, because it tells
 a restart to which generation the rest belongs."""

@@ -12,7 +12,15 @@ from typing import Any, Protocol
 
 from peer.data.dataset.card import ModelCard, card_text, read_card
 from peer.data.dataset.schema import Schema
-from peer.learning.learner import Learner, Manifest, Scores, Vector, columns_of, tensors_of
+from peer.learning.learner import (
+    AppLearner,
+    Learner,
+    Manifest,
+    Scores,
+    Vector,
+    columns_of,
+    tensors_of,
+)
 from peer.learning.training.budget import Budget, SharedBudget
 from peer.learning.trial import APP_HINT, SCALE_HINT
 from peer.metrics.difference import Overall
@@ -32,6 +40,7 @@ from peer.plan.catalog import CUSTOM, FLOWER
 from peer.storage.checkpoint import Checkpoint, PeerState
 from peer.storage.generations import keep_for_rollback
 from peer.storage.journal import Journal
+from peer.storage.last_training import keep_training, training_after
 from peer.storage.run_directory import MODELS, SUMMARY
 from peer.storage.runs.rows import read_metrics, read_topology
 from peer.storage.runs.writer import KEPT_ROUNDS, RunWriter
@@ -106,6 +115,7 @@ class Recorder:
         kept = None if plan.until is None else 2 * KEPT_ROUNDS
         self.journal = Journal(impersonal=plan.hides_scores, kept=kept)
         self._had_finished = False
+        self._saved_round = 0  # that of the checkpoint which this peer goes on from
         self._before: Mapping[str, int] = {}
         self.last: tuple[MetricRow, TopologyRow] | None = None
         """The rows of the last round since this peer started."""
@@ -178,7 +188,7 @@ class Recorder:
 
     def resume(self, checkpoint: Checkpoint) -> None:
         """Go on where a checkpoint ended."""
-        self._before = checkpoint.counters
+        self._before, self._saved_round = checkpoint.counters, checkpoint.t
         rows = {row.t: row for row in read_metrics(self._state.path) if row.t <= checkpoint.t}
         for choice in read_topology(self._state.path):
             if (metric := rows.get(choice.t)) is not None:
@@ -207,6 +217,16 @@ class Recorder:
         if isinstance(self._budget, Budget):  # a shared one stores each payment itself
             self._state.keep_spent(self._budget.spent)
 
+    def keep_training(self, app: AppLearner) -> None:
+        """Write what the last training has changed in an app's state, before its model leaves."""
+        if settled := app.settle_training():
+            keep_training(self._state.path, self.plan.digest, self._saved_round, settled)
+
+    def resume_training(self, app: AppLearner) -> None:
+        """Give an app back a training that came after the checkpoint which it has taken up."""
+        if (t := self._saved_round) < self.plan.last:
+            app.resume_training(training_after(self._state.path, self.plan.digest, t))
+
     def save(self, state: PeerState) -> None:
         """Write the checkpoint of a state; at the end of a period, as the usable one, too."""
         ends = self.plan.periods.ends(state.t)
@@ -231,6 +251,7 @@ class Recorder:
         if ends and not has_finished:
             self._state.keep_usable(checkpoint)
         self._state.save(checkpoint)
+        self._saved_round = state.t
         if has_finished:
             self._state.keep_usable(None)
         if ends:

@@ -58,17 +58,21 @@ def export(
 
     A peer that keeps learning makes its model anew from time to time, which is called a renewal.
     This writes the model of the last renewal. Later renewals do not change the file.
-    The arrays of a Flower app go to a .npz or .safetensors file.
+    The arrays of a Flower app go to a .npz or .safetensors file, with those of its context.state.
     """
     from peer.export.answers.threshold import threshold_text
     from peer.export.formats.app_arrays import app_arrays, write_arrays
     from peer.export.handing_on import common_model, risk_of
     from peer.export.model import format_of, read_model
+    from peer.learning.flower.state_arrays import SCORES_REST_ON_THEM
 
     path = settings_of(context, state=state).state
     if not common and threshold is None and (arrays := app_arrays(path)) is not None:
         print(f"wrote {out} ({write_arrays(arrays, user_path(out), form)})")
-        print(f"it has the app's {len(arrays)} arrays, which can reveal what they were trained on")
+        count = len(arrays.of_model) + len(arrays.of_state)
+        print(f"it has the app's {count} arrays, which can reveal what they were trained on")
+        if arrays.of_state:
+            print(SCORES_REST_ON_THEM)
         return
     if out.suffix == ".npz" and form is None:
         raise UserError(

@@ -6,6 +6,7 @@ import io
 import json
 import zipfile
 from pathlib import Path
+from typing import NamedTuple
 
 import numpy as np
 
@@ -14,13 +15,21 @@ from peer.base.files.tensor_file import tensor_file
 from peer.base.files.user_files import write_output
 from peer.errors import UserError
 from peer.learning.flower.arrays import Layout
+from peer.learning.flower.state_arrays import state_arrays
 from peer.learning.learner import LocalState
 from peer.storage.checkpoint import usable_checkpoint
 from peer.storage.generations import directory_in_use
 from peer.storage.state import MODEL_CARD
 
 
-def app_arrays(state: Path) -> LocalState | None:
+class AppArrays(NamedTuple):
+    """The arrays that an app exchanges, and those that it keeps in `context.state`."""
+
+    of_model: LocalState
+    of_state: LocalState
+
+
+def app_arrays(state: Path) -> AppArrays | None:
     """Return the arrays that a state has in use, in the app's order; None if it is of no app.
 
     Raises StateError.
@@ -31,14 +40,16 @@ def app_arrays(state: Path) -> LocalState | None:
     checkpoint = None if (folder / MODEL_CARD).exists() else usable_checkpoint(folder)
     if checkpoint is None or (layout := Layout.stored_in(checkpoint.local)) is None:
         return None
-    return layout.arrays(checkpoint.exported, checkpoint.local)
+    of_model = layout.arrays(checkpoint.exported, checkpoint.local)
+    return AppArrays(of_model, state_arrays(checkpoint.local, layout))
 
 
-def write_arrays(arrays: LocalState, out: Path, form: str | None) -> str:
+def write_arrays(found: AppArrays, out: Path, form: str | None) -> str:
     """Write an app's arrays as safetensors or npz, and return which. Raises UserError.
 
     An npz file keeps their order. In safetensors, the metadata `order` has it as a JSON list.
     """
+    arrays = found.of_model | found.of_state
     form = form or out.suffix.removeprefix(".")
     content = io.BytesIO()
     if form == "safetensors":

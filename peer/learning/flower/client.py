@@ -36,7 +36,7 @@ class Node:
 
         A state is Flower's protobuf, and empty at first.
         """
-        records = recorddict_from_proto(StoredRecords.FromString(state))
+        records = records_of(state)
         node_id = FIRST_NODE + self.index
         context = Context(1, node_id, dict(self.node_config), records, dict(self.run_config))
         kind = message.metadata.message_type
@@ -66,6 +66,11 @@ class Node:
         return weights_in(self.answer(message, b"")[0])
 
 
+def records_of(state: bytes) -> RecordDict:
+    """Return a stored `context.state`."""
+    return recorddict_from_proto(StoredRecords.FromString(state))
+
+
 def holds_arrays(state: bytes) -> bool:
     """Tell whether a stored `context.state` has arrays, such as personal layers."""
-    return bool(recorddict_from_proto(StoredRecords.FromString(state)).array_records)
+    return bool(records_of(state).array_records)

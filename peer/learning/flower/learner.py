@@ -20,6 +20,7 @@ from peer.learning.flower.client import Node, NotImplementedByAppError, holds_ar
 from peer.learning.flower.instructions import EVALUATE, TRAIN
 from peer.learning.flower.running import Generators, seeded
 from peer.learning.flower.server import ServerSide
+from peer.learning.flower.state_arrays import CONTEXT, SCORES_REST_ON_THEM, state_arrays
 from peer.learning.learner import STEP, AppLearner, LocalState, Scores, Vector
 from peer.metrics.app_names import accuracy_name, is_of_training, loss_name
 from peer.metrics.headline import headline_of
@@ -31,7 +32,7 @@ log = logging.getLogger(__name__)
 
 FAILED_ROUNDS = 3
 """[choice] A device that learns without end outlives a failing app for so many rounds in a row."""
-_CONTEXT, _FACTS = f"{STEP}flower.context", f"{STEP}flower.facts"
+_FACTS = f"{STEP}flower.facts"
 _MOST_SAMPLES = 2**40
 _COLUMNS = {*MetricRow.model_fields, "round", "node", "graph", "method", "seed"}
 """Names that exported tables use already."""
@@ -197,9 +198,9 @@ class FlowerLearner(AppLearner):
         return scores
 
     def scores_of(self, tensors: LocalState, t: int) -> tuple[Scores, float] | None:
-        """Return the scores of another peer's arrays, and the number of examples. None if this
-        peer's state has arrays: its own layers might answer in their place."""
-        if holds_arrays(self._kept.context):
+        """Return the scores of another peer's arrays, and the number of examples. None if either
+        peer's state has arrays: the model would be judged with other layers than its own."""
+        if holds_arrays(self._kept.context) or len(tensors) > len(self._layout.slots):
             return None
         metrics, examples, _ = self._evaluation(self.manifest.flatten(tensors), t)
         return self._scores(metrics), examples or 1
@@ -256,12 +257,15 @@ class FlowerLearner(AppLearner):
         raise UserError("only a Flower app's own code can predict", "export its arrays")
 
     def exported(self, model: Vector, state: LocalState) -> LocalState:
-        """Return the arrays of `model` [e] and a local `state` in the app's order and types."""
-        return self._layout.arrays(model, state)
+        """Return the arrays of `model` [e] and a local `state` in the app's order and types, and
+        after them those of `context.state`."""
+        if of_state := state_arrays(state, self._layout):
+            warn_once(SCORES_REST_ON_THEM)
+        return self._layout.arrays(model, state) | of_state
 
     def local_state(self) -> LocalState:
         """Return `context.state`, the arrays that stay here, and what the replies have told."""
-        as_bytes = {_CONTEXT: self._kept.context, _FACTS: self._facts.model_dump_json().encode()}
+        as_bytes = {CONTEXT: self._kept.context, _FACTS: self._facts.model_dump_json().encode()}
         tensors = {name: np.frombuffer(own, np.uint8) for name, own in as_bytes.items()}
         return self._kept.local | self._layout.stored | tensors
 
@@ -273,6 +277,20 @@ class FlowerLearner(AppLearner):
                 "give the app and the run config of before, or another " + flag("state"),
             )
         local = {name: state[name] for name in self.manifest.local}
-        self._kept = _Kept(state[_CONTEXT].tobytes(), local)
+        self._kept = _Kept(state[CONTEXT].tobytes(), local)
         self._facts = _Facts.model_validate_json(state[_FACTS].tobytes())
         self._before_training = 0, self._kept
+
+    def settle_training(self) -> LocalState:
+        """Let the last training count for good, so that another one of its round goes on from it.
+        Return what `resume_training` needs; nothing if it has left `context.state` as it was."""
+        t, before = self._before_training
+        self._before_training = t, self._kept
+        return {} if self._kept.context == before.context else self.local_state()
+
+    def resume_training(self, settled: LocalState) -> None:
+        """Go on from a `settle_training` that no checkpoint has, if there is one of this app."""
+        if Layout.stored_in(settled) == self._layout:
+            self.restore(settled)
+        else:  # a round that ends without training again must not show those of an earlier one
+            self._facts.of_training = {}

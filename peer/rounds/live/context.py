@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass, replace
 from typing import TYPE_CHECKING, Any
 
-from peer.learning.learner import UNTESTED, Learner, Vector
+from peer.learning.learner import UNTESTED, Learner, Vector, app_in
 from peer.learning.training.budget import Budget, SharedBudget
 from peer.metrics.headline import headline_of
 from peer.network.swarm.swarm import Swarm
@@ -108,6 +108,17 @@ class LiveRounds:
             return learner
         newer: Learner | None = await self._in_worker(self._context.newer_learner, learner)
         return newer or learner
+
+    async def _keep_training(self) -> None:
+        """Store an app's state after a training. The trained model may leave only after this."""
+        if (app := app_in(self.learner)) is not None:
+            await self._in_worker(self._recorder.keep_training, app)
+
+    async def _resume_training(self) -> None:
+        """Take up the last `_keep_training`, if its round was cut off. Should the round train once
+        more, its model may be another one, so the app's state then counts both."""
+        if (app := app_in(self.learner)) is not None:
+            await self._in_worker(self._recorder.resume_training, app)
 
     async def _commit(self, state: Callable[[], PeerState]) -> None:
         """Write the checkpoint of the round just recorded, then tell whoever watches.

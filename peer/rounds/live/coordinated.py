@@ -127,6 +127,7 @@ class Coordinated(LiveRounds):
 
     async def run(self) -> Result:
         """Do the coordinator's tasks until the plan's last round is closed."""
+        await self._resume_training()
         patience = self.plan.network.linger
         if self.status.finished >= self.plan.last:
             self._scores = await self._in_worker(self.learner.evaluate, self._model)
@@ -367,6 +368,7 @@ class Coordinated(LiveRounds):
         self._clock.lap("train")
         note_step(self.state.condition, self.learner, task.round)
         await self._in_worker(self._recorder.keep_spent)
+        await self._keep_training()
         if self._budget is not None and self._budget.exhausted:
             return None
         sent: Offer | None = await self._in_worker(self._offer, task.round, before, trained)

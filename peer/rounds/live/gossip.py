@@ -122,6 +122,7 @@ class GossipRounds(LiveRounds):
 
     async def run(self) -> Result:
         """Run from the first or next round to the plan's last, then serve the others."""
+        await self._resume_training()
         async with background() as start:
             start(watch_attendance(self._context, self.service, self.pace.look), "attendance")
             start(self._lateness.watch(self._step_aside_if_late), "lateness")
@@ -369,6 +370,7 @@ class GossipRounds(LiveRounds):
         self.exchange.samples = self.learner.samples  # a Flower app tells them only now
         if self.plan.privacy.enabled:
             await self._in_worker(self._recorder.keep_spent)
+        await self._keep_training()
         if training.went_back:
             self._recorder.warn_of_divergence(t, "this peer's own last model was trained instead")
         elif training.diverged:
