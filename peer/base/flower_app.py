@@ -1,4 +1,4 @@
-"""A Flower app as its user names it: a folder, a run config and a node config.
+"""A Flower app as its user names it: a folder or a script, a run config and a node config.
 
 Nothing here imports Flower or runs the app's code; `peer.learning.flower` does.
 """
@@ -8,9 +8,10 @@ from __future__ import annotations
 import hashlib
 import os
 import re
+import sys
 import tomllib
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
 from typing import Any
@@ -18,6 +19,8 @@ from typing import Any
 import tomli_w
 
 from peer.base.files.user_files import check_depth, parse_toml, text_of, user_path
+from peer.base.flower_files import imported_files, joined, settings_files
+from peer.base.flower_script import MAIN, NOWHERE, script_at, script_of
 from peer.base.names import shown
 from peer.errors import UserError
 from peer.wording import flag
@@ -46,24 +49,21 @@ class FlowerApp:
 
     @classmethod
     def of(
-        cls,
-        folder: str | os.PathLike[str] | None,
-        run_config: GivenConfig = None,
-        node_config: GivenConfig = None,
+        cls, flower: object, run_config: GivenConfig = None, node_config: GivenConfig = None
     ) -> FlowerApp | None:
-        """Return the app that these options name, or None. Raises UserError for a wrong config."""
-        if folder is None:
+        """Return the app that these options name, or None. Raises UserError for a wrong one.
+
+        `flower` is a folder; or else an app, or what a `FlowerScript` stands for.
+        """
+        if flower is None:
             if run_config or node_config:
                 given = flag("run_config") if run_config else flag("node_config")
                 raise UserError(given + " is for a Flower app", "add " + flag("flower", "DIR"))
             return None
-        if not isinstance(folder, str | os.PathLike):
-            raise UserError(f"flower cannot be of type {type(folder).__name__}", "give its folder")
-        path = user_path(os.fspath(folder)).resolve()
-        return cls(
-            str(path.parent if path.name == PROJECT else path),
-            config_pairs(run_config, "run_config"),
-            config_pairs(node_config, "node_config"),
+        return replace(
+            _app_of(flower),
+            run_config=config_pairs(run_config, "run_config"),
+            node_config=config_pairs(node_config, "node_config"),
         )
 
     @property
@@ -72,11 +72,31 @@ class FlowerApp:
         return Path(self.folder).name
 
     @property
+    def path(self) -> str:
+        """The text by which `of` finds it again."""
+        return self.folder
+
+    @property
+    def is_importable(self) -> bool:
+        """Whether another program finds it by its `path`."""
+        return True
+
+    @property
+    def stored(self) -> FlowerApp:
+        """The record for a file, of whose three fields `of` makes the app again."""
+        return FlowerApp(self.path, self.run_config, self.node_config)
+
+    @property
+    def places(self) -> list[str]:
+        """The folders in which its own modules are looked for."""
+        return [self.folder]
+
+    @property
     def flags(self) -> list[str]:
         """The flags that name this app to a peer."""
         run = [f"--run-config={pair}" for pair in self.run_config]
         node = [f"--node-config={pair}" for pair in self.node_config]
-        return ["--flower", self.folder, *run, *node]
+        return ["--flower", self.path, *run, *node]
 
     @cached_property
     def _project(self) -> dict[str, Any]:
@@ -84,7 +104,8 @@ class FlowerApp:
         if not file.is_file():
             raise UserError(
                 f"{self.folder} is no Flower app: there is no {PROJECT} in it",
-                "give the folder that you would give to flwr run",
+                "give the folder that you would give to flwr run, a script as FILE.py, or its "
+                "client as MODULE:NAME",
             )
         return dotted(_table_in(file, "the Flower app"))
 
@@ -136,18 +157,122 @@ class FlowerApp:
     @cached_property
     def code(self) -> bytes:
         """Its pyproject.toml and its Python files, joined. Raises UserError."""
+        return joined(self._code_files())
+
+    def _code_files(self) -> list[Path]:
         root = Path(self.folder)
         paths = map(self.component, ("serverapp", "clientapp"))
         packages = {root / re.split("[.:]", path)[0] for path in paths}
         packages.update(file.parent for file in root.glob("*/__init__.py"))
         files = [root / PROJECT, *root.glob("*.py")]
-        files += [file for package in packages for file in package.rglob("*.py")]
-        return b"\0".join(file.read_bytes() for file in sorted(files) if file.is_file())
+        return files + [file for package in packages for file in package.rglob("*.py")]
+
+    @cached_property
+    def digest(self) -> str:
+        """A hash that changes with the folder, the configs, the code and its settings files."""
+        text = repr(self).encode() + self.code
+        code = self._code_files()
+        places = {*map(Path, self.places), *(file.parent for file in code)}
+        settings = settings_files(places, text.decode(errors="replace")).difference(code)
+        return hashlib.sha256(text + joined(settings)).hexdigest()
+
+
+@dataclass(frozen=True)
+class FlowerScript(FlowerApp):
+    """The client `attribute` of a `module`, which is looked for in `folder` first.
+
+    Attributes:
+        attribute: `MAIN` if the script is run, and gives its client to a call that starts Flower.
+        held: the client itself, if a program has given it.
+        size: the number of clients that the script simulates, once an import has shown that.
+    """
+
+    module: str = ""
+    attribute: str = MAIN
+    held: Any = field(default=None, compare=False, repr=False)
+    size: int | None = field(default=None, compare=False, repr=False)
 
     @property
-    def digest(self) -> str:
-        """A hash that changes with the folder, the configs and the code."""
-        return hashlib.sha256(repr(self).encode() + self.code).hexdigest()
+    def name(self) -> str:
+        """Its module and the client's name, as far as it has them."""
+        if self.module == NOWHERE:
+            return str(getattr(self.held, "__name__", type(self.held).__name__))
+        if self.module == MAIN:
+            return self.attribute
+        return self.module if self.attribute == MAIN else f"{self.module}:{self.attribute}"
+
+    @property
+    def path(self) -> str:
+        """FOLDER/MODULE:ATTRIBUTE, which names it from any working directory."""
+        return str(Path(self.folder, f"{self.module}:{self.attribute}"))
+
+    @property
+    def is_importable(self) -> bool:
+        """Whether another program finds it by its `path`."""
+        return self.module not in (MAIN, NOWHERE)
+
+    @property
+    def flags(self) -> list[str]:
+        """The flags that name this script to a peer. Raises UserError if nothing can name it."""
+        if not self.is_importable:
+            raise UserError(
+                f"{self.name} is an object of this program, which no other process has",
+                "put it into a file and name it: " + flag("flower", "MODULE:NAME"),
+            )
+        return super().flags
+
+    @property
+    def places(self) -> list[str]:
+        """Also the script's own folder and the working directory, as Python would search them."""
+        own = Path(self.folder, *self.module.split(".")).parent
+        return [*dict.fromkeys((self.folder, str(own), str(Path.cwd())))]
+
+    def component(self, name: str) -> str:  # noqa: ARG002 - one module has both
+        """Return MODULE:ATTRIBUTE of the client."""
+        return f"{self.module}:{self.attribute}"
+
+    @property
+    def supernodes(self) -> int | None:
+        """The size of the script's simulation, if that is known."""
+        return self.size
+
+    def whole_run_config(self) -> Config:
+        """Return `context.run_config`, which may have any keys."""
+        return config_of(self.run_config)
+
+    @cached_property
+    def code(self) -> bytes:
+        """Its Python files, joined. A notebook has none, so its variables tell what it uses."""
+        code = joined(self._code_files())
+        if self.is_importable:
+            return code
+        variables = vars(sys.modules[MAIN])
+        kinds = (own if isinstance(own, type) else type(own) for own in variables.values())
+        return code + " ".join([*variables, *(own.__module__ for own in kinds)]).encode()
+
+    def _code_files(self) -> list[Path]:
+        if not self.is_importable:
+            program = getattr(sys.modules[MAIN], "__file__", None)
+            return imported_files(Path(program), []) if program else []
+        places = [*map(Path, self.places)]
+        for root in (*places, *map(Path, sys.path)):
+            stem = root.joinpath(*self.module.split("."))
+            for file in (stem / "__init__.py", Path(f"{stem}.py")):
+                if file.is_file():
+                    return imported_files(file, places)
+        return []
+
+
+def _app_of(flower: object) -> FlowerApp:
+    if isinstance(flower, FlowerApp):
+        return flower
+    if not isinstance(flower, str | os.PathLike):
+        return FlowerScript(**script_of(flower)._asdict(), held=flower)
+    path = user_path(os.fspath(flower))
+    if (script := script_at(path)) is not None:
+        return FlowerScript(**script._asdict())
+    path = path.resolve()
+    return FlowerApp(str(path.parent if path.name == PROJECT else path))
 
 
 def config_of(pairs: Sequence[str]) -> Config:

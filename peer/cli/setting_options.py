@@ -57,8 +57,8 @@ _HELP = {
         "release began.",
     },
     "Flower apps": {
-        "--flower DIR": "Folder of a Flower app, in place of --data and --model. A restart "
-        "remembers it.",
+        "--flower DIR": "Folder of a Flower app, its script, or MODULE:NAME of its client, in "
+        "place of --data and --model. A restart remembers it.",
         "--run-config KEY=VALUE": "Values for the app's run config, or a TOML file; repeatable.",
         "--node-config KEY=VALUE": "This device's node config, or a TOML file; repeatable.",
     },

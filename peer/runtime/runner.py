@@ -141,7 +141,8 @@ def run(
     objects, with `label`, `site` and the other options, as in `simulate_sites`; notes are a
     `PanmeshWarning`. Beside a `plan`, `metric` names the number of `evaluate` that decides, and
     `direction` is "max" or "min".
-    `flower` is the folder of a Flower app, with dicts as `run_config` and `node_config`.
+    `flower` is the folder of a Flower app, a script, or a ClientApp, client_fn or NumPyClient, with
+    dicts as `run_config` and `node_config`.
     Without `state` a temporary directory holds the state, until no result is used any more.
 
     Ctrl-C ends the peers cleanly and frees their ports and locks before KeyboardInterrupt is

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import difflib
+import os
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self
 
@@ -55,7 +56,8 @@ _SOURCES = {
 class PeerSettings(SettingValues):
     """Settings of one `peer` process.
 
-    A program may give `data`, `model`, `task`, `train` and `evaluate` as objects, as in `run`.
+    A program may give `data`, `model`, `task`, `train`, `evaluate` and `flower` as objects, as in
+    `run`.
 
     Examples:
         >>> from panmesh import PeerSettings
@@ -64,6 +66,7 @@ class PeerSettings(SettingValues):
     """
 
     _objects: Sources = PrivateAttr(default_factory=Sources)
+    _script: FlowerApp | None = PrivateAttr(default=None)
     _lifted: frozenset[str] = PrivateAttr(default=frozenset())
 
     def __init__(self, *, sources: Sources | None = None, **values: Any) -> None:
@@ -75,7 +78,12 @@ class PeerSettings(SettingValues):
                 sources = sources.changed(**{part: given})
             if text := getattr(sources.texts, part):
                 values[name] = text
+        client = values.get("flower")
+        script = None if isinstance(client, str | os.PathLike) else FlowerApp.of(client)
+        if script is not None:
+            values["flower"] = script.path
         super().__init__(**values)
+        self._script = script
         self._objects = sources
 
     @property
@@ -85,7 +93,9 @@ class PeerSettings(SettingValues):
         sources = self._objects.changed(**texts)
         if self.flower is None:  # a config alone is for the app that the state remembers
             return sources
-        return sources.with_flower(FlowerApp.of(self.flower, self.run_config, self.node_config))
+        is_held = self._script is not None and self._script.path == str(self.flower)
+        flower = self._script if is_held else self.flower
+        return sources.with_flower(FlowerApp.of(flower, self.run_config, self.node_config))
 
     def with_sources(self, sources: Sources) -> PeerSettings:
         """Return these settings with other data or code."""

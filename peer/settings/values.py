@@ -129,7 +129,9 @@ class SettingValues(BaseSettings):
         default=None, description="module:function that measures a module on a loader"
     )
     flower: UserPath | None = Field(
-        default=None, description="folder of a Flower app, in place of data and model"
+        default=None,
+        description="folder of a Flower app, its script, or module:name of its client, in place of "
+        "data and model",
     )
     run_config: Annotated[list[str], NoDecode] = Field(
         default=[], description="values for the app's run config: KEY=VALUE, a TOML file or a dict"

@@ -22,7 +22,7 @@ class Remembered(Checksummed):
     """The last `--data`, with absolute paths and all its options, and the last `--dealt`.
 
     `model`, `task`, `train` and `evaluate` are the import paths that the owner last gave on this
-    machine, and `flower` is the app with its configs.
+    machine, and `flower` is the app with its configs, as `FlowerApp.stored` gives it.
     """
 
     data: str | None = None

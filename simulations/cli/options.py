@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from peer.base.flower_app import FlowerApp
 from peer.base.user_code import import_module
 from peer.cli.parsing import Commands
 from peer.errors import UserError
@@ -198,7 +197,11 @@ class ComputeFlags:
     ] = None
     flower: Annotated[
         Path | None,
-        _flower(help="Folder of a Flower app, in place of --data and --model.", metavar="DIR"),
+        _flower(
+            help="Folder of a Flower app, its script, or MODULE:NAME of its client, in place of "
+            "--data and --model.",
+            metavar="DIR",
+        ),
     ] = None
     run_config: Annotated[
         list[str] | None,
@@ -214,6 +217,7 @@ class ComputeFlags:
 
     def resolve(self, attackers: AttackFlags) -> tuple[ComputeOptions, dict[str, Any]]:
         """Import the modules; return the options, and the changes to the plan. Raises UserError."""
+        from peer.learning.flower.importing import simulated_app
         from peer.learning.task_check import measure_keys, task_kind
         from simulations.running.maker import ComputeOptions
 
@@ -223,7 +227,7 @@ class ComputeFlags:
         compute = ComputeOptions(
             False, self.exact, self.device.resolved, self.data, self.model, threat,
             self.precision.value, self.task if kind == "custom" else None, self.train,
-            flower=FlowerApp.of(self.flower, self.run_config, self.node_config),
+            flower=simulated_app(self.flower, self.run_config, self.node_config),
             evaluate=self.evaluate,
         )  # fmt: skip
         data = None if self.data is None else OWN  # no run says that it had the plan's

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import sys
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 
 from peer.base.flower_app import FlowerApp
@@ -31,14 +31,17 @@ class CellOptions:
 
     def to_json(self) -> str:
         """Return the text that `from_json` reads."""
-        return json.dumps(asdict(self))
+        app = self.compute.flower
+        compute = replace(self.compute, flower=app and app.stored)
+        return json.dumps(asdict(replace(self, compute=compute)))
 
     @classmethod
     def from_json(cls, text: str) -> CellOptions:
         """Return the options that `to_json` has written."""
         given = json.loads(text)
         app = given["compute"].pop("flower", None)
-        compute = ComputeOptions(**given["compute"], flower=app and FlowerApp.of(**app))
+        flower = app and FlowerApp.of(app["folder"], app["run_config"], app["node_config"])
+        compute = ComputeOptions(**given["compute"], flower=flower)
         return cls(compute, tuple(given["modules"]), given["evaluate_every"])
 
 

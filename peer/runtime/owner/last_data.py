@@ -58,10 +58,11 @@ def _with_last_app(settings: PeerSettings) -> PeerSettings:
     if last.flower is None or any(settings.sources.texts):
         FlowerApp.of(settings.flower, settings.run_config, settings.node_config)
         return settings
-    if settings.flower and settings.flower.resolve() != Path(last.flower.folder):
+    given = settings.sources.flower
+    if given is not None and given.path != last.flower.path:
         return settings
     recalled = {
-        "flower": settings.flower or Path(last.flower.folder),
+        "flower": settings.flower or Path(last.flower.path),
         "run_config": settings.run_config or [*last.flower.run_config],
         "node_config": settings.node_config or [*last.flower.node_config],
         "dealt": settings.dealt or last.dealt,
@@ -127,6 +128,7 @@ def remember_data(settings: PeerSettings, plan: Plan) -> PeerSettings:
 def remember_sources(used: PeerSettings) -> None:
     """Store the data and the code of a start. Raises UserError or StateError."""
     last = _last_code(used.state)
+    app = used.sources.flower
     now = Remembered(
         data=used.data and absolute_spec(used.data),
         dealt=used.dealt,
@@ -135,7 +137,7 @@ def remember_sources(used: PeerSettings) -> None:
         task=_import_path(used.task or last.task),
         train=_import_path(used.train),
         evaluate=_import_path(used.evaluate),
-        flower=used.sources.flower,
+        flower=app.stored if app is not None and app.is_importable else None,
     )
     now.keep(used.state)
 

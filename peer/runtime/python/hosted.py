@@ -10,7 +10,6 @@ from typing import Any, NamedTuple
 
 from pydantic import ValidationError
 
-from peer.base.flower_app import FlowerApp
 from peer.base.logs import warn_once
 from peer.base.names import printable, shown
 from peer.base.sources import Sources, is_object
@@ -120,11 +119,12 @@ def _sites_of_loaders(data: Any, model: Any) -> dict[str, Any] | None:
 
 def _for_app(plan: Plan, given: Mapping[str, Any], *, is_whole: bool) -> Plan:
     """Return the plan with the keys that the `given` Flower app implies. Raises UserError."""
+    from peer.learning.flower.importing import simulated_app
     from peer.learning.flower.planning import app_changes, stated_keys
 
     if not is_whole:  # the others must come to the same plan, whatever their data say
         return with_keys(plan, model=FLOWER)
-    app = FlowerApp.of(given["flower"], given.get("run_config"), given.get("node_config"))
+    app = simulated_app(given["flower"], given.get("run_config"), given.get("node_config"))
     assert app is not None
     keys = plan.model_dump(exclude_unset=True)
     for key, value in app_changes(app, stated_keys(plan), method=None).items():

@@ -18,12 +18,13 @@ from typing import Any, NamedTuple
 
 import networkx as nx
 
-from peer.base.flower_app import FlowerApp, GivenConfig
+from peer.base.flower_app import GivenConfig
 from peer.base.user_code import takes
 from peer.compute.surroundings import plain_torch
 from peer.data.pretrained.base import planned_model
 from peer.errors import UserError
 from peer.learning.flower.build import OpenApp
+from peer.learning.flower.importing import simulated_app
 from peer.learning.flower.planning import app_changes
 from peer.learning.task_check import measure_keys, task_kind
 from peer.learning.training.tasks import Task
@@ -68,7 +69,7 @@ def simulate_topology(
     evaluate: Callable[..., Any] | str | None = None,
     metric: str | None = None,
     direction: str | None = None,
-    flower: str | os.PathLike[str] | None = None,
+    flower: Any = None,
     run_config: GivenConfig = None,
     node_config: GivenConfig = None,
     device: str = "cpu",
@@ -100,7 +101,8 @@ def simulate_topology(
             name. With `train` and your own `model`, each node needs its own loaders in `data`.
         metric: the name of the number that decides, instead of the plan's task.metric.
         direction: "max" or "min", whether that number is better high or low.
-        flower: the folder of a Flower app, in place of data, model, task, train and evaluate.
+        flower: the folder of a Flower app, a script, or a ClientApp, client_fn or NumPyClient
+            class, in place of data, model, task, train and evaluate.
         run_config: a dict of values for that app's run config.
         node_config: every peer's node config, in whose texts {index} is the peer's number.
         device: where to train: cpu, cuda or auto.
@@ -127,7 +129,7 @@ def simulate_topology(
             hint = f"did you mean {near[0]}?" if near else "keys of the plan go into plan={...}"
             raise UserError(f"there is no argument {unknown[0]}", hint)
         rounds = arguments.rounds_of(plan)
-        app = FlowerApp.of(flower, run_config, node_config)
+        app = simulated_app(flower, run_config, node_config)
         if app is not None and "rounds" not in arguments.keys_of(plan):
             rounds = OpenApp(app, Plan(n=2, model=FLOWER)).server.rounds or rounds
         named = named_graphs(graphs, rounds)
