@@ -10,16 +10,17 @@ import pytest
 
 from tests.support.simulator.events import Events
 from tests.support.simulator.promises import Promises, check
-from tests.support.simulator.story import OF_FLEETS, WITHOUT_FLEET, draw
+from tests.support.simulator.story import OF_BOARDS, OF_FLEETS, WITHOUT_FLEET, draw
 
-OF_BOARDS = (2000000, 2000006, 2000015, 2000034, 2000036, 3000013)
-"""These have new code, caps, wrong clocks and clones."""
-SEEDS = [*WITHOUT_FLEET, *OF_FLEETS, *OF_BOARDS]
+OF_APPS = (4000024, 4000105, 4000146, 4000194)
+"""These have a Flower app with a state, under masked sums, a coordinator, or gossip."""
+SEEDS = [*WITHOUT_FLEET, *OF_FLEETS, *OF_BOARDS, *OF_APPS]
 QUICK_SEED = 2
 SYSTEM_SEEDS = (
     *(0, 1, 4, 6, 7, 9, 41, 108, 2315, 954740486),
     *(10001, 10005, 10034, 920008, 931359, 960268, 975081),
     *(2000006, 2000015, 2000034, 3000013),
+    *(4000105, 4000146),
 )
 """With the quick one, these are the seeds that CI runs. `make slow` runs the others."""
 
@@ -51,6 +52,7 @@ def test_the_seeds_of_ci_have_every_kind_of_story():
     wishes = {wish for story in stories for wish in story.wishes}
     assert wishes == {"share", "epsilon", "task", "model"}
     arrivals = [arrival for story in stories for arrival in story.arrivals]
+    assert {story.wishes.get("model") for story in stories} == {None, "custom", "flower"}
     assert any(arrival.listed for arrival in arrivals)
     devices = [arrival.device for arrival in arrivals if arrival.device]
     assert {device["form"] for device in devices} == {"npz", "function", "dataset"}

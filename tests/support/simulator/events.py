@@ -145,6 +145,12 @@ class Events(DeviceEvents):
             await asyncio.sleep(event.seconds)
             self._start_after_kill(machine)
 
+    async def crash(self, site, event):
+        """A kill at the worst moment for an app's state."""
+        await site.kill_before_checkpoint(self.world.plan.pace)
+        await asyncio.sleep(event.seconds)
+        self._start_after_kill(site)
+
     def _start_after_kill(self, machine):
         machine.start()
         self._moved_until_restart[machine.name] = machine.host.moved
@@ -293,7 +299,8 @@ class Events(DeviceEvents):
             self.revoked.add(site.name)
 
     async def change(self, _, event):
-        options = {"omit": ["weight"]} if event.detail % 2 and not self.world.has_module else {}
+        has_tables = not (self.world.has_module or self.world.has_app)
+        options = {"omit": ["weight"]} if event.detail % 2 and has_tables else {}
         if self.world.plan.epsilon:
             options = {"epsilon": 8.0} if event.detail % 3 else {}
         try:

@@ -6,13 +6,19 @@ from peer.learning.blend.finishing import Finishing
 from peer.learning.training.budget import SharedBudget
 from peer.masking.masks import Masks
 from peer.network.security.member_list import ListedCredentials
+from peer.rounds.addends import Of
 from peer.rounds.live import pulls
+from peer.rounds.live.coordinated import Coordinated
+from peer.rounds.live.gossip import GossipRounds
+from peer.rounds.local_work import LocalWork
 from peer.storage.checkpoint import usable_checkpoint
 from peer.storage.generations import model_directory
+from peer.storage.recorder import Recorder
 from peer.tables.common.live.holding import Holding
 from peer.tables.common.paid import Paid
 from peer.tables.common.site.candidates import SummedCandidates
 from tests.support.grouped import GroupSums
+from tests.support.simulator.app_folder import trainings_counted
 from tests.support.simulator.code_of_models import CodeOfModels
 from tests.support.simulator.loop import PROCESS
 
@@ -46,6 +52,12 @@ class Invariants:
         self._after(SharedBudget, "pay", self._spent_stays)
         self._after(Paid, "add", self._count_opened)
         self._after(ListedCredentials, "take", self._revocations_stay)
+        self._given = defaultdict(set)  # the trained models that a life has let go, by the plan
+        if self._world.has_app:
+            self._before(Coordinated, "_offer", self._gives_to_coordinator)
+            self._before(GossipRounds, "_snapshot", self._gives_to_peers)
+            self._before(LocalWork, "part", self._gives_to_sum)
+            self._after(Recorder, "record", self._state_counts_all)
 
     def life_of(self, site):
         return site.name, self._events.restores[site.name]
@@ -91,6 +103,23 @@ class Invariants:
                 self._note(site, "has lost its model")
             if site.name in self._events.recoded:
                 self._note(site, self._codes.complaint_about(site))
+
+    def _gives_to_coordinator(self, site, _rounds, _t, _before, trained):
+        return self._state_counts_all(site, given=trained)
+
+    def _gives_to_peers(self, site, rounds, *_):
+        return self._state_counts_all(site, given=rounds._work.state.own)
+
+    def _gives_to_sum(self, site, work, of):
+        return of is Of.NETWORKS and self._state_counts_all(site, given=work.state.own)
+
+    def _state_counts_all(self, site, *_, given=None):
+        """An app's state has every training whose model may have left, such as the `given` one."""
+        models = self._given[self.life_of(site), site.rounds.plan.digest]
+        if given is not None:
+            models.add(given.tobytes())
+        counted = trainings_counted(site.rounds.learner)
+        return counted < len(models) and f"counts {counted} of {len(models)} shared trainings"
 
     def _sum_has_three(self, site, masks, *_):
         self._owners[masks._own] = site.name

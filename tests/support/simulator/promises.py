@@ -133,7 +133,8 @@ class Promises:
 
     @property
     def _has_sums(self):
-        return not any(self._world.has_module and site.has_signals for site in self._running)
+        has_signals = any(self._world.has_module and site.has_signals for site in self._running)
+        return not (has_signals or self._world.has_app)
 
     @property
     def _plan(self):
@@ -173,6 +174,8 @@ class Promises:
                 continue  # it may have had no data to train the new layers on
             if site.is_too_slow and (has_new_code or not site.has_model):
                 continue  # it may never have finished any training of its module
+            if self._world.has_app and not site.has_model:
+                continue  # an app makes none before its rounds
             try:
                 site.load_model()
             except Exception as error:
@@ -218,7 +221,7 @@ class Promises:
 
     def _new_rows_count(self):
         """Tell whether each site has given its present table to a fit, or waits for members to."""
-        for site in () if self._plan.epsilon else self._learning:
+        for site in () if self._plan.epsilon or self._world.has_app else self._learning:
             if site.name in self._events.unfit:
                 continue
             if not site.rounds:
@@ -274,9 +277,8 @@ class Promises:
 
     def _leaves_out_class(self, site):
         has_it = site.name in self._events.widened - self._events.unfit
-        is_unknown = site.classes == 2
         may_tell = not (self._plan.epsilon or self._events.listed[site.name])
-        return has_it and is_unknown and self._can_learn and may_tell
+        return has_it and site.classes == 2 and self._can_learn and may_tell
 
     def _exit_codes(self):
         """Return the exit codes that status may have: one, unless the story leaves it open."""

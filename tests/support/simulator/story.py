@@ -71,6 +71,11 @@ OF_FLEETS = (
     975081,
 )
 """These keep the stories that they had before `_with_boards`. Most have shown a fault."""
+OF_BOARDS = (2000000, 2000006, 2000015, 2000034, 2000036, 3000013)
+"""These have new code, caps, wrong clocks and clones, and never a Flower app."""
+OF_APP = {"model": "flower", "training": None}
+"""The keys of a world whose devices run a Flower app."""
+_OF_DATA_OR_CODE = ("grow", "shrink", "spoil", "widen", "adopt", "tune", "update", "recode")
 _OF_BOARDS = {"cap": 3, "jump": 3, "boot": 2, "clone": 3}
 _OF_FLEETS = {"hang": 3, "drag": 2, "grow": 2, "widen": 2, "shrink": 1, "spoil": 1}
 _CAN_LAST = ("stop", "kill", "shrink", "spoil", "slow", "hang", "drag", "jump")
@@ -151,7 +156,10 @@ def draw(seed):
     if seed in WITHOUT_FLEET:
         return story
     story = _with_fleet(story)
-    return story if seed in OF_FLEETS else _with_boards(story)
+    if seed in OF_FLEETS:
+        return story
+    story = _with_boards(story)
+    return story if seed in OF_BOARDS else _with_app(story)
 
 
 def _with_fleet(story):
@@ -190,6 +198,25 @@ def _with_boards(story):
             del kinds[kind]
         events[place] = _event(rng, kind, names, durations=(5, 20, 60, 100))
     return story._replace(events=events)
+
+
+def _with_app(story):
+    """Return the story, or one in eight with devices that run a Flower app with a state. These
+    crash once or twice, and also in place of the events that need other data or code."""
+    rng = random.Random(f"app {story.seed}")
+    if rng.random() >= 1 / 8:
+        return story
+    names = [arrival.name for arrival in story.arrivals]
+    by_sums = "share" in story.wishes or "epsilon" in story.wishes  # an app takes no epsilon
+    events = [event for event in story.events if event.kind not in _OF_DATA_OR_CODE]
+    crashes = len(story.events) - len(events) + rng.randint(1, 2)
+    events += [_event(rng, "crash", names, durations=(1, 5, 20, 60)) for _ in range(crashes)]
+    return story._replace(
+        wishes={"model": "flower"} | ({"share": "sums"} if by_sums else {}),
+        keys=story.keys | OF_APP,
+        arrivals=[own._replace(device=None, listed="") for own in story.arrivals],
+        events=events,
+    )
 
 
 def _with_devices(rng, story):

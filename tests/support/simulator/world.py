@@ -8,6 +8,7 @@
             await c.stop()
 
 With `model="custom"` the sites are `Device`s, which have a torch module and arrays.
+With `model="flower"` and the keys `story.OF_APP`, they are `AppDevice`s, which run a Flower app.
 A failure shows the end of the log of all hosts.
 """
 
@@ -34,15 +35,18 @@ from bootstrap.tickets.example_table import example_of
 from bootstrap.tickets.first_plan import Wishes, plan_text
 from panmesh import Peer, PeerSettings, Plan, load_model
 from peer.errors import UnreachableError
+from peer.export.formats.app_arrays import app_arrays
 from peer.joining.leaving import mark_left, tell_node
 from peer.learning.blend.access import common_of, finishing_in
+from peer.learning.flower.running import import_flower
 from peer.learning.training.sklearn_learner import EstimatorLearner
 from peer.network.reach.calls import DeniedError
-from peer.plan.catalog import CUSTOM
+from peer.plan.catalog import CUSTOM, FLOWER
 from peer.plan.tables.data import TablePlan
 from peer.storage.admission import Admission
 from peer.storage.checkpoint import USABLE
 from tests.support.simulator import samples, tables
+from tests.support.simulator.app_folder import write_app
 from tests.support.simulator.light import lighten
 from tests.support.simulator.loop import PROCESS, START, Process
 from tests.support.simulator.status import bootstrap_status, status_by_address
@@ -343,6 +347,30 @@ class Device(Site):
         self.code = self.code._replace(width=width)
 
 
+class AppDevice(Site):
+    """A site that runs the Flower app of `counting_app`, and so does not read its table."""
+
+    def __init__(self, world, name, rows, **properties):
+        super().__init__(world, name, rows, **properties)
+        config = {"name": name, "rows": rows, "is-opposed": self.is_opposed}
+        self.settings = {"flower": write_app(world.folder / "app"), "node_config": config}
+        self.is_closing = asyncio.Event()
+
+    def load_model(self):
+        """Return what an export has, since only the app can predict."""
+        arrays = app_arrays(self.state)
+        assert arrays is not None, "there is nothing to export"
+        assert arrays.of_state, "the export lacks the app's state"
+        return arrays
+
+    async def kill_before_checkpoint(self, seconds):
+        """Kill it when its model has left and its round is not stored, or after so many seconds."""
+        self.is_closing.clear()
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(self.is_closing.wait(), seconds)
+        await self.kill()
+
+
 class World(logging.Handler):
     """A running node in a `folder`. `wishes` are those of `bootstrap init`, and `keys` replace keys
     of its plan. Without `tickets` the sites join by address. `light` makes learning cheap.
@@ -363,6 +391,7 @@ class World(logging.Handler):
         text = short_plan(folder, wishes, keys or {})
         self.plan = Plan.from_toml(text)
         self.has_module = self.plan.model == CUSTOM
+        self.has_app = self.plan.model == FLOWER
         if tickets:
             FederationDirectory.found(self.node.state, text, Addresses(listen=self.node.address))
 
@@ -375,12 +404,28 @@ class World(logging.Handler):
         if self._is_light:
             lighten(self.patch)
         self._count_trainings(EstimatorLearner)
-        if not self.plan.model.startswith("sklearn"):
+        if self.has_app:
+            self._watch_apps()
+        elif not self.plan.model.startswith("sklearn"):
             from peer.learning.training.torch_learner import TorchLearner
 
             self._count_trainings(TorchLearner)
         self.node.start()
         return self
+
+    def _watch_apps(self):
+        import_flower()
+        from peer.learning.flower.learner import FlowerLearner
+
+        enter_round = FlowerLearner.enter_round
+
+        def told(learner, t):
+            if site := self.sites.get(PROCESS.get().host.name):
+                site.is_closing.set()
+            enter_round(learner, t)
+
+        self.patch.setattr(FlowerLearner, "enter_round", told)
+        self._count_trainings(FlowerLearner)
 
     def _count_trainings(self, learner):
         """Let the loop know which pieces of work train, since only those can be slow."""
@@ -424,7 +469,7 @@ class World(logging.Handler):
 
     def invite(self, name, rows=120, **properties):
         """Return a new site, which is not started. `properties` are its own and its `Host`'s."""
-        kind = Device if self.has_module else Site
+        kind = Device if self.has_module else AppDevice if self.has_app else Site
         site = self.sites[name] = kind(self, name, rows, **properties)
         if self.has_tickets:
             site.settings["bootstrap"] = [self.node.directory.invite(name, _YEAR).text()]
@@ -534,7 +579,8 @@ def _waits():
 
 def short_plan(folder, wishes, keys):
     has_module = wishes.get("model") == CUSTOM
-    roles = wishes.pop("roles", TablePlan() if has_module else TablePlan(label=tables.LABEL))
+    has_own_data = has_module or wishes.get("model") == FLOWER
+    roles = wishes.pop("roles", TablePlan() if has_own_data else TablePlan(label=tables.LABEL))
     wishes.setdefault("task", "classification")
     if wishes.get("epsilon"):
         example = folder / "example.csv"
