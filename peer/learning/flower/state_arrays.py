@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 import numpy as np
+from safetensors import SafetensorError, safe_open
 
 from peer.base.logs import warn_once
 from peer.errors import UserError, install
@@ -15,6 +19,7 @@ from peer.learning.learner import STEP, LocalState
 
 CONTEXT = f"{STEP}flower.context"
 """The tensor of a local state that has `context.state`, as Flower's protobuf."""
+_PREFIX = "state/"
 SCORES_REST_ON_THEM = (
     "the app keeps arrays in context.state, and its scores rest on them as far as it evaluates "
     "with them; an exported model has them, too, as state/RECORD/NAME"
@@ -39,7 +44,7 @@ def state_arrays(state: LocalState, layout: Layout) -> LocalState:
         return {}
     from peer.learning.flower.client import records_of
 
-    prefix = "state/"
+    prefix = _PREFIX
     while any(slot.name.startswith(prefix) for slot in layout.slots):
         prefix = f"_{prefix}"
     return {
@@ -47,6 +52,14 @@ def state_arrays(state: LocalState, layout: Layout) -> LocalState:
         for record_name, record in records_of(state[CONTEXT].tobytes()).array_records.items()
         for name, array in record.items()
     }
+
+
+def tell_of_state_in(models: Iterable[Path]) -> None:
+    """Warn if any of these files of an app's models has `state_arrays`."""
+    for path in models:
+        with suppress(OSError, SafetensorError), safe_open(path, framework="numpy") as file:
+            if any(name.lstrip("_").startswith(_PREFIX) for name in file.keys()):  # noqa: SIM118
+                warn_once(SCORES_REST_ON_THEM)
 
 
 def _escaped(name: str) -> str:

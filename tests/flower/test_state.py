@@ -1,0 +1,183 @@
+"""`context.state` is a part of every export, and is stored before a trained model leaves."""
+
+import sys
+
+import numpy as np
+import pytest
+from safetensors.numpy import load_file
+from typer.testing import CliRunner
+
+from panmesh import run as _  # noqa: F401 - this import lets `hosted.run` start coordinators
+from peer.base.flower_app import FlowerApp
+from peer.base.logs import warn_once
+from peer.cli.main import app as peer_app
+from peer.learning.flower.running import import_flower
+from peer.learning.flower.state_arrays import CONTEXT, SCORES_REST_ON_THEM
+from peer.learning.learner import app_in, local_state, tensors_of
+from peer.plan import Plan
+from peer.storage.checkpoint import file_name_of, newest_round
+from peer.storage.last_training import LAST_TRAINING
+from peer.storage.runs.merging import merge
+from peer.storage.runs.rows import read_metrics
+from simulations.running.maker import ComputeOptions, PopulationMaker
+from simulations.running.run import run_population
+from simulations.scenarios.run_scenario import run_scenario
+from simulations.scenarios.spec.scenario import Scenario
+from tests.flower.apps import learner_of, write_app
+from tests.support import hosted
+from tests.support.simulator import app_folder
+from tests.support.simulator.app_folder import trainings_counted
+from tests.support.simulator.seams import simulated
+from tests.support.simulator.story import OF_APP
+from tests.support.simulator.world import World
+
+pytestmark = pytest.mark.long
+NODE_CONFIG = {"name": "node{index}", "rows": 200, "is-opposed": False}
+PLAN = Plan(n=3, rounds=4, method="fedavg", model="flower", task={"metric": "accuracy"})
+
+
+@pytest.fixture
+def counting(tmp_path):
+    """An app that keeps its bias and a count of its trainings in the state."""
+    return app_folder.write_app(tmp_path / "counting")
+
+
+def assert_has_score(arrays, index, reported):
+    from tests.support.simulator.counting_app import scores
+
+    config = NODE_CONFIG | {"name": f"node{index}"}
+    assert arrays.keys() == {"0", "state/bias/0"}
+    found = scores(arrays["0"], arrays["state/bias/0"], config)
+    assert found == {"loss": reported.loss, "accuracy": reported.accuracy}
+    assert scores(arrays["0"], 0, config) != found
+
+
+@pytest.mark.parametrize("backend", ["laboratory", "virtual"])
+def test_the_models_of_a_simulation_have_the_reported_scores(counting, tmp_path, caplog, backend):
+    compute = ComputeOptions(flower=FlowerApp.of(counting, None, NODE_CONFIG))
+    run = tmp_path / "run"
+    if backend == "virtual":
+        run_scenario(Scenario(plan=PLAN), run, compute=compute)
+    else:
+        run_population(PLAN, run, maker=PopulationMaker(compute))
+    last = {row.index: row for row in read_metrics(run) if row.t == PLAN.rounds}
+    for index in range(PLAN.n):
+        assert_has_score(load_file(run / f"models/peer-{index:03}.safetensors"), index, last[index])
+    assert caplog.messages.count(SCORES_REST_ON_THEM) == 1
+
+
+def test_the_exports_of_a_peer_have_the_reported_score(counting, tmp_path, monkeypatch, caplog):
+    result = hosted.run(PLAN, flower=counting, node_config=NODE_CONFIG)[1]
+    result.export("model.safetensors")
+    command = ["export", "--state", str(result.state), "--out", "model.npz"]
+    said = " ".join(CliRunner().invoke(peer_app, command).output.split())
+    assert "the app's 2 arrays" in said
+    assert SCORES_REST_ON_THEM in said
+    assert [*np.load("model.npz")] == ["0", "state/bias/0"]
+    assert_has_score(dict(np.load("model.npz")), 1, result.scores)
+    for file in ("model.safetensors", result.state / "models/peer-001.safetensors"):
+        assert_has_score(load_file(file), 1, result.scores)
+
+    warn_once.cache_clear()
+    caplog.clear()
+    merge([result.state], tmp_path / "merged")  # as a simulation does with its processes
+    assert caplog.messages == [SCORES_REST_ON_THEM]
+
+    monkeypatch.setitem(sys.modules, "flwr", None)
+    result.export("model.npz")
+    assert [*np.load("model.npz")] == ["0"]
+    assert "the export lacks any arrays in it" in caplog.text
+
+
+def test_any_array_of_a_state_gets_a_name_of_its_own(tmp_path):
+    import_flower()
+    from flwr.app import Array, ArrayRecord, RecordDict
+    from flwr.common.serde import recorddict_to_proto
+
+    texts = Array(np.array(["a text"]))
+    records = {
+        "a/b": ArrayRecord({"c": Array(np.array([1]))}),
+        "a": ArrayRecord({"b/c": Array(np.array([2.0])), "texts": texts}),
+        "own": ArrayRecord({"format": Array("", (), "mine", b"\x07\x08")}),
+    }
+    content = recorddict_to_proto(RecordDict(records)).SerializeToString()
+    learner = learner_of(write_app(tmp_path, edits={'("w", "b")': '("w", "state/a/b/c")'}))
+    state = local_state(learner) | {CONTEXT: np.frombuffer(content, np.uint8)}
+    arrays = app_in(learner).exported(learner.initial(), state)
+    assert [(name, own.tolist()) for name, own in arrays.items()][1:] == [
+        ("state/a/b/c", [0.0]),
+        ("_state/a%2Fb/c", [1]),
+        ("_state/a/b/c", [2.0]),
+        ("_state/a/texts", [*texts.data]),
+        ("_state/own/format", [7, 8]),
+    ]
+    assert app_in(learner).scores_of(arrays, 1) is None
+    assert app_in(learner).scores_of(tensors_of(learner, learner.initial()), 1) is not None
+
+
+def test_a_round_that_trains_again_counts_a_model_that_has_left(tmp_path):
+    learner = learner_of(write_app(tmp_path))
+
+    def count_after_training():
+        return learner.evaluate(learner.fit(learner.initial(), 1)).metrics["train_calls"]
+
+    assert [count_after_training(), count_after_training()] == [1, 1]
+    app_in(learner).settle_training()
+    assert count_after_training() == 2
+
+
+def test_the_training_of_another_app_is_not_taken_up(tmp_path):
+    other = learner_of(write_app(tmp_path / "other", edits={"np.zeros(1,": "np.zeros((1, 1),"}))
+    settled = local_state(other) | {CONTEXT: np.ones(3, np.uint8)}
+    learner = learner_of(write_app(tmp_path))
+    app_in(learner).resume_training(settled)
+    assert not local_state(learner)[CONTEXT].size
+
+
+@pytest.mark.parametrize("state", ["{}", "{'fixed': ConfigRecord({'key': 1})}"])
+def test_only_a_training_that_changes_the_state_is_stored(tmp_path, state):
+    edits = {
+        "ClientApp(mods=[counting])": "ClientApp()",
+        ', "calls": context.state["counts"]["train"]': "",
+        "    loss, accuracy =": f"    context.state.update({state})\n    loss, accuracy =",
+    }
+    for result in hosted.run({"n": 2, "method": "fedavg"}, flower=write_app(tmp_path, edits=edits)):
+        assert not (result.state / LAST_TRAINING).exists()
+
+
+@pytest.mark.parametrize("t", [1, 3])
+@pytest.mark.parametrize("kind", ["fedavg", "panm-grad", "sums"])
+@simulated
+async def test_a_crash_before_the_checkpoint_forgets_no_training(tmp_path, kind, t):
+    wishes = {"share": "sums"} if kind == "sums" else {"method": kind}
+    async with World(tmp_path, model="flower", keys=OF_APP, **wishes) as world:
+        site, *_ = world.join("a", "b", "c")
+        for _ in range(t - 1):
+            await site.is_closing.wait()
+            site.is_closing.clear()
+        await site.kill_before_checkpoint(300)
+        assert newest_round(site.state) == t - 1
+        site.start()
+        await world.until(lambda: site.round >= t)
+        (row,) = (own for own in read_metrics(site.state) if own.t == t)
+        # A coordinator has the model already. Among peers the round trains a second one.
+        assert row.metrics["train_counted"] == (t if kind == "fedavg" else t + 1)
+
+
+@simulated
+async def test_the_stored_training_outlasts_a_damaged_checkpoint_but_no_change(tmp_path):
+    async with World(tmp_path, model="flower", keys=OF_APP, method="panm-grad") as world:
+        site, _ = world.join("a", "b")
+        await world.until(lambda: site.round >= 5, 3000)
+        counted = trainings_counted(site.rounds.learner)
+        await site.stop()
+        (site.state / file_name_of(newest_round(site.state))).write_bytes(b"damaged")
+        site.row = None
+        site.start()
+        await world.until(lambda: site.row, 3000)
+        assert site.row.metrics["train_counted"] == counted + 1
+
+        world.change()
+        await world.until(lambda: site.generation == 2, 3000)
+        assert read_metrics(site.state)[0].metrics["train_counted"] == 1
+        assert not site.logged(LAST_TRAINING)
