@@ -80,6 +80,10 @@ class Cause(StrEnum):
     """The last renewal was clearly worse than the model in use, which therefore stays."""
     STEP_FAILS = "step-fails"
     """The user's step has failed in the last round, as it does when its schedule has ended."""
+    NO_EVALUATION = "no-evaluation"
+    """The device's Flower app evaluates nothing, so it has no verdict."""
+    NO_MODEL_ALONE = "no-model-alone"
+    """The device's Flower app cannot train a second model, so it has no verdict."""
 
 
 BLOCKING = frozenset(

@@ -212,10 +212,10 @@ def columns_of(scores: Scores | None) -> dict[str, Any]:
     metrics = scores.metrics
     accuracy = metrics.pop("accuracy", None)
     loss = None if math.isnan(scores.loss) else scores.loss  # a user's `evaluate` may give none
-    columns = {"accuracy": accuracy, "loss": loss, "metrics": metrics}
+    columns: dict[str, Any] = {"accuracy": accuracy, "loss": loss, "metrics": metrics}
     if scores.by_app is not None:
         loss = scores.loss if math.isfinite(scores.loss) else None
-        return columns | {"loss": loss, "by_app": scores.by_app}
+        columns |= {"loss": loss, "by_app": scores.by_app}
     return columns if scores.verdict is None else columns | {"verdict": scores.verdict}
 
 

@@ -209,9 +209,7 @@ def check_app_plan(plan: Plan) -> None:
         "start": plan.start,
         "table.label": plan.table.labels,
         "training.prior": plan.training.prior,
-        "final.blend": plan.final.blend,
         "final.single_network": plan.final.single_network,
-        "final.verdict": plan.final.verdict,
         f"the proximal term of {plan.method}": plan.proximal,
     }
     if key := next((key for key, is_on in asked.items() if is_on), None):

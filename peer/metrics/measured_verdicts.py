@@ -18,6 +18,9 @@ LEAST_SITES = 3
 """From so many sites on, the spread between them gives an interval."""
 _STUDENT_OF_THREE = 4.303
 """The quantile for two degrees of freedom, where `student` is too low."""
+_BIAS_OF_CHOICE = 1 / math.sqrt(2 * math.pi) / student(0)
+"""In margins. Taking the better of two scores adds at most 1 / sqrt(2 pi) standard errors of their
+difference on average, and that where the models are equally good."""
 _UNKNOWN = ("measure", "federated", "alone", "difference", "interval", "change", "change_interval")
 
 
@@ -77,9 +80,13 @@ def _margin(sites: Sequence[Verdict], gains: Sequence[float]) -> float | None:
         return None
     margins = [margin for margin in map(_margin_of_site, sites) if margin is not None]
     is_shared = all(own.shared for own in sites)
+    has_chosen = any(map(_has_chosen_by_test, sites))
     if len(margins) == len(sites):
-        # Chance on the same test rows does not average out.
-        return (sum(margins) if is_shared else math.hypot(*margins)) / len(sites)
+        # Chance on the same test rows does not average out, and neither does a choice by them.
+        by_choice = _BIAS_OF_CHOICE * sum(margins) * has_chosen
+        return ((sum(margins) if is_shared else math.hypot(*margins)) + by_choice) / len(sites)
+    if has_chosen:  # no difference is then below 0, whatever the models are worth
+        return None
     # Equal differences, or those on the same test rows, say nothing of chance.
     if is_shared or len(sites) < LEAST_SITES or not (deviation := stdev(gains)):
         return None
@@ -87,8 +94,12 @@ def _margin(sites: Sequence[Verdict], gains: Sequence[float]) -> float | None:
     return quantile * deviation / math.sqrt(len(sites))
 
 
+def _has_chosen_by_test(verdict: Verdict) -> bool:
+    return verdict.by_app is not None and bool(verdict.parts)
+
+
 def _margin_of_site(verdict: Verdict) -> float | None:
     if verdict.interval is not None:
         return abs(verdict.interval[1] - verdict.interval[0]) / 2
-    is_same_model = verdict.is_own_only and verdict.difference == 0
+    is_same_model = verdict.is_own_only and verdict.difference == 0 and not verdict.by_app
     return 0.0 if is_same_model else None

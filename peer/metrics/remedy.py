@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from peer.metrics.verdict_figures import PeerVerdict, federation_verdict, setbacks
 from peer.plan import Plan
+from peer.plan.catalog import FLOWER
 from peer.plan.methods import AUTO
 from peer.wording import either, flag
 
@@ -20,7 +21,8 @@ def remedy_lines(
 
     Devices follow a plan. If it `is_trial` on sites, the sentence names that call's options.
     """
-    if plan.blends or plan.traits.is_alone:
+    is_app = any(told.verdict.by_app for told in verdicts)
+    if plan.blends or plan.traits.is_alone or (is_app and plan.keeps_better):
         return []
     losses = sum(told.verdict.outcome == "loss" for told in verdicts)
     overall = federation_verdict([told.verdict for told in verdicts])
@@ -31,7 +33,7 @@ def remedy_lines(
     else:
         return []
     is_measured = any(told.verdict.measured_by == "evaluate" for told in verdicts)
-    who = "each site with a validation loader" if is_measured else "each site"
+    who = "each site with a validation loader" if is_measured and not is_app else "each site"
     return [f"{plan.method} did worse than training alone{where}. " + _remedy(plan, is_trial, who)]
 
 
@@ -40,7 +42,8 @@ def _remedy(plan: Plan, is_trial: bool, who: str) -> str:
         setting = _setting("training.fine_tune", plan.training.fine_tune + _FINE_TUNE, is_trial)
         return "With " + setting + ", each site ends with more training on its own samples."
     setting = _setting("final.blend", True, is_trial)
-    if plan.model_copy(update={"method": AUTO}).blends:
+    by_auto = plan.model_copy(update={"method": AUTO})
+    if by_auto.keeps_better if plan.model == FLOWER else by_auto.blends:
         setting += ", or " + (flag("methods", AUTO) if is_trial else f"the method {AUTO}")
     return "With " + setting + f", {who} can fall back on its own model."
 

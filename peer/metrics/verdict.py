@@ -82,6 +82,10 @@ class Verdict(BaseModel):
     flaw: Annotated[Flaw | None, OMITTED_IF_NONE] = Field(
         default=None, description="a fault of evaluate, for which there is no interval"
     )
+    by_app: Annotated[Literal["fair", "optimistic"] | None, OMITTED_IF_NONE] = Field(
+        default=None,
+        description="set if a Flower app has scored; optimistic if the same data have chosen",
+    )
 
     @model_serializer(mode="wrap")
     def _without_default_parts(self, serialise: SerializerFunctionWrapHandler) -> dict[str, Any]:

@@ -151,6 +151,7 @@ def count_verdicts(verdicts: Iterable[Verdict | None]) -> dict[str, Any]:
         "unmeasured": sum(own.measured_by == "nothing" for own in found),
         "by_evaluate": sum(own.measured_by == "evaluate" for own in found),
         "without_interval": sum(map(lacks_interval, found)),
+        "optimistic": sum(own.by_app == "optimistic" for own in found),
         "kept_model": sum(KEPT_MODEL in own.warnings for own in found),
         "step_fails": sum(STEP_FAILS in own.warnings for own in found),
     }

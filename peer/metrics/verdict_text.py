@@ -11,7 +11,7 @@ from typing import Any
 
 from peer.base.names import printable
 from peer.metrics import difference_text
-from peer.metrics.difference import Overall
+from peer.metrics.difference import LEAST_UNITS, Overall
 from peer.metrics.formatting import peer_names, peer_title, site_name
 from peer.metrics.headline import MIXED, Headline, headline_named, headline_of
 from peer.metrics.measured_verdicts import LEAST_SITES, measured_figures
@@ -63,8 +63,13 @@ _FLAWS: Mapping[Flaw, str] = {
 }
 _NO_JOINT_INTERVAL = (
     f"some sites have no interval, and then it takes {LEAST_SITES} sites with test rows of their "
-    "own and unequal differences"
+    "own, which have chosen no model, and unequal differences"
 )
+_NO_SCORE_OF_APP = "the app's evaluation gives no finite score of the plan's task.metric"
+_NO_INTERVAL_OF_APP = (
+    f"an app's score has an interval only if it is an accuracy of at least {LEAST_UNITS} examples"
+)
+_CHOSEN_BY_APP = "the app's evaluation data, so its score and the verdict are optimistic"
 _PARTS = {
     "stopped-early": "federated as it was in its best round",
     "tuned-mean": "mean of the weights before and after local training",
@@ -117,6 +122,8 @@ def why_untold(verdict: Verdict) -> str:
         return ""
     if verdict.flaw is not None:
         return _FLAWS[verdict.flaw]
+    if verdict.by_app:
+        return _NO_SCORE_OF_APP if verdict.difference is None else _NO_INTERVAL_OF_APP
     return _NO_SCORE if verdict.difference is None else _NO_INTERVAL
 
 
@@ -210,7 +217,8 @@ def details(plan: Plan, told: PeerVerdict) -> list[tuple[str, str]]:
     said |= scores
     names = HEADINGS | ({"federated": "exported model"} if verdict.is_own_only else {})
     found = [(name, said[key]) for key, name in names.items() if key != "peer"]
-    found.append(("exported blend", _blend(verdict)))
+    found.append(("exported" if verdict.by_app else "exported blend", _blend(verdict)))
+    found.append(("chosen by", _CHOSEN_BY_APP if verdict.by_app == "optimistic" else ""))
     found.append((headline.title, undeciding))
     found.append(("its other scores", ", ".join(map(" ".join, class_scores(verdict).items()))))
     found.append(("warning", _warning(verdict)))
@@ -255,6 +263,8 @@ def gain_line(plan: Plan, told: PeerVerdict) -> str:
         parts.append(both + f": {said['difference']}" * (said["difference"] != "-") + interval)
     if verdict.rows_needed is not None:
         parts.append(f"{said['needed']} test rows would tell")
+    if verdict.by_app == "optimistic":
+        parts.append(f"the model was chosen by {_CHOSEN_BY_APP}")
     if verdict.warnings:
         parts.append(f"warning: {_warning(verdict)}")
     return f"{peer_title(plan, told.index)}: {'; '.join(parts)}"
@@ -368,6 +378,8 @@ def _counted(counts: Mapping[str, Any]) -> str:
     if share := counts.get("from_sums"):
         text += f". Models from sums have {difference_text.points(share)} % of the weight"
         text += " in the models in use"
+    if count := counts.get("optimistic"):
+        text += f". At {_peers(count)}, the model was chosen by {_CHOSEN_BY_APP}"
     return text
 
 

@@ -80,6 +80,9 @@ WORDS: Final[Mapping[str, str]] = {
     Cause.KEPT_MODEL: "the last renewal was clearly worse, so an earlier model stays in use",
     Cause.STEP_FAILS: "the training step fails, or its schedule has ended, so nothing is trained "
     "there at present; the device's own log has the error",
+    Cause.NO_EVALUATION: "there is no verdict, since the app's ClientApp evaluates nothing",
+    Cause.NO_MODEL_ALONE: "there is no verdict, since the app adds noise or cannot train a second "
+    "model alone; the device's own log has the reason",
 }
 """What others are told of each cause. An owner reads the notice's own text instead."""
 _OF_TABLES: Final[Mapping[str, str]] = {

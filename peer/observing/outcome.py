@@ -81,6 +81,7 @@ def result_of(log: FederationLog) -> RunResult:
         who = f"{len(scores)} of {len(honest)} peers"
     # Without rows, the node tells a score but not its mark.
     is_unmarked = not rows and log.plan.model == FLOWER and log.plan.judges_by_loss
+    is_unmarked |= any(app_text.mark(told.verdict.by_app) for told in log.verdicts())
     measures = {told.verdict.measured_by for told in log.verdicts()}
     return RunResult(
         log.headline,

@@ -168,9 +168,10 @@ def titles(log: FederationLog) -> dict[str, str]:
 def gain_lines(log: FederationLog) -> list[str]:
     """Return the federation's verdict and the counts of the peers', or when the first are due."""
     plan, summed = log.plan, [verdict_text.summed_line(log.overall)] if log.overall else []
+    of_app = app_text.row_lines(map(log.last, log.members))
     if verdicts := log.verdicts():
-        return summed or verdict_text.overall_lines(verdicts, log.headline)
-    if of_app := app_text.row_lines(map(log.last, log.members)):
+        return [*of_app, *(summed or verdict_text.overall_lines(verdicts, log.headline))]
+    if of_app:
         return of_app
     if not plan.has_verdict:
         return []

@@ -318,7 +318,15 @@ class PlanMeaning(PlanKeys):
     @property
     def has_verdict(self) -> bool:
         """Whether peers train alone as well, and compare."""
-        return self.blends if self.final.verdict is None else self.final.verdict
+        if self.final.verdict is not None:
+            return self.final.verdict
+        return self.keeps_better if self.model == FLOWER else self.blends
+
+    @property
+    def keeps_better(self) -> bool:
+        """Whether a peer with a Flower app exports its model alone if that scores better. This is
+        all that an app can have of a blend."""
+        return self.traits.blend if self.final.blend is None else self.final.blend
 
     @property
     def quantisation(self) -> float:

@@ -16,6 +16,7 @@ from peer.learning.learner import Learner
 from peer.metrics.difference import TERMS, Errors, Overall, terms_of
 from peer.metrics.verdict_figures import counted_errors, with_partners
 from peer.plan import Plan
+from peer.plan.catalog import FLOWER
 from peer.rounds import summary_messages
 from peer.rounds.addends import Mean, Of, Part
 from peer.rounds.finisher import Finisher, Step
@@ -47,7 +48,8 @@ class BlendFinisher(Finisher):
     ) -> list[Step]:
         """Return the steps that end round t. Blend and verdict come last."""
         steps = super().steps(plan, t)
-        if plan.periods.ends(t) and (plan.blends or plan.has_verdict):
+        is_app_choosing = plan.model == FLOWER and plan.keeps_better
+        if plan.periods.ends(t) and (plan.blends or plan.has_verdict or is_app_choosing):
             steps.append(partial(access.concluded, advice=Advice(pooled, own_only), t=t))
         return steps
 

@@ -12,7 +12,7 @@ from rich.table import Table
 from rich.text import Text
 
 from peer.base.names import printable
-from peer.metrics import group_text, verdict_text
+from peer.metrics import app_text, group_text, verdict_text
 from peer.metrics.formatting import columns_of, human_bytes, rounds_of, site_name
 from peer.metrics.headline import headline_named, headline_of
 from peer.metrics.remedy import remedy_lines
@@ -123,7 +123,8 @@ def _gain(log: FederationLog) -> list[RenderableType]:
     verdicts = log.verdicts()
     if len(verdicts) == 1:
         summed = overview.gain_lines(log) if log.overall else []
-        return [Text(), *map(Text, [*verdict_text.lines(log.plan, verdicts), *summed])]
+        of_app = app_text.row_lines(map(log.last, log.members))
+        return [Text(), *map(Text, [*of_app, *verdict_text.lines(log.plan, verdicts), *summed])]
     if not (overall := overview.gain_lines(log)):
         return []
     titles, rounds = overview.titles(log), {}

@@ -44,6 +44,7 @@ class OpenApp:
         check_app_plan(plan)
         self.app = app
         self.plan = plan
+        self._is_simulated = is_simulated
         self._run_config = app.whole_run_config()
         self.sets_partition = bool(plan.n) and (is_simulated or not app.node_config)
         import_flower()
@@ -84,7 +85,20 @@ class OpenApp:
         All members know the plan's seed, and could take away noise that is drawn from it. So a
         peer that `is_device` never trains by it, and neither does an app that seems to add noise.
         """
-        from peer.learning.flower.learner import FlowerLearner
+        from peer.learning.flower.by_gradients import with_gradients
+        from peer.learning.flower.comparing import with_model_alone
+
+        make = partial(self._plain_learner, index, threads=threads, is_device=is_device)
+        return with_model_alone(
+            with_gradients(make(), self.plan),
+            make,
+            self.plan,
+            is_simulated=self._is_simulated,
+            adds_noise=_ADDS_NOISE.search(self.app.code) is not None,
+        )
+
+    def _plain_learner(self, index: int, *, threads: int | None, is_device: bool) -> Learner:
+        from peer.learning.flower.counting import CountingLearner
 
         if threads and "torch" in sys.modules:
             sys.modules["torch"].set_num_threads(threads)
@@ -94,7 +108,7 @@ class OpenApp:
                 "training does not follow the seed"
             )
         is_secret = is_device or noise is not None
-        own = FlowerLearner(
+        own = CountingLearner(
             self._node(index),
             self.server,
             self.plan,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 
-from peer.base.logs import warn_once
+from peer.base.condition import Condition
 from peer.base.progress import tell
 from peer.learning.flower.build import OpenApp
 from peer.learning.learner import Learner
@@ -16,8 +16,13 @@ from peer.settings import PeerSettings
 log = logging.getLogger(__name__)
 
 
-def app_learner(settings: PeerSettings, plan: Plan, index: int) -> Learner:
-    """Return the learner of peer `index`, whose settings name an app. Raises UserError."""
+def app_learner(
+    settings: PeerSettings, plan: Plan, index: int, condition: Condition | None = None
+) -> Learner:
+    """Return the learner of peer `index`, whose settings name an app. Raises UserError.
+
+    The device's `condition` is told if it gets no verdict.
+    """
     sources = settings.sources
     assert sources.flower is not None
     opened: OpenApp | None = sources.scans.get(OpenApp)  # the replicas of a process share it
@@ -27,18 +32,19 @@ def app_learner(settings: PeerSettings, plan: Plan, index: int) -> Learner:
     meets_strangers = settings.is_invited or settings.federation or settings.insecure
     is_device = bool(meets_strangers) and not settings.dealt
     learner = opened.learner(index, threads=settings.threads, is_device=is_device)
+    # These import Flower, which only `OpenApp` may be the first to do.
+    from peer.learning.flower.by_gradients import check_losses
+    from peer.learning.flower.comparing import Comparing
+
+    check_losses(learner, plan)
+    if condition is not None and isinstance(learner, Comparing):
+        learner.report_to(condition)
     said = opened.introduction(plan.method, None if plan.until == OPEN else plan.last)
     if said not in sources.scans:
         sources.scans[said] = True
         tell(said)
-    opened.warn_of_schedule(plan.last)
     if opened.sets_partition and not settings.dealt:
         log.info("no node config is given: partition-id is %d of %d partitions", index, plan.n)
-    if plan.matching.weighting == "uniform" and plan.traits.reads("matching.weighting"):
-        warn_once(
-            f"the plan counts all peers equally; to weigh them by {opened.server.weight_key}, it "
-            'needs matching.weighting = "samples"'
-        )
     return learner
 
 

@@ -85,7 +85,7 @@ class Preparation(OfflinePreparation):
         self._make_learner = make_learner
         self._runs_app = make_learner is None and self._settings.flower is not None
         if self._runs_app:
-            self._make_learner = partial(app_learner, self._settings)
+            self._make_learner = partial(app_learner, self._settings, condition=state.condition)
         self.budget: Budget | SharedBudget | None = None
         if plan.privacy.enabled:
             self.budget = Budget(plan.privacy, state.spent())

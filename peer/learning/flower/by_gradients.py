@@ -1,0 +1,110 @@
+"""Lets `auto` match by gradients at a peer whose app gives no losses."""
+
+from __future__ import annotations
+
+import math
+from typing import Final, NamedTuple
+
+import numpy as np
+
+from peer.base.logs import warn_once
+from peer.base.norms import model_norm
+from peer.errors import UserError
+from peer.learning.flower.counting import counting_in
+from peer.learning.learner import Learner, Vector, Wrapper
+from peer.plan import Plan
+from peer.plan.catalog import FLOWER
+from peer.plan.methods import AUTO
+
+_LEAST_LOSS: Final = 0.1
+"""[choice] That of a model which is just like the peer's own. PANM divides by losses."""
+
+
+class _Training(NamedTuple):
+    """The round of the last training, and its trainable values before and after it."""
+
+    t: int
+    before: Vector
+    after: Vector
+
+
+class ByGradients(Wrapper):
+    """A learner whose "loss" of a model is how far its PANM-Grad similarity is below 1.
+
+    [choice] The similarity is made of the models that `auto` pulls anyway, since peers with losses
+    publish no sketches. So peers with and without an evaluation learn together. Another peer's
+    gradient is taken from this peer's start of the round, which is near its own if they are alike.
+    """
+
+    def __init__(self, whole: Learner, plan: Plan) -> None:
+        self.whole = whole
+        self._matching = plan.matching
+        self._initial = self._weights(whole.initial())
+        self._last: _Training | None = None
+
+    def _weights(self, model: Vector) -> Vector:
+        return model[: self.manifest.trainable]
+
+    def fit(self, model: Vector, t: int) -> Vector:
+        """Return `model` [e] after the training of round t."""
+        trained = self.whole.fit(model, t)
+        self._last = _Training(t, self._weights(model).copy(), self._weights(trained).copy())
+        return trained
+
+    def train_losses(self, models: list[Vector], t: int) -> list[float]:
+        """Return a figure for each model [e]. All are equal until round t has been trained."""
+        last = self._last
+        if last is None or last.t != t:
+            return [_LEAST_LOSS] * len(models)
+        g, h = last.after - last.before, last.after - self._initial
+        # As in `peer.matching.panm.similarity`, a small gradient tells little.
+        alpha, least = self._matching.alpha, self._matching.fade * model_norm(h)
+        if (length := model_norm(g)) < least:
+            alpha *= length / least
+
+        def similarity(other: Vector) -> float:
+            of_g, of_h = _cosine(g, other - last.before), _cosine(h, other - self._initial)
+            return alpha * of_g + (1 - alpha) * of_h
+
+        return [_LEAST_LOSS + 1 - similarity(self._weights(model)) for model in models]
+
+    def held_losses(self, models: list[Vector]) -> list[float]:
+        """Return equal figures: the peer's own model would always win, so there is no gate."""
+        return [_LEAST_LOSS] * len(models)
+
+
+def _cosine(a: Vector, b: Vector) -> float:
+    """Return the cosine of two vectors [m]; 0 if one has no direction."""
+    lengths = model_norm(a) * model_norm(b)
+    if not 0 < lengths < math.inf:
+        return 0.0
+    return float(np.einsum("i,i->", a, b, dtype=np.float64)) / lengths
+
+
+def _can_do_without_losses(plan: Plan) -> bool:
+    return plan.method == AUTO and not (plan.defence.gate or plan.groups_by_gain)
+
+
+def with_gradients(learner: Learner, plan: Plan) -> Learner:
+    """Return an app's unused learner, `ByGradients` if the plan needs losses that the app lacks."""
+    is_asked = plan.judges_by_loss and _can_do_without_losses(plan)
+    if not is_asked or counting_in(learner).gives_losses:
+        return learner
+    warn_once(f"the app's ClientApp evaluates no loss, so {AUTO} matches by gradients")
+    return ByGradients(learner, plan)
+
+
+def check_losses(learner: Learner, plan: Plan) -> None:
+    """Raise UserError if a plan cannot do without losses that an app's unused learner lacks."""
+    if not plan.judges_by_loss or _can_do_without_losses(plan) or counting_in(learner).gives_losses:
+        return
+    remedy = f"take a method that needs none, such as {AUTO}, panm-grad, cfl or fedavg"
+    asker = plan.method
+    if plan.defence.gate:
+        asker, remedy = "defence.gate", "leave that out"
+    elif plan.groups_by_gain:
+        remedy = f'give the plan model = "{FLOWER}"'
+    raise UserError(
+        f"{asker} chooses by losses, and the app's ClientApp evaluates none",
+        f"report a metric named loss, or {remedy}",
+    )
