@@ -14,6 +14,15 @@ OPTIMISTIC = (
     "* The app's evaluation data have also chosen among models, so these scores are optimistic "
     "and give no verdict."
 )
+UNLIKE_FLOWER = "unlike_flower_"
+"""Begins the name of a metric that marks what the peers do not do as the app's ServerApp would."""
+
+
+def differences_note(names: Iterable[str]) -> str:
+    """Return a sentence on the marks among the names of a summary's `metrics`; "" without any."""
+    kinds = [name.removeprefix(UNLIKE_FLOWER) for name in names if name.startswith(UNLIKE_FLOWER)]
+    listed = ", ".join(printable(kind, 64) for kind in dict.fromkeys(kinds))
+    return listed and f"The peers differ from the app's ServerApp in: {listed}."
 
 
 def mark(by_app: str | None) -> str:

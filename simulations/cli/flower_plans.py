@@ -6,16 +6,21 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from peer.base.flower_app import config_of
+from peer.base.logs import warn_once
 from peer.errors import UserError
 from peer.learning.flower.planning import app_changes, stated_keys
 from peer.plan import Plan
-from peer.plan.catalog import FLOWER
+from peer.plan.catalog import FLOWER, OWN
 from peer.runtime.python.hosted import plan_of
 from simulations.experiments.grid import combinations, parse_grid
+from simulations.running.flower_baseline import BY_FLOWER
 from simulations.running.maker import ComputeOptions
 
 PEERS = 8
 """[choice] The size of a simulation whose app names none."""
+MOST_ROUNDS = 1000
+"""[choice] The rounds of a plan that lets a ServerApp run its own number, which nobody knows."""
 
 
 def default_plan(compute: ComputeOptions) -> Plan:
@@ -39,6 +44,43 @@ def with_app(
     if (app := compute.sources.flower) is None:
         return given
     return app_changes(app, stated_keys(plan) | given, method=method) | given
+
+
+def for_server_app_alone(
+    plan: Plan, changes: Mapping[str, Any], compute: ComputeOptions, refusal: UserError
+) -> dict[str, Any]:
+    """Return what `with_app` does, for an app that only its own ServerApp can run.
+
+    Raises the `refusal` of `with_app` if that is about the app's code or the options.
+    """
+    assert compute.flower is not None
+    compute.flower.whole_run_config()
+    if refusal.__cause__ is not None or "partition-id" in config_of(compute.flower.node_config):
+        raise refusal
+    warn_once(f"peers cannot run this app, so {BY_FLOWER} has nothing beside it: {refusal.message}")
+    rounds = stated_keys(plan).get("rounds", MOST_ROUNDS)
+    given = {key: value for key, value in changes.items() if value is not None}
+    return {"data": OWN, "model": FLOWER, "partition": {}, "rounds": rounds} | given
+
+
+def usual_with_app(plan: Plan, compute: ComputeOptions) -> list[str]:
+    """Return the default methods. An app's ServerApp is first, so nothing has run if it fails."""
+    from simulations.experiments.compare import usual_methods  # it imports matplotlib
+
+    return [BY_FLOWER, *usual_methods(plan)] if compute.flower else usual_methods(plan)
+
+
+def without_server_app(methods: Sequence[str], reason: str) -> list[str]:
+    """Return the methods but the app's ServerApp, and say for which `reason` that is left out.
+
+    Raises UserError if it is the only one.
+    """
+    others = [name for name in methods if name != BY_FLOWER]
+    if BY_FLOWER in methods:
+        if not others:
+            raise UserError(f"{BY_FLOWER} cannot run: {reason}", "name other --methods")
+        warn_once(f"{BY_FLOWER} is left out: {reason}")
+    return others
 
 
 def fixed_keys(

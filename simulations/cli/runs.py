@@ -31,7 +31,7 @@ from simulations.experiments.grid import parse_grid
 from simulations.experiments.sweep import run_sweep, sweep_table, with_baseline, write_csv
 from simulations.experiments.sweep_process import CellOptions
 from simulations.reports.report import write_report
-from simulations.reports.tables import comparison_table, make_console
+from simulations.reports.tables import comparison_table, make_console, remark_lines
 from simulations.reports.topology_text import common_test, measure_lines
 from simulations.running.divergence import tell_divergence
 from simulations.running.jobs import on_ctrl_c, progress_bar
@@ -39,6 +39,7 @@ from simulations.running.launcher import ProcessInputs
 from simulations.running.maker import ComputeOptions, PopulationMaker
 from simulations.running.ray_cluster import RayCluster, RayOptions
 from simulations.running.run import changed, kept_in, note_attributes, run_population, run_processes
+from simulations.running.study import remark_on
 from simulations.scenarios.run_scenario import Isolation, refuse_threat, run_real, run_scenario
 from simulations.scenarios.spec.scenario import Scenario
 from simulations.scenarios.spec.topology import describe_topology
@@ -278,6 +279,8 @@ def sweep(
     console.print(sweep_table(results))
     if any(app_text.mark(summary.get("by_app")) for _, summary in results):
         print(app_text.OPTIMISTIC)
+    for line in remark_lines((summary["method"], remark_on([summary])) for _, summary in results):
+        print(line)
     plans = [
         cell.scenario.plan for cell, summary in results if summary.get("common_mean") is not None
     ]

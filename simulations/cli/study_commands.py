@@ -45,7 +45,8 @@ def compare(
         str | None,
         typer.Option(
             help="Methods, separated by commas; local, random, oracle (where true clusters are "
-            "known), pens, panm-loss and panm-grad if not given."
+            "known), pens, panm-loss and panm-grad if not given. With --flower there is also "
+            "flower, the app's own ServerApp."
         ),
     ] = None,
     seeds: Seeds = "0",
@@ -74,12 +75,11 @@ def compare(
 ) -> None:
     """Compare methods over several seeds and settings, in one table. Repeat it to resume."""
     from peer.views.tracking.exports import track_run
-    from simulations.cli import runs
-    from simulations.cli.flower_plans import default_plan, fixed_keys, with_app
-    from simulations.experiments.compare import compare as run_comparison
-    from simulations.experiments.compare import usual_methods
+    from simulations.cli import flower_plans, runs
+    from simulations.experiments import compare as comparison
     from simulations.experiments.grid import parse_list, parse_seeds
     from simulations.experiments.sweep_process import CellOptions
+    from simulations.running.flower_baseline import BY_FLOWER, ServerAppError
     from simulations.running.run import changed
     from simulations.running.study import check_methods
     from simulations.scenarios.spec.scenario import find, is_scenario, load
@@ -92,10 +92,14 @@ def compare(
             raise UserError("--track is for plans", "simulate export puts a run into a tracker")
         listed = ",".join(map(str, parse_seeds(seeds)))
         scenario = load(found)
-        changes |= fixed_keys(variations, compute, "plan.")
-        changes = with_app(scenario.plan, changes, compute, "each method")
+        changes |= flower_plans.fixed_keys(variations, compute, "plan.")
+        changes = flower_plans.with_app(scenario.plan, changes, compute, "each method")
         scenario = scenario.changed({f"plan.{key}": value for key, value in changes.items()})
-        names = parse_list(methods) if methods else usual_methods(scenario.plan)
+        names = parse_list(methods) if methods else comparison.usual_methods(scenario.plan)
+        if compute.flower:
+            names = flower_plans.without_server_app(
+                names, "the app's ServerApp knows no scenario's network"
+            )
         check_methods(names)
         if baseline and ALONE not in names:
             names.append(ALONE)
@@ -110,17 +114,27 @@ def compare(
             ray=cluster.options(compute, flags.modules),
         )
         return
-    chosen = default_plan(compute) if plan is None else plan_argument(plan)
-    changes |= fixed_keys(variations, compute)
-    chosen = changed(chosen, with_app(chosen, changes, compute, "each method"))
+    chosen = flower_plans.default_plan(compute) if plan is None else plan_argument(plan)
+    changes |= flower_plans.fixed_keys(variations, compute)
+    try:
+        changes = flower_plans.with_app(chosen, changes, compute, "each of panmesh's methods")
+    except UserError as refusal:
+        if parse_list(methods or "") != [BY_FLOWER]:
+            raise
+        changes = flower_plans.for_server_app_alone(chosen, changes, compute, refusal)
+        baseline = False
+    chosen = changed(chosen, changes)
     compute = compute.with_measure(chosen)
     chosen = runs.with_logged_metric(chosen, compute)
-    run_comparison(
+    names = flower_plans.usual_with_app(chosen, compute) if methods is None else parse_list(methods)
+    if compute.flower and compute.threat:
+        names = flower_plans.without_server_app(names, "attacks are on panmesh's own methods")
+    run = partial(
+        comparison.compare,
         chosen,
-        usual_methods(chosen) if methods is None else parse_list(methods),
-        parse_seeds(seeds),
-        variations or [],
-        out or Path("runs") / f"{chosen.name}-compare",
+        seeds=parse_seeds(seeds),
+        variations=variations or [],
+        out=out or Path("runs") / f"{chosen.name}-compare",
         compute=compute,
         baseline=baseline,
         evaluate_every=evaluate_every,
@@ -128,6 +142,13 @@ def compare(
         ray=cluster.options(compute, flags.modules),
         finished=partial(track_run, targets=targets) if targets else None,
     )
+    try:
+        run(names)
+    except ServerAppError as error:
+        if methods is not None:
+            raise
+        # Nobody has asked for it, and it may need what peers do not, such as central test data.
+        run(flower_plans.without_server_app(names, error.message))
 
 
 @app.command()

@@ -35,7 +35,7 @@ from simulations.experiments.sweep_process import CellOptions, pass_on_outcome, 
 from simulations.reports.tables import terminal_table, write_rows
 from simulations.running.earlier_studies import warn_of_former_rules
 from simulations.running.jobs import Show, run_jobs
-from simulations.running.study import CELLS, check_collection, line_of
+from simulations.running.study import CELLS, check_collection, line_of, remark_on, tell_reuse
 from simulations.scenarios.run_scenario import check_virtual, graph_digest
 from simulations.scenarios.spec.scenario import SCENARIO, Scenario, load
 
@@ -150,6 +150,8 @@ def run_sweep(
     pending = [*{cell.folder: cell for cell in wanted}.values()]
     here = partial(_run_here, pending, processes or cores())
     run_jobs(pending, here, out, console=console or Console(), ray=ray)
+    runs = len({cell.folder for cell in cells})
+    tell_reuse(runs - len(pending), runs, out)
     results = [(cell, read_json(cell.folder / SUMMARY)) for cell in cells]
     if any(summary.get("graph", "") != graph_digest(cell.scenario) for cell, summary in results):
         warn_once(
@@ -173,7 +175,7 @@ def with_baseline(
     compared = []
     for cell, summary in results:
         line = line_of(cell.labels, summary["method"], [cell.folder], [alone[setting(cell)]])
-        below = "-" if app_text.mark(line.by_app) else round(line.below_local or 0)
+        below = "-" if line.below_local is None else round(line.below_local)
         compared.append((cell, summary | {BELOW_LOCAL: below}))
     return compared
 
@@ -260,6 +262,7 @@ def sweep_table(results: Sequence[tuple[SweepCell, Mapping[str, Any]]]) -> Table
 def write_csv(results: Sequence[tuple[SweepCell, Mapping[str, Any]]], path: Path) -> Path:
     """Write the runs as CSV, figures at full precision, and return `path`."""
     scored = any(not headline_in(summary).is_accuracy for _, summary in results)
+    has_remarks = any(remark_on([summary]) for _, summary in results)
     rows = []
     for cell, summary in results:
         row: dict[str, object] = {**cell.labels}
@@ -268,5 +271,8 @@ def write_csv(results: Sequence[tuple[SweepCell, Mapping[str, Any]]], path: Path
             row |= {"metric": headline_in(summary).name, "score_mean": mean, "score_worst": worst}
         row |= {name: summary[name] for name in COLUMNS} | {"run": cell.folder.name}
         row |= {key: summary[key] for key in (BELOW_LOCAL, "by_app") if key in summary}
-        rows.append(row | {name: summary.get(name) for name in AGREEMENT})
+        row |= {name: summary.get(name) for name in AGREEMENT}
+        if has_remarks:
+            row["remark"] = remark_on([summary])
+        rows.append(row)
     return write_rows(rows, path)

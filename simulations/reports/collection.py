@@ -29,6 +29,7 @@ from peer.plan.methods import ALONE, METHODS, central_methods
 from peer.storage.run_directory import PLAN, SUMMARY, read_json
 from peer.storage.runs.rows import read_metrics, read_topology
 from simulations.reports.curves import Curve, over_time
+from simulations.running.flower_baseline import BY_FLOWER
 from simulations.running.study import CELLS, Line, line_of
 from simulations.scenarios.spec.churn import Churn
 from simulations.scenarios.spec.scenario import SCENARIO, Scenario
@@ -245,9 +246,8 @@ def _flat(table: Mapping[str, Any], prefix: str = "") -> dict[str, str]:
 
 
 def _asked(run: Run, key: str) -> bool:
-    if key == "attack":
-        return not run.plan.traits.is_alone
-    return run.plan.traits.reads(key)
+    traits = METHODS[ALONE] if run.plan.method == BY_FLOWER else run.plan.traits
+    return not traits.is_alone if key == "attack" else traits.reads(key)
 
 
 def _varied(runs: Sequence[Run]) -> dict[str, set[str]]:

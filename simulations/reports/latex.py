@@ -27,7 +27,7 @@ from peer.storage.runs.rows import final_rows
 from peer.storage.runs.summary import perplexity
 from peer.text.characters import harmless
 from simulations.reports.collection import Collection, Group, short_key
-from simulations.reports.tables import optimism_note, variants_note
+from simulations.reports.tables import study_notes
 
 NO_CONTESTANT = "oracle"
 """Is told the clusters, so that no column's best is among its figures."""
@@ -165,10 +165,9 @@ def study_sheet(collection: Collection) -> Sheet:
         Column("payload", [Value(own.bytes_moved) for own in lines], human_bytes),
         Column("seconds", [Value(own.seconds) for own in lines], _one),
     ]  # fmt: skip
-    notes = variants_note(lines), optimism_note(lines)
     over = f"means of {seeds} seeds ± standard deviation" if seeds > 1 else "one seed"
     return Sheet(
-        " ".join(filter(None, [f"{collection.name}: {over}.", *notes])),
+        " ".join([f"{collection.name}: {over}.", *study_notes(lines)]),
         {**labels, "method": [group.name + app_text.mark(group.line.by_app) for group in groups]},
         _present(columns[0 if text else 1 :]),
         _contests(groups),

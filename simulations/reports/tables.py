@@ -94,6 +94,20 @@ def optimism_note(lines: Sequence[Line]) -> str:
     return names and f"{app_text.OPTIMISTIC} That holds for {names}."
 
 
+def remark_lines(remarks: Iterable[tuple[str, str]]) -> list[str]:
+    """Return each remark once, after the methods that it is on, from pairs of method and remark."""
+    methods: dict[str, list[str]] = {}
+    for method, remark in dict.fromkeys(remarks):
+        methods.setdefault(remark, []).append(method)
+    return [f"{', '.join(names)}: {remark}" for remark, names in methods.items() if remark]
+
+
+def study_notes(lines: Sequence[Line]) -> list[str]:
+    """Return the sentences that belong below a table or a picture of these lines."""
+    remarks = remark_lines((line.variant, line.remark) for line in lines)
+    return [*filter(None, [variants_note(lines), optimism_note(lines), *remarks])]
+
+
 def study_table(lines: Sequence[Line], title: str = "") -> Table:
     """Return the lines of a study as a table for a terminal, a gap between its settings."""
     headline = common_headline(line.headline for line in lines)
@@ -117,9 +131,7 @@ def study_table(lines: Sequence[Line], title: str = "") -> Table:
     for row, line, following in zip(table.rows, lines, lines[1:], strict=False):
         row.end_section = line.labels != following.labels
     options = dict.fromkeys(f"{line.variant}: {line.options}" for line in lines if line.options)
-    table.caption = (
-        "\n".join(filter(None, [*options, variants_note(lines), optimism_note(lines)])) or None
-    )
+    table.caption = "\n".join([*options, *study_notes(lines)]) or None
     table.caption_justify = "left"
     return table
 
@@ -134,5 +146,8 @@ def write_csv(lines: Sequence[Line], path: Path) -> Path:
             row |= {"metric": line.headline.name, **{key: getattr(line, key) for key in SCORES}}
         if any(own.by_app for own in lines):
             row["by_app"] = line.by_app
-        rows.append({**row, **line.figures, "options": line.options})
+        row |= {**line.figures, "options": line.options}
+        if any(own.remark for own in lines):
+            row["remark"] = line.remark
+        rows.append(row)
     return write_rows(rows, path)

@@ -15,6 +15,7 @@ from pathlib import Path
 from statistics import fmean, stdev
 from typing import TYPE_CHECKING, Any, TypedDict, Unpack
 
+from peer.base.progress import tell
 from peer.errors import UserError
 from peer.matching.registry import method_names
 from peer.metrics import app_text
@@ -27,6 +28,7 @@ from peer.storage.run_directory import PLAN, SUMMARY, read_json
 from peer.storage.runs.rows import final_rows, read_metrics
 from peer.text.console import Console
 from simulations.running.earlier_studies import warn_of_former_rules, with_earlier_inputs
+from simulations.running.flower_baseline import BY_FLOWER, REMARKS, ServerAppTask
 from simulations.running.maker import ComputeOptions
 from simulations.running.plans import SET_N, simulated
 from simulations.running.run import changed
@@ -101,7 +103,11 @@ class Study:
 
     def _plan(self, setting: StudySetting, variant: Variant, seed: int) -> Plan:
         changes = {**setting.changes, **variant.changes, "method": variant.method, "seed": seed}
-        return canonical(simulated(changed(self.base, changes), SET_N))
+        if variant.method != BY_FLOWER:
+            return canonical(simulated(changed(self.base, changes), SET_N))
+        # The app's ServerApp reads no key that `local` does not, so settings share its runs.
+        alone = changed(self.base, changes | {"method": ALONE, "share": "models"})
+        return canonical(simulated(alone, SET_N)).model_copy(update={"method": BY_FLOWER})
 
 
 def canonical(plan: Plan) -> Plan:
@@ -127,6 +133,8 @@ def note_of(study: Study) -> str:
         [own.data, own.partition.label, own.model, f"n={own.n}", f"{own.rounds} rounds"]
         for own in (cell.plan for cell in study.cells)
     ]
+    if all(variant.method == BY_FLOWER for variant in study.variants):
+        told = [parts[:-1] for parts in told]  # the plan's rounds are only a limit
     return " · ".join(parts[0] for parts in zip(*told, strict=True) if len(set(parts)) == 1)
 
 
@@ -136,12 +144,17 @@ def check_count(runs: int) -> None:
         raise UserError(f"{runs} runs are more than {MAX_CELLS}", "vary fewer values at once")
 
 
-def check_methods(names: Sequence[str]) -> None:
-    """Raise UserError unless there are names, and each is a method that can be run here."""
-    known = [*method_names(), *central_methods()]
+def check_methods(names: Sequence[str], *, has_app: bool = False) -> None:
+    """Raise UserError unless there are names, and each is a method that can be run here.
+
+    If the study `has_app`, the app's own ServerApp counts as one.
+    """
+    known = [*method_names(), *central_methods(), *[BY_FLOWER] * has_app]
     if not names:
         raise UserError("there are no methods to compare", f"choose from {', '.join(known)}")
     for name in names:
+        if name == BY_FLOWER and name not in known:
+            raise UserError(f"{name} stands for an app's own ServerApp", "add --flower DIR")
         if name not in known:
             raise UserError(f"there is no method {name}", f"choose from {', '.join(known)}")
 
@@ -157,7 +170,8 @@ class Line:
     are of honest peers; `backdoor`: its success; `chosen`: share of attackers among neighbours.
     `options`: the keys that were on (`Plan.options`), as KEY=VALUE with spaces between them.
     `score_...` are of the `headline` metric; where that is accuracy, they repeat `accuracy_...`.
-    `by_app` is as in a row; optimistic scores are not compared with `local`.
+    `by_app` is as in a row; optimistic scores are not compared with `local`. `remark` says how a
+    Flower app's runs differ from what the line's name suggests, or is empty.
     """
 
     labels: Mapping[str, str]
@@ -186,6 +200,7 @@ class Line:
     score_sd: float | None = None
     score_worst: float | None = None
     by_app: str | None = None
+    remark: str = ""
 
     def __post_init__(self) -> None:
         if self.headline.is_accuracy:
@@ -195,7 +210,7 @@ class Line:
     @property
     def figures(self) -> dict[str, float | int | None]:
         """The figures by name, in the order of a table's columns; without `SCORES`."""
-        skipped = ("labels", "variant", "runs", "options", "headline", "by_app", *SCORES)
+        skipped = ("labels", "variant", "runs", "options", "headline", "by_app", "remark", *SCORES)
         return {name: value for name, value in vars(self).items() if name not in skipped}
 
 
@@ -239,8 +254,10 @@ def run_studies(
     tasks = {}
     for study, compute in studies:
         for plan in _plans(study).values():
-            compute.check(plan)
-            task = RunTask(plan, cell_folder(out, plan, compute), compute, evaluate_every)
+            is_by_flower = plan.method == BY_FLOWER and compute.flower is not None
+            compute.check(_alone(plan) if is_by_flower else plan)
+            kind = ServerAppTask if is_by_flower else RunTask
+            task = kind(plan, cell_folder(out, plan, compute), compute, evaluate_every)
             tasks[task.folder] = task
     check_collection(out)
     if overwrite:
@@ -251,6 +268,13 @@ def run_studies(
     kept = {own: _as_begun(own, out) for own in {t.compute for t in pending}}
     pending = [replace(task, compute=kept[task.compute]) for task in pending]
     run_tasks(pending, out, console=console or Console(), ray=ray, finished=finished)
+    tell_reuse(len(tasks) - len(pending), len(tasks), out)
+
+
+def tell_reuse(reused: int, runs: int, out: Path) -> None:
+    """Say that some runs in `out` were finished before: a file that they read may have changed."""
+    if reused:
+        tell(f"Reused from {out}: {reused} of {runs} runs. --overwrite runs them again.")
 
 
 def _as_begun(compute: ComputeOptions, out: Path) -> ComputeOptions:
@@ -303,7 +327,11 @@ def cell_folder(out: Path, plan: Plan, compute: ComputeOptions) -> Path:
 
 
 def _baseline(cell: Cell) -> Plan:
-    return canonical(cell.plan.model_copy(update={"method": ALONE}))
+    return _alone(cell.plan)
+
+
+def _alone(plan: Plan) -> Plan:
+    return canonical(plan.model_copy(update={"method": ALONE}))
 
 
 def line_of(
@@ -321,6 +349,8 @@ def line_of(
     for own, run in zip(scores, () if app_text.mark(by_app) else alone, strict=False):
         local = final_scores(run, headline)
         lost = {i: headline.sign * (local[i] - own[i]) for i in own if i in local}
+        if not lost:  # without scores, a count of 0 would claim that nobody does worse
+            continue
         below.append(sum(loss > 0 for loss in lost.values()))
         far_below.append(sum(lost[i] > headline.margin(FAR_BELOW, local[i]) for i in lost))
     return Line(
@@ -347,10 +377,18 @@ def line_of(
         options=" ".join(f"{key}={on}" for key, on in summaries[0].get("options", {}).items()),
         headline=headline,
         by_app=by_app,
+        remark=remark_on(summaries),
         score_mean=_mean(summaries, "score_mean"),
         score_sd=_sd(summaries, "score_mean"),
         score_worst=headline.worst(_values(summaries, "score_worst")),
     )
+
+
+def remark_on(summaries: Sequence[Mapping[str, Any]]) -> str:
+    """Return what has to be said of a Flower app's runs beside their figures; "" if nothing."""
+    names = dict.fromkeys(name for summary in summaries for name in summary.get("metrics", {}))
+    remarks = dict.fromkeys(text for summary in summaries for text in summary.get(REMARKS, ()))
+    return " ".join(filter(None, [app_text.differences_note(names), *remarks]))
 
 
 def final_scores(run: Path, headline: Headline) -> dict[int, float]:

@@ -37,7 +37,7 @@ from simulations.reports.figures.style import (
     styled_figure,
 )
 from simulations.reports.purity_theory import stage_one
-from simulations.reports.tables import optimism_note, variants_note
+from simulations.reports.tables import study_notes
 from simulations.running.study import Line
 
 BROKEN = {"local": (0, (1, 1.5)), "oracle": (0, (5, 2))}
@@ -287,7 +287,7 @@ def study_figure(lines: Sequence[Line], title: str, note: str = "") -> Figure:
             axes.set_xlim(-0.5, slots - 0.5)
         score_axis(axes, headline)
         axes.grid(axis="y")
-        if differing := f"{variants_note(lines)} {optimism_note(lines)}".strip():
+        if differing := " ".join(study_notes(lines)):
             figure.supxlabel(differing, fontsize=8, color=MUTED, wrap=True)
         if numbers or len(names) > 1:
             figure.legend(loc="outside right center")
