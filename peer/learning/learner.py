@@ -24,6 +24,7 @@ from peer.base.user_code import user_code_errors
 from peer.errors import UserError
 from peer.metrics.rows import METRICS, ByApp
 from peer.metrics.verdict import Verdict
+from peer.plan import DefencePlan
 
 Vector = npt.NDArray[np.float32]
 """A model as one flat float32 vector, shape [e]."""
@@ -319,7 +320,12 @@ class Proximal(Protocol):
 
 
 class AppLearner(ABC):
-    """A learner that runs an app of another framework, which has its own rounds and types."""
+    """A learner that runs an app of another framework, which has its own rounds and types.
+
+    `defence` is how its peer combines the neighbours' models: the plan's, or the app's robust rule.
+    """
+
+    defence: DefencePlan
 
     @abstractmethod
     def enter_round(self, t: int) -> None:
@@ -372,6 +378,14 @@ def step_failure(learner: object) -> str:
     while isinstance(learner, Wrapper) and not hasattr(learner, "step_failure"):
         learner = learner.whole
     return getattr(learner, "step_failure", "")
+
+
+def after_mean(learner: object, mean: Vector, t: int) -> Vector:
+    """Return a coordinator's `mean` [e] of round t after the learner's server optimiser, if any."""
+    while isinstance(learner, Wrapper) and not hasattr(learner, "after_mean"):
+        learner = learner.whole
+    step = getattr(learner, "after_mean", None)
+    return mean if step is None else step(mean, t)
 
 
 def kept_from(learner: object) -> int | None:

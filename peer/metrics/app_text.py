@@ -15,14 +15,27 @@ OPTIMISTIC = (
     "and give no verdict."
 )
 UNLIKE_FLOWER = "unlike_flower_"
-"""Begins the name of a metric that marks what the peers do not do as the app's ServerApp would."""
+"""Begins the name of a metric that marks what peers do otherwise than their app's ServerApp."""
+_LOST = {
+    "aggregation": "its way to combine models",
+    "optimiser": "its optimiser's step after the mean",
+    "weights": "its changes of the weights that it sends",
+    "integers": "its mean of integer arrays",
+    "sampling": "its sampling of nodes",
+    "configs": "configs that depend on replies or on the node",
+    "stopping": "its early stopping",
+    "schedule": "the configs of late rounds",
+    "messages": "its other messages",
+    "server": "its own Server",
+    "unchecked": "whatever a failed rehearsal has hidden",
+}
 
 
 def differences_note(names: Iterable[str]) -> str:
-    """Return a sentence on the marks among the names of a summary's `metrics`; "" without any."""
+    """Return a sentence on the marks among the names of some metrics; "" if there is none."""
     kinds = [name.removeprefix(UNLIKE_FLOWER) for name in names if name.startswith(UNLIKE_FLOWER)]
-    listed = ", ".join(printable(kind, 64) for kind in dict.fromkeys(kinds))
-    return listed and f"The peers differ from the app's ServerApp in: {listed}."
+    lost = "; ".join(_LOST.get(kind, printable(kind, 64)) for kind in dict.fromkeys(kinds))
+    return lost and f"Unlike Flower, the peers went without this of the app's ServerApp: {lost}."
 
 
 def mark(by_app: str | None) -> str:
@@ -39,7 +52,7 @@ def app_summary(rows: Iterable[MetricRow]) -> dict[str, str]:
 def metrics_text(loss: float | None, metrics: Mapping[str, float | None]) -> str:
     """Return an app's metrics under its own names. Its `loss` is added if it has no other."""
     named = metrics if loss in metrics.values() else {"loss": loss, **metrics}
-    known = {name: value for name, value in named.items() if value is not None}
+    known = {n: own for n, own in named.items() if own is not None and UNLIKE_FLOWER not in n}
     return ", ".join(f"{printable(name, 64)} {significant(own)}" for name, own in known.items())
 
 
@@ -49,9 +62,10 @@ def round_text(headline: Headline, row: MetricRow) -> str:
     others = {name: value for name, value in row.metrics.items() if name != headline.name}
     parts = [] if score is None else [headline.text(score)]
     parts.append(metrics_text(None if row.loss == score else row.loss, others))
-    return (", ".join(filter(None, parts)) or "no scores") + " (optimistic)" * bool(
-        mark(row.by_app)
-    )
+    text = ", ".join(filter(None, parts)) or "no scores"
+    if mark(row.by_app):
+        text += " (optimistic)"
+    return f"{text} (unlike Flower)" if differences_note(row.metrics) else text
 
 
 def summary_lines(summary: Mapping[str, Any]) -> list[str]:
@@ -60,6 +74,8 @@ def summary_lines(summary: Mapping[str, Any]) -> list[str]:
         return []
     text = metrics_text(summary["loss_mean"], summary.get("metrics", {}))
     lines = [f"The app's metrics, as means over the peers: {text}"] if text else []
+    if note := differences_note(summary.get("metrics", {})):
+        lines.append(note)
     return [*lines, OPTIMISTIC] if mark(summary["by_app"]) else lines
 
 

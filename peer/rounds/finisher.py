@@ -16,7 +16,7 @@ from functools import partial
 from typing import Any, TypeAlias
 
 from peer.base.logs import warn_once
-from peer.learning.learner import Learner, Vector, innermost, step_failure
+from peer.learning.learner import Learner, Vector, after_mean, innermost, step_failure
 from peer.metrics.difference import Overall
 from peer.network.wire.messages import Assignment, Consult, Report, Summary
 from peer.network.wire.vectors import is_sound
@@ -78,6 +78,7 @@ class Finisher:
         self, plan: Plan, t: int, learner: Learner, model: Vector, pooled: Experience = None
     ) -> Vector:
         """Return what those steps make of a coordinator's `model` [e] of round t."""
+        model = after_mean(learner, model, t)
         for step in self.steps(plan, t, pooled):
             model = step(learner, model)
         return model

@@ -20,6 +20,7 @@ from peer.base.memory import give_back_memory
 from peer.learning.learner import (
     Learner,
     Vector,
+    app_in,
     contrast_of,
     has_own_measure,
     has_own_step,
@@ -95,8 +96,10 @@ class LocalWork:
         self._rounding_error: tuple[np.float32, Steps] | None = None
         self._models: dict[int, Values] = {}
         self._samples: Mapping[int, int] = {}
+        app = app_in(learner)
+        self._defence = plan.defence if app is None else app.defence
         # A robust rule judges whole models, so it gets no mixture of two means.
-        self._shares_bodies = seeks_groups(matcher) and not plan.defence.is_robust
+        self._shares_bodies = seeks_groups(matcher) and not self._defence.is_robust
 
     def saved(self) -> PeerState:
         """Return the state between two rounds, with those of matcher and learner."""
@@ -305,6 +308,7 @@ class LocalWork:
     def _mix(self, t: int, choice: Choice) -> None:
         plan, state = self.plan, self.state
         neighbours, weights, take_over = choice
+        take_over &= not self._defence.is_robust
         own = partial(vector_of, self._models.get(self.index, state.own))
         shares = None
         if weights is not None:
@@ -318,7 +322,7 @@ class LocalWork:
             mixed = self._mean_of([self.index, *neighbours], bag, self.matcher.damping)
         else:
             chosen = [*map(self._model_of, neighbours)]
-            mixed = defence.aggregate(plan.defence, own(), state.model, chosen, shares)
+            mixed = defence.aggregate(self._defence, own(), state.model, chosen, shares)
         if plan.training.statistics == "local":
             mixed = with_own_statistics(mixed, own(), self._trainable)
         self._models.clear()

@@ -1,5 +1,6 @@
 """Small Flower apps, written into a folder, and Flower's own run of them without a network."""
 
+import copy
 import json
 import textwrap
 import threading
@@ -172,7 +173,9 @@ def learner_of(app, index=0, *, run_config=None, is_device=False, **keys):
 
 
 def by_flower(folder, n):
-    """Return the final arrays of the whole ServerApp, whose Grid calls the ClientApp directly."""
+    """Return the final arrays of the whole ServerApp, whose Grid calls the ClientApp directly.
+
+    The app saves them as central.npz."""
     import_flower()
     from flwr.app import Context, RecordDict
 
@@ -185,7 +188,8 @@ def by_flower(folder, n):
 
     def send_and_receive(messages, timeout=None):
         with lock:
-            return [client(own, contexts[own.metadata.dst_node_id]) for own in messages]
+            sent = map(copy.deepcopy, messages)
+            return [client(own, contexts[own.metadata.dst_node_id]) for own in sent]
 
     run = SimpleNamespace(run_id=1)
     grid = SimpleNamespace(run=run, get_node_ids=nodes.keys, send_and_receive=send_and_receive)

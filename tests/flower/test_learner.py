@@ -6,25 +6,29 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from peer.base.flower_app import FlowerApp
 from peer.base.logs import collected_warnings
 from peer.errors import StateError, UserError
 from peer.learning.flower.arrays import Layout
+from peer.learning.flower.build import OpenApp
 from peer.learning.learner import tensors_of
 from peer.metrics.app_names import accuracy_name, loss_name
 from peer.metrics.headline import headline_of
 from peer.plan import Plan
 from tests.flower.apps import calls, learner_of, write_app
 
+PLAN = Plan(n=4, model="flower")
 METRICS = '"eval_loss": loss, "eval_acc": accuracy'
 
 
-def test_a_late_round_has_the_config_that_the_strategy_would_have_reached(app):
+@pytest.mark.parametrize(("t", "factor"), [(3, 0.9**3), (7, 0.9**4)])
+def test_a_late_round_has_the_strategy_s_config_and_the_last_one_stays(app, t, factor):
     learner = learner_of(app, 2, run_config={"optimiser.lr": 2.0})
-    learner.fit(learner.initial(), 7)
+    learner.fit(learner.initial(), t)
     (call,) = calls(app, "train", 2)
-    assert (call["server-round"], call["num-partitions"]) == (7, 4)
-    assert call["lr"] == pytest.approx(2 * 0.9**7)
-    assert learner.samples == 110
+    assert (call["server-round"], call["num-partitions"]) == (t, 4)
+    assert call["lr"] == pytest.approx(2 * factor)
+    assert learner.samples == 30 + 20 * (2 * t % 5)
     assert not Path("central.npz").exists()
 
 
@@ -53,7 +57,7 @@ def test_the_state_of_other_arrays_is_refused(tmp_path):
         "Slowing(fraction_train=0.1, fraction_evaluate=0.0)",
         "Slowing(min_available_nodes=50)",
         "FedProx(proximal_mu=0.25)",
-        "FedAdam()",
+        "FedAdam(eta=3.0, tau=0.3)",
     ],
 )
 def test_every_peer_trains_and_evaluates_whatever_the_strategy_samples(tmp_path, strategy):
@@ -76,7 +80,7 @@ def test_a_loop_of_the_app_s_own_gives_each_node_its_config(tmp_path):
     with collected_warnings() as notes:
         learner = learner_of(app, 2)
     learner.fit(learner.initial(), 3)
-    assert "a loop of its own" in notes[0]
+    assert "sends nothing that shows" in notes[0]
     assert [(call["lr"], call["server-round"]) for call in calls(app, "train", 2)] == [(0.2, 3)]
 
 
@@ -234,11 +238,17 @@ def test_a_loss_as_the_headline_is_minimised(name, is_maximised):
 def test_a_seed_that_the_app_sets_on_import_decides(tmp_path, seeding, draw):
     edits = {"np.linspace(-0.1, 0.1, 5)": draw, "def initial": f"{seeding}\ndef initial"}
     edits |= {"record(arrays), ": "record(initial()), ", "np.random.normal(size=5)": "0"}
-    learner = learner_of(write_app(tmp_path, edits=edits), is_device=True)
+    opened = OpenApp(FlowerApp.of(write_app(tmp_path, edits=edits)), PLAN, is_simulated=False)
+    learner = opened.learner(0, is_device=True)
     found = [learner.initial(), *(learner.fit(learner.initial(), t) for t in (1, 2))]
     exec(f"{seeding}; expected = {draw}", names := {"np": np})
     for model in found:
         np.testing.assert_allclose(model[:5], names["expected"], rtol=1e-6)
+    # Flower's simulation imports an app once, so its generators go on from call to call.
+    simulated = learner_of(tmp_path / "app")
+    first, second, third = (simulated.fit(simulated.initial(), t) for t in (1, 2, 3))
+    np.testing.assert_allclose(first[:5], names["expected"], rtol=1e-6)
+    assert len({own[0] for own in (first, second, third)}) == 3
 
 
 def test_an_app_that_can_be_imported_only_once_runs_twice(tmp_path):
@@ -246,21 +256,10 @@ def test_an_app_that_can_be_imported_only_once_runs_twice(tmp_path):
     assert np.array_equal(learner_of(app).initial(), learner_of(app).initial())
 
 
-def test_a_folder_that_is_named_by_the_time_is_waited_for(tmp_path, monkeypatch):
-    Path("now").write_text("first")
-    monkeypatch.setattr("time.sleep", lambda _: Path("now").write_text("second"))
-    making = "    pathlib.Path(pathlib.Path('now').read_text()).mkdir()\n    Slowing()"
+def test_a_folder_that_the_server_app_must_make_anew_stops_no_peer(tmp_path):
+    making = "    pathlib.Path('this-second').mkdir()\n    Slowing()"
     app = write_app(tmp_path, edits={"    Slowing()": making})
     assert np.array_equal(learner_of(app).initial(), learner_of(app).initial())
-    with pytest.raises(UserError, match="FileExistsError"):
-        learner_of(app)
-
-
-def test_an_aggregation_of_the_app_s_own_is_not_dropped_in_silence(tmp_path):
-    edits = {"    def configure": "    def aggregate_train(self): pass\n    def configure"}
-    with collected_warnings() as notes:
-        learner_of(write_app(tmp_path, edits=edits))
-    assert "Slowing.aggregate_train never runs" in notes[0]
 
 
 def test_a_device_without_end_outlives_three_failed_rounds(tmp_path):

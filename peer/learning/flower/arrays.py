@@ -82,27 +82,45 @@ class Layout:
         found = {**local, **shared.unflatten(model)}
         return {slot.name: found[slot.name].astype(slot.dtype, copy=False) for slot in self.slots}
 
-    def matched(self, returned: LocalState) -> LocalState:
-        """Return the arrays of a reply by this layout's names. Raises UserError for other ones."""
-        names = [slot.name for slot in self.slots]
+    def matched(self, returned: LocalState, *, any_type: bool = False) -> LocalState:
+        """Return the arrays of a reply in its order, by this layout's names. It may lack some, as
+        when a client keeps its head. Raises UserError for other arrays."""
         hint = "let the ServerApp begin with the arrays that the ClientApp returns"
-        numbers = [str(place) for place in range(len(names))]
-        if returned.keys() != set(names):
-            # One side may hand over a list, and the other a state_dict.
-            if len(returned) != len(names) or numbers not in (names, [*returned]):
-                odd = min(returned.keys() ^ set(names))
-                raise UserError(f"the app returns other arrays than it gets, such as {odd!r}", hint)
-            returned = dict(zip(names, returned.values(), strict=True))
-        for slot in self.slots:
-            own = returned[slot.name]
+        if (names := self._names_of(returned)) is None:
+            odd = min(returned.keys() ^ {slot.name for slot in self.slots})
+            raise UserError(f"the app returns other arrays than it gets, such as {odd!r}", hint)
+        slots = {slot.name: slot for slot in self.slots}
+        found = dict(zip(names, returned.values(), strict=True))
+        for name, own in found.items():
+            slot = slots[name]
             is_same_kind = (own.dtype.kind == "f") == slot.dtype.startswith("float")
-            if own.shape != slot.shape or not is_same_kind:
+            if own.shape != slot.shape or not (is_same_kind or any_type):
                 raise UserError(
                     f"the app gets its array {slot.name!r} as {slot.dtype}{[*slot.shape]}, and "
                     f"returns it as {own.dtype}{[*own.shape]}",
                     hint,
                 )
-        return returned
+        return found
+
+    def _names_of(self, returned: LocalState) -> list[str] | None:
+        """One side may hand over a list, and the other a state_dict. The arrays of a list that is
+        too short are the first ones that have their shapes."""
+        names = [slot.name for slot in self.slots]
+        is_list = [*returned] == [str(place) for place in range(len(returned))]
+        if not returned:
+            return None
+        if not is_list and returned.keys() <= set(names):
+            return [*returned]
+        if not (is_list or all(map(str.isdigit, names))):
+            return None
+        if len(returned) == len(names):
+            return names
+        left = iter(self.slots)
+        found = [
+            next((slot.name for slot in left if slot.shape == own.shape), "")
+            for own in returned.values()
+        ]
+        return found if all(found) else None
 
 
 def _statistics(arrays: LocalState) -> set[str]:

@@ -4,34 +4,40 @@ from __future__ import annotations
 
 import re
 import sys
-import time
-from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from peer.base.flower_app import FlowerApp, config_of
 from peer.base.logs import warn_once
 from peer.base.rng import Purpose, integer_seed
 from peer.base.sources import Sources
 from peer.errors import UserError
-from peer.learning.flower.importing import import_app
-from peer.learning.flower.running import import_flower, repeatable
-from peer.learning.learner import Learner
+from peer.learning.flower.differences import defence_in_bags, lost_under
+from peer.learning.flower.importing import Component, import_app
+from peer.learning.flower.optimised import ServerOptimised
+from peer.learning.flower.running import import_flower, repeatable, seeded
+from peer.learning.flower.shelter import sheltered
+from peer.learning.learner import Learner, LocalState
 from peer.learning.personal import with_personal
 from peer.learning.task_check import check_app_plan
 from peer.plan import Plan
-from peer.wording import flag
 
 if TYPE_CHECKING:
     from peer.learning.flower.client import Node
-    from peer.learning.flower.server import ServerSide
+    from peer.learning.flower.instructions import Instructions
+    from peer.learning.flower.rehearsal.made_up import Pattern
+    from peer.learning.flower.rehearsal.setting import Setting
+    from peer.learning.flower.rehearsal.transcript import Transcript
 
-_MOST_TURNS = 120
+MOST_REHEARSED = 1000
+"""[choice] Rounds of a ServerApp that are rehearsed where the plan states no end."""
+_FEWEST_NODES = 5
+"""In a fleet of unknown size, so many nodes are made up. They tell a median from a mean."""
 _ADDS_NOISE = re.compile(rb"\b(LocalDpMod|opacus|tensorflow_privacy)\b")
 
 
 class OpenApp:
-    """An app that is imported for one run of a plan, and whose ServerApp has shown its side.
+    """An app that is imported for one run of a plan, and whose ServerApp has been rehearsed.
 
     The peers of a process share it. Only a simulation, or a plan with n at a peer without a node
     config, sets `partition-id` and `num-partitions`. `first` is the index of a peer that is here.
@@ -47,29 +53,65 @@ class OpenApp:
         self._is_simulated = is_simulated
         self._run_config = app.whole_run_config()
         self.sets_partition = bool(plan.n) and (is_simulated or not app.node_config)
+        self._seed = integer_seed(plan.seed, Purpose.INITIAL_WEIGHTS)
+        # A client may draw numbers for its data before it makes its model, so all ask the same one.
+        self._asked = 0 if is_simulated else first
         import_flower()
+        from peer.learning.flower.rehearsal.setting import Setting
+        from peer.learning.flower.server import server_side
+
+        has_end = "rounds" in plan.model_fields_set and plan.until is None
+        setting = Setting(
+            self._run_config,
+            nodes=plan.n or max(plan.quorum, first + 1, _FEWEST_NODES),
+            horizon=plan.last if has_end else max(MOST_REHEARSED, plan.rounds),
+            last=plan.last,
+            ask=lambda message: self._node(self._asked).answer(message, b"")[0],
+        )
+        self.server = server_side(self._rehearse, setting, self._pattern)
+
+    def _imported(self) -> Component:
+        """Import the app anew, keep its ClientApp, and return its ServerApp."""
         from flwr.clientapp import ClientApp
         from flwr.serverapp import ServerApp
 
-        from peer.learning.flower.server import server_side
-
-        seed = integer_seed(plan.seed, Purpose.INITIAL_WEIGHTS)
-        server, self._client = import_app(app, seed)
+        server, self._client = import_app(self.app, self._seed)
         for found, kind in ((server, ServerApp), (self._client, ClientApp)):
             if not isinstance(found.app, kind):
-                path = app.component(kind.__name__.lower())
+                path = self.app.component(kind.__name__.lower())
                 raise UserError(f"{path} is no {kind.__name__}", "mend the app's pyproject.toml")
-        # A client may draw numbers for its data before it makes its model, so all ask the same one.
-        asked = self._node(0 if is_simulated else first)
-        listen = partial(
-            server_side,
-            server.app,
-            self._run_config,
-            nodes=plan.n or max(plan.quorum, first + 1),
-            seed=plan.seed,
-            ask_client=asked.own_weights,
-        )
-        self.server = _in_turn(partial(repeatable, seed, server.generators, listen))
+        return server
+
+    def _rehearse(self, setting: Setting) -> Transcript:
+        from peer.learning.flower.rehearsal.run import rehearse
+
+        server = self._imported()  # a strategy that is made on import remembers its last run
+        servers = iter([server])  # `repeatable` may run it twice
+
+        def rehearse_anew() -> Transcript:
+            return rehearse((next(servers, None) or self._imported()).app, setting)
+
+        return repeatable(self._seed, server.generators, rehearse_anew)
+
+    def _pattern(self, instructions: Instructions, arrays: LocalState) -> Pattern | None:
+        """Return one peer's real replies in round 1, of which nothing is kept; None if it fails."""
+        from peer.learning.flower.instructions import EVALUATE, TRAIN
+        from peer.learning.flower.rehearsal.made_up import Pattern
+
+        node = self._node(self._asked)
+        contents: dict[str, Any] = {}
+        state = b""
+        with seeded(self._seed, self._client.generators), sheltered():
+            for kind in (TRAIN, EVALUATE):
+                message = instructions.of(kind, node.index, 1).message(arrays, node.index, 1)
+                try:
+                    contents[kind], state = node.answer(message, state)
+                except UserError:  # the round itself will say why
+                    break
+        if TRAIN not in contents:
+            return None
+        index = node.node_config.get("partition-id", node.index)
+        return Pattern(str(index), contents[TRAIN], contents.get(EVALUATE))
 
     def _node(self, index: int) -> Node:
         from peer.learning.flower.client import Node
@@ -84,6 +126,7 @@ class OpenApp:
 
         All members know the plan's seed, and could take away noise that is drawn from it. So a
         peer that `is_device` never trains by it, and neither does an app that seems to add noise.
+        Raises UserError if the plan lacks a protection that the app has.
         """
         from peer.learning.flower.by_gradients import with_gradients
         from peer.learning.flower.comparing import with_model_alone
@@ -107,50 +150,34 @@ class OpenApp:
                 f"the app's code names {noise[1].decode()}, and noise must be secret, so its "
                 "training does not follow the seed"
             )
-        is_secret = is_device or noise is not None
+        defence = defence_in_bags(self.plan, self.server, is_simulated=self._is_simulated)
         own = CountingLearner(
             self._node(index),
             self.server,
             self.plan,
-            has_secret_draws=is_secret,
+            has_secret_draws=is_device or noise is not None,
             own_generators={} if noise else self._client.generators,
+            is_simulated=self._is_simulated,
+            lost=lost_under(self.plan, self.server, defence),
+            defence=defence,
         )
-        return with_personal(own, self.plan)
-
-    def warn_of_schedule(self, rounds: int) -> None:
-        """Warn if a plan's last round is later than a schedule of the app may expect."""
-        for key, value in self._run_config.items():
-            is_passed = "round" in key and value == self.server.rounds and rounds > int(value)
-            # The ServerApp reads the key once, for its own loop.
-            readings = re.findall(rf"['\"]{re.escape(key)}['\"]".encode(), self.app.code)
-            if is_passed and len(readings) > 1:
-                warn_once(
-                    f"the plan runs longer than the app's {key} = {value}; if a rate's schedule "
-                    "reads that, raise it by " + flag("run_config")
-                )
+        learner = with_personal(own, self.plan)
+        if self.server.optimisers:
+            return ServerOptimised(learner, self.server.optimiser_in, self.plan)
+        return learner
 
     def introduction(self, method: str, rounds: int | None) -> str:
         """Return what a start says: what `method` replaces, and whose number of `rounds` counts."""
-        text = f"Flower app {self.app.name}: {method} takes the place of its {self.server.strategy}"
-        if self.server.rounds not in (None, rounds):
+        server = self.server
+        text = f"Flower app {self.app.name}: {method} takes the place of its {server.strategy}"
+        if server.rounds not in (None, rounds):
             length = f"for {rounds} rounds" if rounds else "for rounds without end"
-            text += f", {length} instead of its {self.server.rounds}"
-        return f"{text}. Its ClientApp trains and evaluates; no central evaluation runs."
-
-
-def _in_turn(listen: Callable[[], ServerSide]) -> ServerSide:
-    """Many a ServerApp makes a folder that is named by the second, and fails if another peer has
-    just made it. So it is tried again for as long as that name keeps changing."""
-    taken: set[str] = set()
-    while True:
-        try:
-            return listen()
-        except UserError as error:
-            is_hopeless = error.message in taken or len(taken) >= _MOST_TURNS
-            if is_hopeless or not isinstance(error.__cause__, FileExistsError):
-                raise
-            taken.add(error.message)
-            time.sleep(1)
+            text += f", {length} instead of its {server.rounds}"
+        if server.rounds is not None and not (rounds and rounds <= server.rounds):
+            text += f"; the config of round {server.rounds} then stays"
+        if kept := [*server.optimisers, *{server.rule.name} - {"mean"}]:
+            text += f". The peers keep its {' and '.join(kept)}"
+        return f"{text}. Its ClientApp trains and evaluates."
 
 
 def app_learners(sources: Sources, plan: Plan) -> list[Learner]:

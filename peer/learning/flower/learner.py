@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import math
+from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -16,6 +17,7 @@ from peer.base.rng import Purpose, integer_seed
 from peer.errors import StateError, UserError
 from peer.learning.flower import replies
 from peer.learning.flower.arrays import Layout
+from peer.learning.flower.central import central_metrics
 from peer.learning.flower.client import Node, NotImplementedByAppError, holds_arrays
 from peer.learning.flower.instructions import EVALUATE, TRAIN
 from peer.learning.flower.running import Generators, seeded
@@ -23,9 +25,10 @@ from peer.learning.flower.server import ServerSide
 from peer.learning.flower.state_arrays import CONTEXT, SCORES_REST_ON_THEM, state_arrays
 from peer.learning.learner import STEP, AppLearner, LocalState, Scores, Vector
 from peer.metrics.app_names import accuracy_name, is_of_training, loss_name
+from peer.metrics.app_text import UNLIKE_FLOWER
 from peer.metrics.headline import headline_of
 from peer.metrics.rows import MetricRow
-from peer.plan import Plan
+from peer.plan import DefencePlan, Plan
 from peer.wording import flag
 
 log = logging.getLogger(__name__)
@@ -53,6 +56,9 @@ class _Facts(BaseModel):
     of_training: dict[str, float] = {}
     has_chosen_by_loss: bool = False
     counts_in_percent: bool = False
+    has_constant_loss: bool = False
+    trains_whole_numbers: bool = False
+    returned: list[str] | None = None  # the names of its arrays, where a reply lacks some
 
 
 class _Kept(NamedTuple):
@@ -67,8 +73,10 @@ class FlowerLearner(AppLearner):
 
     `samples` is the `num-examples` of the last training, and 1 before the first. With
     `has_secret_draws`, a training is seeded by the system, so that nobody can repeat its noise.
-    Each call begins with the `own_generators` that the app has seeded on import, as in a process
-    of its own; a split of its data may rest on that.
+    `own_generators` are those that the app has seeded on import. On a device each call begins with
+    them, since Flower starts a process for it. Where a peer `is_simulated` only its first round
+    does, since Flower's simulation lets them go on; and only there the central evaluation runs.
+    `lost` has what peers do otherwise than the ServerApp, by kind. Each is a warning and a mark.
     """
 
     def __init__(
@@ -79,7 +87,16 @@ class FlowerLearner(AppLearner):
         *,
         has_secret_draws: bool,
         own_generators: Generators,
+        is_simulated: bool,
+        lost: Mapping[str, str],
+        defence: DefencePlan,
     ) -> None:
+        for text in lost.values():
+            warn_once(f"unlike Flower: {text}")
+        self._lost = lost
+        self.defence = defence
+        self._is_simulated = is_simulated
+        self._last_pair: tuple[float, float] | None = None  # a loss, and the accuracy beside it
         self._node = node
         self._server = server
         self._plan = plan
@@ -112,8 +129,12 @@ class FlowerLearner(AppLearner):
             self._facts.samples = 1
             self._facts.of_training = {}
             return model.copy()
-        arrays = self._layout.matched(replies.weights_in(content))
+        returned = self._layout.matched(replies.weights_in(content))
+        if len(returned) < len(self._layout.slots):
+            self._facts.returned = [*returned]
+        arrays = self._layout.arrays(model, self._kept.local) | returned
         local = {name: arrays[name].astype(own.dtype) for name, own in self._kept.local.items()}
+        self._note_whole_numbers(local)
         self._kept = _Kept(context, local)
         metrics, weight = replies.metrics_in(content, self._server.weight_key)
         self._facts.t = t
@@ -124,6 +145,19 @@ class FlowerLearner(AppLearner):
         }
         with np.errstate(over="ignore"):  # the round deals with a model that has diverged
             return self.manifest.flatten(arrays)
+
+    def _note_whole_numbers(self, local: LocalState) -> None:
+        """Warn of arrays that are more than counters, are trained, and yet stay with their peer."""
+        if self._plan.traits.is_alone:
+            return
+        for name, own in local.items():
+            if own.size > 1 and not np.array_equal(own, self._kept.local[name]):
+                self._facts.trains_whole_numbers = True
+                warn_once(
+                    f"unlike Flower: the app trains its array {name!r} of {own.dtype}, and peers "
+                    "average only floats; return it as floats if it holds weights"
+                )
+                return
 
     def _as_samples(self, weight: float | None) -> int:
         key = self._server.weight_key
@@ -144,7 +178,11 @@ class FlowerLearner(AppLearner):
                 "models are chosen by their loss on the app's evaluation data, so the scores that "
                 "follow are marked as optimistic, and give no verdict"
             )
-        return [self._loss_to_choose_by(model, max(1, t)) for model in models]
+        was_constant = self._facts.has_constant_loss
+        losses = [self._loss_to_choose_by(model, max(1, t)) for model in models]
+        # If the loss has just proved to be a constant, the first models have been judged by it.
+        has_changed = self._facts.has_constant_loss != was_constant
+        return self.train_losses(models, t) if has_changed else losses
 
     def held_losses(self, models: list[Vector]) -> list[float]:
         """Return what `train_losses` does."""
@@ -156,7 +194,7 @@ class FlowerLearner(AppLearner):
         except _SkippedError:
             return math.inf
         is_needed = self._plan.judges_by_loss
-        if (name := loss_name(metrics)) is not None:
+        if (name := loss_name(metrics)) is not None and self._is_real_loss(metrics, name):
             if metrics[name] < 0 and is_needed:
                 raise UserError(
                     f"{self._plan.method} compares ratios of losses, and the app's {name} is "
@@ -165,7 +203,8 @@ class FlowerLearner(AppLearner):
                 )
             return metrics[name]
         if (accuracy := self._accuracy(metrics)) is not None:
-            warn_once("the app reports no loss, so models are compared by their share of errors")
+            what = "no loss" if name is None else "the same loss for all models"
+            warn_once(f"the app reports {what}, so they are compared by their share of errors")
             return 1 - accuracy
         if is_needed:
             raise UserError(
@@ -174,6 +213,18 @@ class FlowerLearner(AppLearner):
                 f"report a metric named loss, or {_WITHOUT_LOSSES}",
             )
         return 0.0  # a peer that catches up may take any of the models
+
+    def _is_real_loss(self, metrics: dict[str, float], name: str) -> bool:
+        """A `NumPyClient` must return a loss, so an app that has none returns a constant."""
+        if (accuracy := self._accuracy(metrics)) is None:
+            return True
+        loss, last = metrics[name], self._last_pair
+        self._last_pair = loss, accuracy
+        is_impossible = loss == 0 and accuracy < 1
+        is_repeated = last is not None and last[0] == loss and last[1] != accuracy
+        if is_impossible or (is_repeated and math.isfinite(loss)):
+            self._facts.has_constant_loss = True
+        return not self._facts.has_constant_loss
 
     def enter_round(self, t: int) -> None:
         """Let the next evaluation be that of round t."""
@@ -186,16 +237,45 @@ class FlowerLearner(AppLearner):
         except _SkippedError:
             return self._scores({})
         self._kept = self._kept._replace(context=context)
+        if (name := loss_name(metrics)) is not None:
+            self._is_real_loss(metrics, name)  # it learns of a constant before models are compared
+        central = self._central_metrics(model, is_only_score=not metrics)
+        if central and not metrics:
+            warn_once("the app's ClientApp evaluates nothing, so its central evaluation scores")
+            metrics, central = central, {}
         scores = self._scores(metrics | self._facts.of_training)
         known = [*(["loss"] if loss_name(metrics) else []), *scores.metrics]
+        lost = [*self._lost, *(["integers"] if self._facts.trains_whole_numbers else [])]
+        scores.named = {
+            **scores.named,
+            **{f"central_{name}": own for name, own in central.items() if math.isfinite(own)},
+            **{UNLIKE_FLOWER + kind: 1.0 for kind in lost},
+        }
         if not metrics:
-            warn_once("the app's ClientApp evaluates nothing, so the peers have no test scores")
+            self._warn_of_no_scores()
         elif self._before_training[0] and (wanted := headline_of(self._plan).name) not in known:
             warn_once(
                 f"the app reports no {wanted}; the plan's task.metric, which bootstrap init "
                 f"--metric writes, may be {shown(known)}"
             )
         return scores
+
+    def _warn_of_no_scores(self) -> None:
+        if self._server.central_in(self._facts.t) is None:
+            warn_once("the app's ClientApp evaluates nothing, so the peers have no test scores")
+        elif not self._is_simulated:
+            warn_once("the app evaluates only centrally, so a device has no test scores")
+        elif self._facts.t >= self._plan.last:
+            warn_once("neither the app's ClientApp nor its central evaluation returns a score")
+
+    def _central_metrics(self, model: Vector, *, is_only_score: bool) -> dict[str, float]:
+        """Return the central evaluation of `model` [e]. Beside other scores, it is of the last."""
+        is_last = self._facts.t >= self._plan.last
+        central = self._server.central_in(self._facts.t)
+        if central is None or not self._is_simulated or not (is_last or is_only_score):
+            return {}
+        arrays = self._arrays_to_send(model, self._facts.t + 1)
+        return central_metrics(central, arrays, is_last=is_last, seed=self._plan.seed)
 
     def scores_of(self, tensors: LocalState, t: int) -> tuple[Scores, float] | None:
         """Return the scores of another peer's arrays, and the number of examples. None if either
@@ -231,15 +311,27 @@ class FlowerLearner(AppLearner):
             content, context = self._ask(EVALUATE, model, t)
         except NotImplementedByAppError:
             return {}, None, self._kept.context
-        return *replies.metrics_in(content, self._server.weight_key), context
+        metrics, examples = replies.metrics_in(content, self._server.weight_key)
+        return ({}, None, context) if examples == 0 else (metrics, examples, context)
+
+    def _arrays_to_send(self, model: Vector, t: int) -> LocalState:
+        """Return the arrays of `model` [e] for round t. After the first round, Flower's server has
+        only those that the clients return."""
+        arrays = self._layout.arrays(model, self._kept.local)
+        if t == 1 or (names := self._facts.returned) is None:
+            return arrays
+        is_list = all(map(str.isdigit, arrays))
+        return {str(at) if is_list else name: arrays[name] for at, name in enumerate(names)}
 
     def _ask(self, kind: str, model: Vector, t: int) -> tuple[Any, bytes]:
         index = self._node.index
-        arrays = self._layout.arrays(model, self._kept.local)
+        arrays = self._arrays_to_send(model, t if kind == TRAIN else t + 1)
         message = self._server.instructions.of(kind, index, t).message(arrays, index, t)
         seed = integer_seed(self._plan.seed, Purpose.BATCHES, index=index, t=t)
+        goes_on = self._is_simulated and t > 1
+        generators = {} if goes_on else self._own_generators
         try:
-            with seeded(None if self._has_secret_draws else seed, self._own_generators):
+            with seeded(None if self._has_secret_draws else seed, generators):
                 answer = self._node.answer(message, self._kept.context)
         except UserError as error:
             if self._plan.until is None or kind not in self._failed_in:

@@ -11,11 +11,14 @@ from peer.base.flower_app import FlowerApp, config_of, dotted
 from peer.base.logs import warn_once
 from peer.base.progress import tell
 from peer.errors import UserError
-from peer.learning.flower.build import OpenApp
+from peer.learning.flower.build import MOST_REHEARSED, OpenApp
+from peer.learning.flower.differences import keys_like
+from peer.learning.learner import enter_round
 from peer.metrics.app_names import is_of_training
+from peer.metrics.app_text import UNLIKE_FLOWER
 from peer.plan import Plan
 from peer.plan.catalog import FLOWER, OWN
-from peer.plan.module_settings import app_weighting
+from peer.plan.methods import ALONE
 from peer.plan.tables.common import MAX_PEERS
 from peer.plan.tables.data import METRIC_NAME
 from peer.wording import flag
@@ -41,8 +44,10 @@ def app_changes(app: FlowerApp, stated: Mapping[str, Any], *, method: str | None
     n = stated.get("n")
     if not (isinstance(n, int) and 2 <= n <= MAX_PEERS):
         return changes  # the plan is refused for that
-    opened = OpenApp(app, Plan(n=n, model=FLOWER))
-    changes["matching.weighting"] = app_weighting(stated)
+    rounds = stated.get("rounds")
+    length = {"rounds": rounds} if type(rounds) is int and 0 < rounds <= MOST_REHEARSED else {}
+    opened = OpenApp(app, Plan.model_validate({"n": n, "model": FLOWER, "method": ALONE, **length}))
+    changes |= keys_like(opened.server, stated)
     changes["rounds"] = stated.get("rounds", opened.server.rounds or opened.plan.rounds)
     kind = stated.get("partition.kind", "none")
     names_clusters = kind == "natural" or stated.get("data") == OWN
@@ -58,7 +63,6 @@ def app_changes(app: FlowerApp, stated: Mapping[str, Any], *, method: str | None
                 "more is better; the plan's task.metric and task.direction can change that"
             )
     if method is not None and isinstance(changes["rounds"], int):
-        opened.warn_of_schedule(changes["rounds"])
         tell(opened.introduction(method, changes["rounds"]))
     return changes
 
@@ -70,9 +74,14 @@ def _headline(opened: OpenApp) -> str | None:
         scores = learner.evaluate(learner.initial())
     except UserError:  # it may need what a training leaves in context.state
         scores = learner.evaluate(learner.fit(learner.initial(), 1))
+    if scores.accuracy is None and math.isnan(scores.loss):
+        # A central evaluation may wait for the last round.
+        enter_round(learner, opened.plan.last)
+        scores = learner.evaluate(learner.initial())
     if scores.accuracy is not None:
         return "accuracy"
     if not math.isnan(scores.loss):
         return "loss"
-    tested = (name for name in scores.named if not is_of_training(name))
+    reported = (name for name in scores.named if not name.startswith(UNLIKE_FLOWER))
+    tested = (name for name in reported if not is_of_training(name))
     return next((name for name in tested if re.match(METRIC_NAME, name)), None)

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 from typing import Any
+
+import numpy as np
 
 from peer.base.names import printable
 from peer.errors import UserError
 from peer.learning.flower.arrays import NEEDS_WEIGHTS
+from peer.learning.flower.private_names import METRICS_SUFFIX, STATUS_SUFFIX
 from peer.learning.learner import LocalState
 from peer.metrics.app_names import accuracy_name, loss_name
 
@@ -16,10 +20,27 @@ MOST_METRICS = 32
 """[choice] Of each reply. They go into every row, and to every observer."""
 
 
+def is_bare(array: Any) -> bool:
+    """Tell whether the data of an Array are just the values of its `dtype` and `shape`."""
+    if not array.dtype or array.data.startswith(np.lib.format.MAGIC_PREFIX):
+        return False
+    try:
+        kind = np.dtype(array.dtype)
+    except TypeError:
+        return False
+    return kind.kind in "fiub" and 0 < len(array.data) == math.prod(array.shape) * kind.itemsize
+
+
+def _values_of(array: Any) -> Any:
+    if is_bare(array):
+        return np.frombuffer(array.data, array.dtype).reshape(array.shape).copy()
+    return array.numpy()
+
+
 def arrays_in(record: Mapping[str, Any]) -> LocalState:
     """Return the values of an ArrayRecord. Raises UserError for bytes that are no numpy arrays."""
     try:
-        return {name: array.numpy() for name, array in record.items()}
+        return {name: _values_of(array) for name, array in record.items()}
     except (TypeError, ValueError, EOFError):
         raise UserError(
             "the app's model is no list of numeric arrays, as with trees or a format of its own",
@@ -40,14 +61,14 @@ def weights_in(content: Any) -> LocalState:
 def refusal_in(content: Any) -> str | None:
     """Return why a `NumPyClient` has not done its task, or None if it has."""
     for key, record in content.config_records.items():
-        if key.endswith("res.status") and record["code"]:
+        if key.endswith(STATUS_SUFFIX) and record["code"]:
             return str(record["message"])
     return None
 
 
 def metrics_in(content: Any, weight_key: str) -> tuple[dict[str, float], float | None]:
     """Return the numbers of a reply by name, those of lists as name[0], and its weight, if any."""
-    legacy = [own for key, own in content.config_records.items() if key.endswith("res.metrics")]
+    legacy = [own for key, own in content.config_records.items() if key.endswith(METRICS_SUFFIX)]
     found: dict[str, float] = {}
     listed: dict[str, float] = {}
     for record in (*legacy, *content.metric_records.values()):
@@ -58,7 +79,10 @@ def metrics_in(content: Any, weight_key: str) -> tuple[dict[str, float], float |
                 listed |= {f"{name}[{at}]": own for at, own in enumerate(value[:MOST_METRICS])}
     found |= listed
     weights = [found.pop(key) for key in (weight_key, WEIGHT, "num_examples") if key in found]
-    # The loss and the accuracy must outlast the limit.
+    return kept_metrics(found), weights[0] if weights else None
+
+
+def kept_metrics(found: Mapping[str, float]) -> dict[str, float]:
+    """Return at most `MOST_METRICS`, with the loss and the accuracy, under printable names."""
     names = dict.fromkeys(filter(None, (accuracy_name(found), loss_name(found), *found)))
-    kept = {printable(name, 64): found[name] for name in [*names][:MOST_METRICS]}
-    return kept, weights[0] if weights else None
+    return {printable(name, 64): found[name] for name in [*names][:MOST_METRICS]}

@@ -7,7 +7,7 @@ import random
 import secrets
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from typing import Any, TypeVar
 
 import numpy as np
@@ -24,15 +24,12 @@ Generators = dict[str, Any]
 
 OLDEST = (1, 24)
 """The oldest release of Flower that the tests have run with."""
-_TELEMETRY = ("flwr.common.telemetry", "flwr.supercore.telemetry", "flwr_datasets.common.telemetry")
 
 
 def import_flower() -> None:
     """Import Flower with its telemetry off. Raises UserError if it is missing or too old."""
     os.environ["FLWR_TELEMETRY_ENABLED"] = "0"
     os.environ["FLWR_DISABLE_UPDATE_CHECK"] = "1"
-    for name in sys.modules.keys() & _TELEMETRY:  # they have read the variable already
-        vars(sys.modules[name])["FLWR_TELEMETRY_ENABLED"] = "0"
     try:
         import flwr
     except ImportError:
@@ -41,11 +38,10 @@ def import_flower() -> None:
         ) from None
     if tuple(map(int, flwr.__version__.split(".")[:2])) < OLDEST:
         raise UserError(f"flwr {flwr.__version__} is too old", install("flower"))
-    # Newer releases make no message until their runtime has said who is sending.
-    with suppress(ImportError):
-        from flwr.supercore.task_identity import TaskIdentity
+    from peer.learning.flower import private_names
 
-        TaskIdentity.run_id = TaskIdentity.node_id = TaskIdentity.task_id = 1
+    private_names.turn_telemetry_off()
+    private_names.name_the_sender()
 
 
 @contextmanager
@@ -63,8 +59,6 @@ def app_errors(what: str) -> Iterator[None]:
             hint = f"install what the app's {PROJECT} lists under dependencies"
             if (cause.name or "").startswith("flwr."):
                 hint = "install the release of flwr that the app is written for"
-        elif isinstance(cause, FileExistsError):
-            hint = "each process runs the start of the ServerApp, so let it accept what exists"
         elif isinstance(cause, KeyError):
             hint = "if that is a key of the node config, give " + flag("node_config", "KEY=VALUE")
         raise UserError(with_place(error), hint) from cause

@@ -1,282 +1,192 @@
-"""Runs an app's ServerApp up to its first round, to learn the initial weights and the strategy.
+"""What peers take over of an app's ServerApp, and what is lost without it.
 
-Flower has no way to ask a ServerApp for these. So the calls that begin its rounds are replaced
-while it runs, and they end it. Its central evaluation never runs, since no device has those data.
+Flower has no way to ask a ServerApp for either, so it is rehearsed. A second rehearsal, with other
+replies, shows what depends on them.
 """
 
 from __future__ import annotations
 
-import inspect
-import sys
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import ExitStack, suppress
-from dataclasses import dataclass
-from types import SimpleNamespace
-from typing import Any, NoReturn
-from unittest.mock import patch
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
 
-import numpy as np
-from flwr.app import Array, ArrayRecord, ConfigRecord, Context, Message, RecordDict
-from flwr.common import ndarrays_to_parameters
-from flwr.server import SimpleClientManager
-from flwr.server.compat.grid_client_proxy import GridClientProxy
-from flwr.server.strategy import FedAvg as LegacyFedAvg
-from flwr.server.workflow import DefaultWorkflow, SecAggPlusWorkflow
-from flwr.serverapp import ServerApp
-from flwr.serverapp.strategy import Strategy
-
-from peer.base.logs import warn_once
+from peer.base.names import shown
 from peer.errors import UserError
-from peer.learning.flower.arrays import NEEDS_WEIGHTS
-from peer.learning.flower.instructions import (
-    EVALUATE,
-    FIRST_NODE,
-    TRAIN,
-    Instruction,
-    Instructions,
-    quiet,
-)
-from peer.learning.flower.replies import WEIGHT, arrays_in
-from peer.learning.flower.running import app_errors
+from peer.learning.flower.instructions import TRAIN, Instructions
+from peer.learning.flower.rehearsal.made_up import Manner, Pattern
+from peer.learning.flower.rehearsal.probes import refuse_what_is_no_mean
+from peer.learning.flower.rehearsal.reactions import freeze_reactions
+from peer.learning.flower.rehearsal.setting import NeedsServerError, Setting
+from peer.learning.flower.rehearsal.transcript import Central, Round, Transcript
+from peer.learning.flower.server_rules import WEIGHTED_MEAN, Optimiser, Rule
 from peer.learning.learner import LocalState
 
-MOST_NODES = 1000
-"""[choice] A ServerApp that waits for more nodes than there are peers is shown up to so many."""
-_PATIENCE = 5
-"""[choice] So often may a ServerApp count the nodes before it is taken to wait for more."""
+Rehearse = Callable[[Setting], Transcript]
+"""Imports the app anew, and rehearses its ServerApp."""
+AskForPattern = Callable[[Instructions, LocalState], Pattern | None]
+"""Returns real replies to the first round's instructions with these arrays, if there are any."""
 
 
 @dataclass(frozen=True)
 class ServerSide:
-    """What a ServerApp has shown. `strategy` names what aggregates, within a sentence. `rounds` is
-    None if it is not known. `weight_key` is the metric by which a reply is weighed."""
+    """What a ServerApp has shown.
+
+    Attributes:
+        strategy: what aggregates, within a sentence.
+        rounds: its number of rounds, if that is known.
+        weight_key: the metric by which a reply is weighed.
+        rule: our rule that does what it does with replies, or else the nearest one.
+        sampled: how many of how many nodes it lets train in a round, at least.
+        lost: a sentence for each kind of thing that it does and peers do not, whatever their plan.
+    """
 
     initial: LocalState
     instructions: Instructions
     strategy: str
     rounds: int | None
-    weight_key: str = WEIGHT
+    weight_key: str
+    rule: Rule
+    sampled: tuple[int, int]
+    lost: Mapping[str, str]
+    rehearsed: Sequence[Round]
+
+    def optimiser_in(self, t: int) -> Optimiser | None:
+        """Return the server optimiser of round t, if there is one."""
+        return self.rehearsed[min(t, len(self.rehearsed)) - 1].optimiser
+
+    @property
+    def optimisers(self) -> list[str]:
+        """The names of its server optimisers."""
+        return sorted({own.optimiser.kind for own in self.rehearsed if own.optimiser})
+
+    def central_in(self, t: int) -> Central | None:
+        """Return the central evaluation of round t, or else the nearest one."""
+        order = [*reversed(self.rehearsed[:t]), *self.rehearsed[t:]]
+        return next((own.central for own in order if own.central), None)
 
 
-class _RoundsBegin(BaseException):
-    """Ends the ServerApp. It is no Exception, so that the app does not catch it."""
+def server_side(rehearse: Rehearse, setting: Setting, ask_for_pattern: AskForPattern) -> ServerSide:
+    """Return what a ServerApp would do in a `setting`.
 
-
-class _Grid:
-    """Stands in for Flower's Grid, and notes the first messages of each kind in `sent`."""
-
-    run = SimpleNamespace(run_id=1)
-
-    def __init__(self, nodes: int) -> None:
-        self.nodes = nodes
-        self.sent: dict[str, list[Message]] = {}
-        self.counts = 0
-
-    def get_node_ids(self) -> list[int]:
-        self.counts += 1
-        if self.counts > _PATIENCE:
-            self.nodes = max(self.nodes, min(4 * self.nodes, MOST_NODES))
-        return [*range(FIRST_NODE, FIRST_NODE + self.nodes)]
-
-    def get_nodes(self) -> list[Any]:
-        from flwr.proto.node_pb2 import NodeInfo
-
-        return [NodeInfo(node_id=node) for node in self.get_node_ids()]
-
-    def create_message(
-        self, content: RecordDict, message_type: str, dst_node_id: int, *_: Any, **__: Any
-    ) -> Message:
-        return Message(content, dst_node_id, message_type)
-
-    def send_and_receive(self, messages: Iterable[Message], **_: Any) -> list[Message]:
-        listed = [*messages]
-        kind = listed[0].metadata.message_type.partition(".")[0] if listed else TRAIN
-        if kind not in (TRAIN, EVALUATE):
-            raise UserError(
-                f"the app's ServerApp needs the answers to a {kind}, as with analytics",
-                NEEDS_WEIGHTS,
-            )
-        self.sent[kind] = listed
-        if kind == TRAIN:
-            raise _RoundsBegin
-        return []
-
-    push_messages = send_and_receive
-
-
-class _Listener:
-    """Has the stand-ins for the calls that begin the rounds, and what they were given."""
-
-    def __init__(self, nodes: int) -> None:
-        self.grid = _Grid(nodes)
-        self.strategy: Any = None
-        self.arguments: dict[str, Any] = {}
-        self.is_legacy = False
-
-    def listen(self, server: ServerApp, context: Context) -> None:
-        """Run the ServerApp until its rounds would begin."""
-
-        def run_workflow(workflow: Any, grid: object, context: Any) -> NoReturn:  # noqa: ARG001
-            if isinstance(workflow.fit_workflow, SecAggPlusWorkflow):
-                raise UserError(
-                    "the app uses Flower's secure aggregation, which needs its server",
-                    'take out its workflow and mod; a plan with share = "sums" masks the models',
-                )
-            self._start_legacy(strategy=context.strategy, config=context.config)
-
-        with ExitStack() as stack:
-            for kind in set(_with_subclasses(Strategy)):
-                if "start" in vars(kind):
-                    stack.enter_context(patch.object(kind, "start", self._noting(kind.start)))
-            module = sys.modules[ServerApp.__module__]
-            stack.enter_context(patch.object(module, "start_grid", self._start_legacy))
-            stack.enter_context(patch.object(DefaultWorkflow, "__call__", run_workflow))
-            with suppress(_RoundsBegin):
-                server(self.grid, context)
-
-    def _noting(self, start: Callable[..., Any]) -> Callable[..., Any]:
-        def noting_start(strategy: Any, *given: Any, **named: Any) -> Any:
-            self._take(strategy)
-            call = inspect.signature(start).bind(strategy, *given, **named)
-            call.apply_defaults()
-            self.arguments = call.arguments
-            if "evaluate_fn" in self.arguments:
-                self.arguments["evaluate_fn"] = None
-            for key in self.arguments.keys() & {"train_config", "evaluate_config"}:
-                if self.arguments[key] is None:
-                    self.arguments[key] = ConfigRecord()
-            return start(*call.args, **call.kwargs)
-
-        return noting_start
-
-    def _start_legacy(
-        self, *, strategy: Any, config: Any, server: Any = None, **_: Any
-    ) -> NoReturn:
-        self._take(server.strategy if server else strategy or LegacyFedAvg())
-        self.arguments = {"num_rounds": config.num_rounds if config else 1}
-        self.is_legacy = True
-        raise _RoundsBegin
-
-    def _take(self, strategy: Any) -> None:
-        self.strategy = strategy
-        while strategy is not None:
-            names = " ".join(kind.__name__ for kind in type(strategy).__mro__)
-            if "DifferentialPrivacy" in names or "DPFedAvg" in names:
-                raise UserError(
-                    f"the privacy of {type(strategy).__name__} needs a server that all trust",
-                    "take it out; noise that the ClientApp adds, as by LocalDpMod, stays",
-                )
-            if "FedXgb" in names:
-                raise UserError("the app learns trees, which cannot be averaged", NEEDS_WEIGHTS)
-            for name in ("aggregate_train", "aggregate_fit"):
-                if not getattr(getattr(strategy, name, None), "__module__", "flwr.").startswith(
-                    "flwr."
-                ):
-                    warn_once(
-                        f"{type(strategy).__name__}.{name} never runs: peers take the arrays of a "
-                        "reply as the whole trained model, and no config can depend on replies"
-                    )
-            for key, least in vars(strategy).items():
-                if key.startswith("min_") and key.endswith(("nodes", "clients")):
-                    self.grid.nodes = max(self.grid.nodes, int(least))
-            strategy = getattr(strategy, "strategy", None)
-
-
-def _seeding(default_rng: Callable[..., Any]) -> Callable[..., Any]:
-    """All peers must draw the same initial weights, also from a generator without a seed."""
-
-    def seeded_rng(seed: Any = None) -> Any:
-        # A module that is imported meanwhile may keep this function for ever.
-        is_in_place = np.random.default_rng is seeded_rng
-        return default_rng(np.random.randint(2**31) if seed is None and is_in_place else seed)
-
-    return seeded_rng
-
-
-def _with_subclasses(kind: Any) -> Iterator[Any]:
-    yield kind
-    for subclass in kind.__subclasses__():
-        yield from _with_subclasses(subclass)
-
-
-def server_side(
-    server: ServerApp,
-    run_config: Mapping[str, Any],
-    *,
-    nodes: int,
-    seed: int,
-    ask_client: Callable[[], LocalState],
-) -> ServerSide:
-    """Return what a ServerApp would do with so many `nodes`.
-
-    `ask_client` returns the initial weights where the strategy has none. Raises UserError if the
-    ServerApp fails, or does what peers cannot do without it.
+    Raises UserError if it fails before its first round, or if peers without it would learn
+    something wrong or lose a protection.
     """
-    heard = _Listener(nodes)
-    seeding = patch.object(np.random, "default_rng", _seeding(np.random.default_rng))
-    with quiet(), seeding, app_errors("the app's ServerApp has failed"):
-        heard.listen(server, Context(1, 1, {}, RecordDict(), dict(run_config)))
-        if heard.is_legacy:
-            return _of_legacy(heard, seed, ask_client)
-    if not heard.grid.sent.get(TRAIN):
-        raise UserError("the app's ServerApp asks nobody to train", "let it run at least one round")
-    return _of_messages(heard, seed)
-
-
-def _of_messages(heard: _Listener, seed: int) -> ServerSide:
-    strategy = heard.strategy
-    grid = heard.grid
-    first = grid.sent[TRAIN][0].content
-    record = first.array_records[Instruction.of(TRAIN, first, 1).arrays_key]
-    has_configs = strategy is not None and "train_config" in heard.arguments
-    configs = {k: heard.arguments.get(f"{k}_config", ConfigRecord()) for k in (TRAIN, EVALUATE)}
-    if not has_configs:
-        warn_once(
-            "the app's ServerApp has a loop of its own, so every training and evaluation gets the "
-            "config of its first message, with the round counted on; a Strategy would be asked for "
-            "each"
-        )
-
-    def configure(kind: str, t: int) -> Iterable[Message]:
-        if (kind, t) == (TRAIN, 1):
-            return grid.sent[TRAIN]
-        if not has_configs:
-            return grid.sent.get(kind, ()) if t == 1 else ()
-        grid.counts = 0
-        return [*getattr(strategy, f"configure_{kind}")(t, record, configs[kind], grid)]
-
+    setting, first, lost = _first_rehearsal(rehearse, setting, ask_for_pattern)
+    fewest = min(len(own.instructions[TRAIN]) for own in first.rounds)
+    if _lacks_own_configs(first):
+        setting = replace(setting, samples_all=True)
+        first = rehearse(setting)
+    second = rehearse(replace(setting, manner=Manner.CONTRARY))
+    name = "the ServerApp" if first.strategy is None else f"the strategy {first.strategy}"
+    fitting = [rule for rule in first.rules if rule in second.rules or second.failure]
+    if not first.rules and first.failure is None:
+        refuse_what_is_no_mean(rehearse, setting, name)
+    rule = next(iter(fitting or first.rules), first.robust or WEIGHTED_MEAN)
+    lost |= _lost_of_models(first, second, name, rule, fits=bool(fitting))
+    lost |= _lost_of_rounds(first, second, setting)
+    rounds = len(first.rounds) if first.has_ended else first.declared
     return ServerSide(
-        arrays_in(record),
-        Instructions(configure, seed, configs[EVALUATE]),
-        "own aggregation" if strategy is None else f"strategy {type(strategy).__name__}",
-        heard.arguments.get("num_rounds"),
-        getattr(strategy, "weighted_by_key", WEIGHT),
+        first.initial,
+        _instructions_of(first),
+        "own aggregation" if first.strategy is None else f"strategy {first.strategy}",
+        rounds,
+        first.weight_key,
+        rule,
+        (fewest, first.nodes),
+        lost,
+        first.rounds,
     )
 
 
-def _of_legacy(heard: _Listener, seed: int, ask_client: Callable[[], LocalState]) -> ServerSide:
-    strategy = heard.strategy
-    clients = SimpleClientManager()
-    clients.wait_for = lambda *_, **__: True  # nobody else will come
-    for node in heard.grid.get_node_ids():
-        clients.register(GridClientProxy(node, heard.grid, 1))
-    if (parameters := strategy.initialize_parameters(clients)) is None:
-        initial = ask_client()
-        parameters = ndarrays_to_parameters([*initial.values()])
-    else:
-        kind = parameters.tensor_type
-        tensors = enumerate(parameters.tensors)
-        initial = arrays_in({str(place): Array("", (), kind, data) for place, data in tensors})
+def _first_rehearsal(
+    rehearse: Rehearse, setting: Setting, ask_for_pattern: AskForPattern
+) -> tuple[Setting, Transcript, dict[str, str]]:
+    """Return a setting in which the ServerApp runs, its transcript, and what that has cost."""
+    lost = {}
+    try:
+        first = rehearse(replace(setting, is_first=True))
+    except NeedsServerError:
+        raise
+    except UserError as error:
+        setting = replace(setting, has_plain_server=True)
+        try:
+            first = rehearse(setting)
+        except UserError:
+            raise error from error.__cause__
+        lost["server"] = f"Flower's Server takes the place of the app's own, since {error.message}"
+    # Only the app's own code can tell which metrics its own aggregation reads.
+    if first.has_own_aggregation or first.failure is not None:
+        pattern = ask_for_pattern(_instructions_of(first), first.initial)
+        if pattern is not None:
+            setting = replace(setting, pattern=pattern)
+            first = rehearse(setting)
+    return setting, first, lost
 
-    def configure(kind: str, t: int) -> Iterator[Message]:
-        verb = "fit" if kind == TRAIN else kind
-        for client, order in getattr(strategy, f"configure_{verb}")(t, parameters, clients):
-            if len(order.parameters.tensors) != len(initial):
-                raise UserError("the app's strategy sends arrays beside the model", NEEDS_WEIGHTS)
-            records = {"parameters": ArrayRecord(), "config": ConfigRecord(order.config)}
-            content = RecordDict({f"{verb}ins.{key}": own for key, own in records.items()})
-            yield Message(content, client.node_id, kind)
 
-    name = f"strategy {type(strategy).__name__}"
-    rounds = heard.arguments["num_rounds"]
-    return ServerSide(initial, Instructions(configure, seed, {}), name, rounds)
+def _instructions_of(transcript: Transcript) -> Instructions:
+    rounds = [own.instructions for own in transcript.rounds]
+    return Instructions(rounds, transcript.evaluate_config)
+
+
+def _lacks_own_configs(transcript: Transcript) -> bool:
+    """Tell whether nodes get different configs in a round in which some of them get none."""
+    return any(
+        len(by_peer) < transcript.nodes and len({*map(id, by_peer.values())}) > 1
+        for own in transcript.rounds
+        for by_peer in own.instructions.values()
+    )
+
+
+def _lost_of_models(
+    first: Transcript, second: Transcript, name: str, rule: Rule, *, fits: bool
+) -> dict[str, str]:
+    """Return what the ServerApp does with models, and peers that combine them by `rule` do not."""
+    lost = {}
+    ours = "the mean" if rule.name == "mean" else f"panmesh's {rule.name}"
+    if first.failure is not None:
+        lost["unchecked"] = (
+            f"nobody knows whether peers do what {name} does, as it could not be rehearsed with "
+            f"made-up replies ({first.failure})"
+        )
+        return lost
+    if not first.checked and first.has_own_aggregation:
+        lost["unchecked"] = f"{name} sends nothing that shows what it makes of the replies"
+    if not first.rules:
+        lost["aggregation"] = (
+            f"{name} makes something else of the replies than {ours}, which peers take instead"
+        )
+    elif not fits:
+        lost["aggregation"] = (
+            f"{name} departs from {ours} when a reply is far off or the metrics change, and peers "
+            "do not; if that is a defence, give the plan a defence.rule"
+        )
+    if first.changes_weights or (second.changes_weights and second.failure is None):
+        lost["weights"] = (
+            f"{name} sends nodes other weights than it has aggregated, and peers get the aggregate"
+        )
+    return lost
+
+
+def _lost_of_rounds(first: Transcript, second: Transcript, setting: Setting) -> dict[str, str]:
+    """Return what is lost of the rounds and their configs, and freeze what depends on replies."""
+    lost = {}
+    if reacting := freeze_reactions(first, second):
+        lost["configs"] = (
+            f"the ServerApp sets {shown(reacting)} in the config by the replies, and peers keep "
+            "the value from before that"
+        )
+    elif _lacks_own_configs(first):
+        lost["configs"] = (
+            "nodes get configs of their own, but not all nodes in each round, so a peer may get "
+            "another node's"
+        )
+    if second.failure is None and len(second.rounds) != len(first.rounds):
+        lost["stopping"] = (
+            "the ServerApp decides by the replies when it stops, and peers run the plan's rounds"
+        )
+    if first.other_messages:
+        kinds = shown(sorted(first.other_messages))
+        lost["messages"] = f"the ServerApp also sends {kinds}, which peers never get"
+    is_cut_short = not first.has_ended and len(first.rounds) == setting.horizon < setting.last
+    if is_cut_short:
+        lost["schedule"] = f"peers keep the config of round {setting.horizon} in all later rounds"
+    return lost

@@ -181,7 +181,8 @@ def _check_defence(plan: Plan) -> None:
                 f"defence.gate: the coordinator of {plan.method} has no samples to judge by",
                 "leave it out; defence.clip and defence.rule need none",
             )
-    elif not plan.traits.is_alone and k + 1 < defence.needs:
+    # The peers of an app take the median then, since the rule may be the app's own.
+    elif not plan.traits.is_alone and k + 1 < defence.needs and plan.model != FLOWER:
         raise UserError(
             f"defence: {defence.rule} against byzantine = {defence.byzantine} needs "
             f"{defence.needs} models, a peer's own and k = {defence.needs - 1}, not k = {k}",

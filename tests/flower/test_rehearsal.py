@@ -1,0 +1,422 @@
+"""The promise: under fedavg an app ends with Flower's weights, or is told what differs."""
+
+import random
+import sys
+from pathlib import Path
+from types import SimpleNamespace
+
+import numpy as np
+import pytest
+
+from peer.base.flower_app import FlowerApp
+from peer.base.logs import collected_warnings
+from peer.errors import UserError
+from peer.learning.flower.build import OpenApp
+from peer.learning.flower.planning import app_changes
+from peer.learning.flower.rehearsal import grid
+from peer.learning.learner import after_mean, local_state, restore, tensors_of
+from peer.matching.base import Choice
+from peer.metrics.app_text import UNLIKE_FLOWER
+from peer.plan import Plan
+from peer.rounds.local_work import LocalWork
+from peer.rounds.program import Mix
+from simulations.running.maker import ComputeOptions, PopulationMaker
+from simulations.running.run import changed
+from tests.flower.apps import by_flower, calls, learner_of, write_app
+
+START = """
+def start(strategy, grid, arrays, rounds, lr=0.5):
+    config = ConfigRecord({"lr": lr})
+    save = lambda t, arrays: np.savez("central.npz", *arrays.to_numpy_ndarrays())
+    return strategy.start(grid, arrays, rounds, train_config=config, evaluate_fn=save)
+
+def loop(grid, combine, rounds=4, config=lambda t, replies: {}):
+    arrays, replies = initial(), []
+    for t in range(1, rounds + 1):
+        values = ConfigRecord({"lr": 0.5 / t, "server-round": t, **config(t, replies)})
+        content = RecordDict({"arrays": record(arrays), "config": values})
+        sent = [Message(content, node, "train") for node in grid.get_node_ids()]
+        replies = [own.content for own in grid.send_and_receive(sent)]
+        stacks = zip(*(own["arrays"].to_numpy_ndarrays() for own in replies))
+        arrays = [combine(old, np.array(new)) for old, new in zip(arrays, stacks)]
+    np.savez("central.npz", *arrays)
+
+mean = lambda old, new: new.mean(0)
+
+class Slowing("""
+OPTIMISERS = [
+    "FedAvgM(server_learning_rate=0.7, server_momentum=0.6",
+    "FedAdam(eta=0.05, tau=0.01",
+    "FedYogi(eta=0.05",
+    "FedAdagrad(eta=0.05, tau=0.01",
+]
+ROBUST = ["FedMedian(", "FedTrimmedAvg(beta=0.2"]
+
+
+def message_app(folder, main, edits=None):
+    return write_app(folder, edits={"\nclass Slowing(": START, **(edits or {})}, main=main)
+
+
+def legacy_app(folder, strategy, more=""):
+    imports = "from flwr.server.strategy import *\nfrom flwr.common import *\n" + more
+    given = f"{strategy}{'' if strategy.endswith('(') else ','}"
+    given += " initial_parameters=ndarrays_to_parameters(initial()),"
+    edits = {
+        "from flwr.server.strategy import FedAvg\n": imports + "\n",
+        "strategy = FedAvg(": f"strategy = {given}",
+    }
+    return write_app(folder, "numpy-client", edits=edits)
+
+
+def simulated(app, method="fedavg", n=5, **keys):
+    """Return peer 0's last arrays, the kinds of its marks, and the warnings of a simulation."""
+    with collected_warnings() as notes:
+        named = FlowerApp.of(app)
+        plan = Plan(n=n, method=method, **keys)
+        plan = changed(plan, app_changes(named, {"n": n}, method=None))
+        population = PopulationMaker(ComputeOptions(flower=named)).make(plan)
+        *_, rows = population.run()
+    marks = [name for name in rows[0]["metrics"] if name.startswith(UNLIKE_FLOWER)]
+    arrays = [*population.tensors(0, population.exported[0]).values()]
+    return arrays, {name.removeprefix(UNLIKE_FLOWER) for name in marks}, notes
+
+
+def assert_as_under_flower(app):
+    arrays, marks, notes = simulated(app)
+    assert (marks, notes) == (set(), [])
+    assert not Path("central.npz").exists()
+    for own, flowers in zip(arrays, by_flower(app, 5), strict=True):
+        np.testing.assert_allclose(own, flowers, atol=1e-4)
+
+
+@pytest.mark.parametrize("strategy", [*OPTIMISERS, *ROBUST, "Krum(num_malicious_nodes=1"])
+def test_flower_s_strategies_keep_their_meaning(tmp_path, strategy):
+    assert_as_under_flower(message_app(tmp_path, f"start({strategy}), grid, record(initial()), 5)"))
+
+
+@pytest.mark.parametrize("strategy", [*OPTIMISERS, *ROBUST, "Krum(num_malicious_clients=1"])
+def test_flower_s_older_strategies_keep_their_meaning(tmp_path, strategy):
+    assert_as_under_flower(legacy_app(tmp_path, strategy))
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_drawn_stages_give_their_rounds_configs_and_optimisers(tmp_path, seed):
+    draw = random.Random(seed)
+    lines = ["arrays = record(initial())"]
+    for _ in range(draw.randint(2, 3)):
+        lines.append(f"strategy = {draw.choice(['FedAvg(', 'Slowing(', *OPTIMISERS])})")
+        for _ in range(draw.randint(1, 2)):
+            rounds, lr = draw.randint(1, 3), draw.uniform(0.1, 1)
+            lines.append(f"arrays = start(strategy, grid, arrays, {rounds}, {lr}).arrays")
+    assert_as_under_flower(message_app(tmp_path, "\n".join(lines)))
+
+
+OWN_START = """
+class Timed:
+    def start(self, grid, arrays, rounds, train_config, evaluate_fn):
+        for t in range(1, rounds + 1):
+            train_config["lr"] = 0.1 * t
+            replies = grid.send_and_receive(self.configure_train(t, arrays, train_config, grid))
+            arrays, _ = self.aggregate_train(t, replies)
+            evaluate_fn(t, arrays)
+start(type("Own", (Timed, FedAvg), {})(), grid, record(initial()), 3)
+"""
+CHECKPOINTS = """
+class Saving(FedAvg):
+    def aggregate_train(self, t, replies):
+        pathlib.Path("calls.txt").write_text(str(replies[0].content["metrics"]["calls"]))
+        return super().aggregate_train(t, replies)
+start(Saving(), grid, record(initial()), 3)
+"""
+
+
+@pytest.mark.parametrize(
+    "main",
+    ["loop(grid, mean)", "loop(grid, lambda old, new: np.median(new, 0))", OWN_START, CHECKPOINTS],
+    ids=["mean", "median", "start", "checkpoints"],
+)
+def test_own_code_that_does_what_peers_do_gets_no_word(tmp_path, main):
+    assert_as_under_flower(message_app(tmp_path, main))
+
+
+def test_an_own_server_gives_its_configs(tmp_path):
+    server = """
+from flwr.server import Server, SimpleClientManager
+class Own(Server):
+    def fit_round(self, server_round, timeout):
+        order = FitIns(self.parameters, {"lr": 0.3, "server-round": server_round})
+        clients = self.client_manager().all().values()
+        results = [(own, own.fit(order, timeout, server_round)) for own in clients]
+        return *self.strategy.aggregate_fit(server_round, results, []), (results, [])
+Components = ServerAppComponents
+def ServerAppComponents(strategy, config):
+    return Components(Own(client_manager=SimpleClientManager(), strategy=strategy), config)
+"""
+    assert_as_under_flower(legacy_app(tmp_path, "FedAvg(", server))
+
+
+PRUNING = """
+class Pruning(FedAvg):
+    def configure_train(self, t, arrays, config, grid):
+        pruned = [own * (abs(own) > 0.06) for own in arrays.to_numpy_ndarrays()]
+        return super().configure_train(t, record(pruned), config, grid)
+start(Pruning(), grid, record(initial()), 4)
+"""
+STOPPING = """
+arrays = record(initial())
+for _ in range(4):
+    result = start(FedAvg(), grid, arrays, 1)
+    arrays = result.arrays
+    if result.evaluate_metrics_clientapp[1]["eval_acc"] > 0.9:
+        break
+"""
+FILTER = "loop(grid, lambda old, new: new[abs(new - old).max(1) < 0.1].mean(0) if (abs(new - old).max(1) < 0.1).any() else old)"  # noqa: E501
+REACTING = 'lambda t, replies: {"lr": abs(replies[0]["arrays"]["w"].numpy()[0])} if replies else {}'
+
+
+@pytest.mark.parametrize(
+    ("main", "kind"),
+    [
+        ("loop(grid, lambda old, new: (old + new.mean(0)) / 2)", "aggregation"),
+        (FILTER, "aggregation"),
+        ("start(QFedAvg(0.5, train_loss_key='calls'), grid, record(initial()), 3)", "aggregation"),
+        (PRUNING, "weights"),
+        (STOPPING, "stopping"),
+        (f"loop(grid, mean, config={REACTING})", "configs"),
+        ("start(FedAvg(fraction_train=0.5), grid, record(initial()), 3)", "sampling"),
+        (
+            "loop(grid, mean); grid.send_and_receive([Message(RecordDict(), 2, 'query')])",
+            "messages",
+        ),
+        ("loop(grid, mean); open('absent')", "unchecked"),
+    ],
+    ids=lambda value: value if len(value) < 12 else "",
+)
+def test_what_peers_do_otherwise_is_warned_of_and_marked(tmp_path, main, kind):
+    app = message_app(tmp_path, main)
+    _, marks, notes = simulated(app)
+    assert marks == {kind}
+    assert [note.startswith("unlike Flower: ") for note in notes] == [True]
+    if kind == "configs":  # no peer gets a value that comes of made-up replies
+        assert {call["lr"] for call in calls(app, "train", 1)} == {0.5}
+
+
+NOISY = "DifferentialPrivacyServerSideFixedClipping(FedAvg(), 1.0, 1.0, 2)"
+
+
+@pytest.mark.parametrize("is_blank", [False, True])
+@pytest.mark.parametrize(
+    ("main", "reason"),
+    [
+        ("loop(grid, lambda old, new: old + new.mean(0))", "no models"),
+        ("loop(grid, lambda old, new: old - 0.01 * new.mean(0))", "no models"),
+        (
+            "loop(grid, lambda old, new: new.mean(0) + np.random.normal(0, 1e-3, old.shape))",
+            "noise",
+        ),
+        (f"{NOISY}.configure_train(1, record(initial()), ConfigRecord(), grid)", "privacy"),
+    ],
+    ids=["updates", "gradients", "noise", "privacy"],
+)
+def test_what_would_be_wrong_or_unprotected_is_refused(tmp_path, main, reason, is_blank):
+    weights = "np.zeros(200)" if is_blank else "np.linspace(-0.1, 0.1, 200)"
+    edits = {"np.linspace(-0.1, 0.1, 5)": weights}
+    with pytest.raises(UserError, match=reason):
+        learner_of(message_app(tmp_path, main, edits))
+
+
+def test_an_own_optimiser_from_zeros_is_not_taken_for_updates_or_noise(tmp_path):
+    main = """
+        last = {}
+        def combine(old, new):
+            last[old.size] = 0.9 * last.get(old.size, 0) + new.mean(0) - old
+            return old + last[old.size]
+        loop(grid, combine)
+    """
+    app = message_app(tmp_path, main, {"np.linspace(-0.1, 0.1, 5)": "np.zeros(5)"})
+    assert simulated(app)[1] == {"aggregation"}
+
+
+def test_a_node_that_is_not_sampled_gets_its_own_config(tmp_path):
+    more = """
+class ByNode(FedAvg):
+    def configure_fit(self, *given):
+        return [
+            (own, FitIns(order.parameters, {**order.config, "for": own.node_id}))
+            for own, order in super().configure_fit(*given)
+        ]
+"""
+    app = legacy_app(tmp_path, "ByNode(fraction_fit=0.4", more)
+    assert simulated(app)[1] == {"sampling"}
+    assert [{call["for"] for call in calls(app, "train", i)} for i in (1, 4)] == [{3}, {6}]
+
+
+@pytest.mark.parametrize("strategy", OPTIMISERS[:2])
+def test_neighbours_apply_an_optimiser_before_their_mean(tmp_path, strategy):
+    main = f"start({strategy}), grid, record(initial()), 5, 0.01)"
+    app = message_app(tmp_path, main, {"] * t) % 5": "]) % 5"})
+    arrays, marks, _ = simulated(app, "random", matching={"k": 4})
+    expected = by_flower(app, 5)[0]
+    if "FedAvgM" in strategy:
+        assert not marks
+        np.testing.assert_allclose(arrays[0], expected, atol=1e-5)
+    else:
+        assert marks == {"optimiser"}
+        assert np.linalg.norm(arrays[0] - expected) < 0.3 * np.linalg.norm(expected)
+
+
+@pytest.mark.parametrize("method", ["fedavg", "random"])
+def test_an_optimiser_outlasts_restarts_and_repeated_rounds(tmp_path, method):
+    app = message_app(tmp_path, "start(FedAdam(), grid, record(initial()), 4)")
+
+    def run(restarts):
+        learner = learner_of(app, method=method, rounds=4)
+        mean = learner.initial()
+        for t in range(1, 5):
+            if restarts:
+                state = local_state(learner)
+                learner = learner_of(app, method=method, rounds=4)
+                restore(learner, state)
+                learner.fit(mean, t)
+            mean = learner.fit(mean, t)
+            for _ in range(1 + restarts):
+                model = after_mean(learner, mean, t)
+        return model
+
+    np.testing.assert_array_equal(run(restarts=True), run(restarts=False))
+
+
+def test_a_rehearsal_leaves_the_user_s_files_terminal_and_tracker_alone(
+    tmp_path, capsys, monkeypatch
+):
+    import torch
+
+    modes = []
+    tracker = SimpleNamespace(init=lambda **named: modes.append(named["mode"]), finish=lambda: None)
+    monkeypatch.setitem(sys.modules, "wandb", tracker)
+    main = """
+        import os, time, torch, wandb
+        wandb.init(mode="online")
+        loop(grid, mean)
+        time.sleep(3600)
+        torch.save({"made up": 1}, "final.pt")
+        assert torch.load("final.pt") == {"made up": 1}
+        with open("log.txt", "a") as file:
+            print("made up", file=file)
+        assert pathlib.Path("log.txt").read_text() == "real\\nmade up\\n"
+        os.replace("log.txt", "other.txt")
+        assert os.path.exists("other.txt")
+        os.remove("keep.txt")
+        print("made up")
+    """
+    app = message_app(tmp_path, main)
+    torch.save({"real": 1}, "final.pt")
+    for name in ("log.txt", "keep.txt"):
+        Path(name).write_text("real\n")
+    before = {file: file.read_bytes() for file in Path().glob("*.*")}
+    assert OpenApp(FlowerApp.of(app), Plan(n=4, model="flower")).server.lost == {}
+    assert {file: file.read_bytes() for file in Path().glob("*.*")} == before
+    assert (capsys.readouterr().out, set(modes)) == ("", {"disabled"})
+
+
+def test_a_loop_without_end_and_a_large_model_are_rehearsed_in_part(tmp_path, monkeypatch):
+    monkeypatch.setattr(grid, "CHECKED_VALUES", 10)
+    app = message_app(tmp_path, "start(Slowing(), grid, record(initial()), 10**9)")
+    opened = OpenApp(FlowerApp.of(app), Plan(n=6, model="flower", rounds=9))
+    assert (opened.server.lost, len(opened.server.rehearsed)) == ({}, 9)
+    learner = opened.learner(5)
+    learner.fit(learner.initial(), 9)
+    assert calls(app, "train", 5)[0]["lr"] == pytest.approx(0.5 * 0.9**9)
+
+
+CENTRAL = 'evaluate_fn=lambda t, arrays: np.savez("central.npz", *arrays.to_numpy_ndarrays())'
+OF_FIRST_WEIGHT = (
+    'evaluate_fn=lambda t, arrays: MetricRecord({"loss": float(arrays["w"].numpy()[0])})'
+)
+
+
+@pytest.mark.parametrize("evaluates", ["not", "no examples", "too"])
+def test_a_simulation_scores_each_model_centrally_and_a_device_does_not(tmp_path, evaluates):
+    edits = {CENTRAL: OF_FIRST_WEIGHT}
+    if evaluates == "not":
+        edits["@client.evaluate()\n"] = ""
+    elif evaluates == "no examples":
+        edits['"num-examples": 100'] = '"num-examples": 0'
+    app, plan = FlowerApp.of(write_app(tmp_path, edits=edits)), Plan(n=4, model="flower", rounds=4)
+    for is_simulated in (True, False):
+        learner = OpenApp(app, plan, is_simulated=is_simulated).learner(1)
+        model = learner.fit(learner.initial(), 4)
+        scores = learner.evaluate(model)
+        found = scores.metrics.get("central_loss", np.nan) if evaluates == "too" else scores.loss
+        np.testing.assert_equal(found, model[0] if is_simulated else np.nan)
+
+
+@pytest.mark.parametrize("constant", ["0.0", "1.0"])
+def test_a_constant_is_no_loss_to_choose_by(tmp_path, constant):
+    app = write_app(tmp_path, "numpy-client", edits={"return loss,": f"return {constant},"})
+    learner = learner_of(app, method="panm-loss")
+    models = [learner.initial(), learner.fit(learner.initial(), 1)]
+    losses = learner.train_losses(models, 1)
+    assert losses == pytest.approx([1 - learner.evaluate(own).accuracy for own in models])
+
+
+def test_a_reply_without_the_head_is_what_later_rounds_get(tmp_path):
+    edits = {
+        "trained(*parameters,": "trained(parameters[0], np.zeros(1, 'f4'),",
+        "return arrays, count, {": "return arrays[:1], count, {'got': len(parameters), ",
+        "scored(*parameters,": "scored(parameters[0], 0,",
+    }
+    app = write_app(tmp_path, "numpy-client", edits=edits)
+    np.testing.assert_allclose(simulated(app)[0][0], by_flower(app, 5)[0], atol=1e-5)
+    learner = learner_of(app)
+    got = [learner.evaluate(learner.fit(learner.initial(), t)).named["train_got"] for t in (1, 2)]
+    assert got == [2, 1]
+
+
+def test_bare_bytes_are_read_and_sent_by_their_type_and_shape(tmp_path):
+    edits = {
+        "{name: Array(own) for": "{name: Array(own.dtype.name, own.shape, '', own.tobytes()) for",
+        'w, b = message.content["arrays"].to_numpy_ndarrays()': (
+            'w, b = (np.frombuffer(a.data, a.dtype) for a in message.content["arrays"].values())'
+        ),
+    }
+    learner = learner_of(write_app(tmp_path / "bare", edits=edits))
+    plain = learner_of(write_app(tmp_path))
+    np.testing.assert_equal(
+        *(tensors_of(own, own.fit(own.initial(), 1)) for own in (learner, plain))
+    )
+
+
+def test_trained_integers_are_marked(tmp_path):
+    edits = {
+        "np.zeros(1, np.float32)]": "np.zeros(1, np.float32), np.zeros(2, 'i2')]",
+        "trained(*parameters,": "trained(*parameters[:2],",
+        "return arrays, count": "return [*arrays, parameters[2] + 1], count",
+        "scored(*parameters,": "scored(*parameters[:2],",
+    }
+    assert simulated(write_app(tmp_path, "numpy-client", edits=edits))[1] == {"integers"}
+
+
+@pytest.mark.parametrize(
+    ("strategy", "k", "rule", "marks"),
+    [
+        ("FedMedian()", 2, "median", []),
+        ("Krum(num_malicious_nodes=1)", 4, "krum", []),
+        ("Krum(num_malicious_nodes=1)", 2, "median", [UNLIKE_FLOWER + "aggregation"]),
+    ],
+)
+def test_a_device_keeps_its_app_s_robust_rule_or_refuses(tmp_path, strategy, k, rule, marks):
+    app = FlowerApp.of(message_app(tmp_path, f"start({strategy}, grid, record(initial()), 3)"))
+    plan = Plan(n=5, model="flower", method="random", matching={"k": k})
+    learner = OpenApp(app, plan, is_simulated=False).learner(0)
+    work = LocalWork(plan, 0, None, learner)
+    work.train(1)
+    own = work.state.own
+    others = {j: own + (1e3 if j == 1 else 1e-3 * j) for j in range(1, k + 1)}
+    work.pulled(1, others, dict.fromkeys(others, 50))
+    work.advance(request for request in [Mix(1, Choice([*others]))])
+    assert learner.defence.rule == rule
+    assert np.abs(work.state.model - own).max() < 0.01
+    assert [name for name in learner.evaluate(own).named if UNLIKE_FLOWER in name] == marks
+    with pytest.raises(UserError, match="plain mean"):
+        OpenApp(app, Plan(n=5, model="flower", method="fedavg"), is_simulated=False).learner(0)
