@@ -258,7 +258,9 @@ def test_layers_in_the_state_leave_no_common_score(tmp_path):
 
 
 def test_the_doctor_tries_the_app_and_names_its_metrics_as_leaving(tmp_path):
-    app = write_app(tmp_path, edits={"def trained(": 'SCHEDULED = "rounds"\ndef trained('})
+    app = write_app(
+        tmp_path, edits={"    for _ in": '    context.run_config["rounds"]\n    for _ in'}
+    )
     Path("plan.toml").write_text('n = 2\ndata = "own"\n')
     words = ["doctor", "--plan", "plan.toml", "--index", "1", "--flower", str(app)]
     printed = " ".join(CliRunner().invoke(peer_app, words).output.split())

@@ -2,34 +2,57 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from typing import Any
 
-from flwr.app import ConfigRecord, Context, Message, RecordDict
+from flwr.app import Context, Message, RecordDict
 from flwr.clientapp import ClientApp
-from flwr.common.serde import recorddict_from_proto, recorddict_to_proto
-from flwr.proto.recorddict_pb2 import RecordDict as StoredRecords
 
 from peer.base.flower_app import Config
 from peer.base.names import printable
 from peer.errors import UserError
 from peer.learning.flower.instructions import FIRST_NODE
-from peer.learning.flower.replies import refusal_in, weights_in
+from peer.learning.flower.private_names import (
+    StoredRecords,
+    recorddict_from_proto,
+    recorddict_to_proto,
+)
+from peer.learning.flower.replies import refusal_in
 from peer.learning.flower.running import app_errors
-from peer.learning.learner import LocalState
 
 
 class NotImplementedByAppError(UserError):
     """The ClientApp has no function for a kind of message."""
 
 
+class _NotingConfig(dict[str, Any]):
+    """A run config that adds each key which is looked up to the set `read`."""
+
+    def __init__(self, values: Any = (), read: set[str] | None = None) -> None:
+        super().__init__(values)
+        self.read = set() if read is None else read
+
+    def __getitem__(self, key: str) -> Any:
+        self.read.add(key)
+        return super().__getitem__(key)
+
+    def get(self, key: str, default: Any = None) -> Any:
+        self.read.add(key)
+        return super().get(key, default)
+
+
 @dataclass(frozen=True)
 class Node:
-    """The ClientApp at peer `index`. It keeps nothing, so a caller decides which calls count."""
+    """The ClientApp at peer `index`. It keeps no state, so a caller decides which calls count.
+
+    `read` gathers the keys of the run config that the ClientApp has looked up.
+    """
 
     app: ClientApp
     index: int
     run_config: Config
     node_config: Config
+    read: set[str] = field(default_factory=set)
 
     def answer(self, message: Message, state: bytes) -> tuple[RecordDict, bytes]:
         """Return the content of the reply, and `context.state` after it. Raises UserError.
@@ -38,7 +61,8 @@ class Node:
         """
         records = records_of(state)
         node_id = FIRST_NODE + self.index
-        context = Context(1, node_id, dict(self.node_config), records, dict(self.run_config))
+        run_config = _NotingConfig(self.run_config, self.read)
+        context = Context(1, node_id, dict(self.node_config), records, run_config)
         kind = message.metadata.message_type
         what = f"the app cannot {kind} at peer {self.index} in round {message.metadata.group_id}"
         missing = NotImplementedByAppError(f"the app's ClientApp has no {kind}", "add one")
@@ -58,12 +82,6 @@ class Node:
         if "does not implement" in refusal:
             raise missing
         raise UserError(f"{what}: {printable(refusal, 200)}", "that is the app's own answer")
-
-    def own_weights(self) -> LocalState:
-        """Return what `get_parameters` of a `NumPyClient` gives. Raises UserError."""
-        content = RecordDict({"getparametersins.config": ConfigRecord()})
-        message = Message(content, FIRST_NODE + self.index, "get_parameters", group_id="0")
-        return weights_in(self.answer(message, b"")[0])
 
 
 def records_of(state: bytes) -> RecordDict:

@@ -135,6 +135,7 @@ class FlowerLearner(AppLearner):
         arrays = self._layout.arrays(model, self._kept.local) | returned
         local = {name: arrays[name].astype(own.dtype) for name, own in self._kept.local.items()}
         self._note_whole_numbers(local)
+        self._warn_of_own_schedule()
         self._kept = _Kept(context, local)
         metrics, weight = replies.metrics_in(content, self._server.weight_key)
         self._facts.t = t
@@ -158,6 +159,18 @@ class FlowerLearner(AppLearner):
                     "average only floats; return it as floats if it holds weights"
                 )
                 return
+
+    def _warn_of_own_schedule(self) -> None:
+        """Warn if the ClientApp has read the app's number of rounds, and the plan has more."""
+        rounds = self._server.rounds
+        if rounds is None or self._plan.last <= rounds:
+            return
+        for key in sorted(self._node.read):
+            if "round" in key and self._node.run_config.get(key) == rounds:
+                warn_once(
+                    f"the plan runs longer than the app's {key} = {rounds}, which its ClientApp "
+                    "reads; if a rate's schedule rests on that, raise it by " + flag("run_config")
+                )
 
     def _as_samples(self, weight: float | None) -> int:
         key = self._server.weight_key
