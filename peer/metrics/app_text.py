@@ -26,7 +26,7 @@ _LOST = {
     "stopping": "its early stopping",
     "schedule": "the configs of late rounds",
     "messages": "its other messages",
-    "server": "its own Server",
+    "server": "its own Server and central evaluation",
     "unchecked": "whatever a failed rehearsal has hidden",
 }
 

@@ -420,3 +420,23 @@ def test_a_device_keeps_its_app_s_robust_rule_or_refuses(tmp_path, strategy, k, 
     assert [name for name in learner.evaluate(own).named if UNLIKE_FLOWER in name] == marks
     with pytest.raises(UserError, match="plain mean"):
         OpenApp(app, Plan(n=5, model="flower", method="fedavg"), is_simulated=False).learner(0)
+
+
+def test_a_central_evaluation_keeps_its_further_arguments_and_shows_its_metrics(tmp_path):
+    main = """
+        class Own(FedAvg):
+            def start(self, grid, arrays, train_config, evaluate_fn):
+                for t in (1, 2):
+                    sent = self.configure_train(t, arrays, train_config, grid)
+                    arrays, _ = self.aggregate_train(t, grid.send_and_receive(sent))
+                    dict(evaluate_fn(t, arrays, 100))["fairness"]
+        evaluate = lambda t, arrays, base: MetricRecord({"fairness": base + t + 0.5})
+        Own().start(grid, record(initial()), ConfigRecord({"lr": 0.5}), evaluate)
+    """
+    learner = learner_of(message_app(tmp_path, main), rounds=2)
+    with collected_warnings() as notes:
+        scores = learner.evaluate(learner.fit(learner.initial(), 2))
+    assert {n: own for n, own in scores.named.items() if "eval" not in n and "train" not in n} == {
+        "central_fairness": 102.5
+    }
+    assert notes == []

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from peer.learning.flower.instructions import Instructions
     from peer.learning.flower.rehearsal.made_up import Pattern
     from peer.learning.flower.rehearsal.setting import Setting
-    from peer.learning.flower.rehearsal.transcript import Transcript
+    from peer.learning.flower.rehearsal.transcript import Central, Transcript
 
 MOST_REHEARSED = 1000
 """[choice] Rounds of a ServerApp that are rehearsed where the plan states no end."""
@@ -93,8 +93,11 @@ class OpenApp:
 
         return repeatable(self._seed, server.generators, rehearse_anew)
 
-    def _pattern(self, instructions: Instructions, arrays: LocalState) -> Pattern | None:
+    def _pattern(
+        self, instructions: Instructions, arrays: LocalState, central: Central | None
+    ) -> Pattern | None:
         """Return one peer's real replies in round 1, of which nothing is kept; None if it fails."""
+        from peer.learning.flower.central import central_metrics
         from peer.learning.flower.instructions import EVALUATE, TRAIN
         from peer.learning.flower.rehearsal.made_up import Pattern
 
@@ -111,7 +114,10 @@ class OpenApp:
         if TRAIN not in contents:
             return None
         index = node.node_config.get("partition-id", node.index)
-        return Pattern(str(index), contents[TRAIN], contents.get(EVALUATE))
+        told = {}
+        if central is not None and self._is_simulated:
+            told = central_metrics(central, arrays, is_last=False, seed=self.plan.seed)
+        return Pattern(str(index), contents[TRAIN], contents.get(EVALUATE), told)
 
     def _node(self, index: int) -> Node:
         from peer.learning.flower.client import Node

@@ -22,8 +22,8 @@ from peer.learning.learner import LocalState
 
 Rehearse = Callable[[Setting], Transcript]
 """Imports the app anew, and rehearses its ServerApp."""
-AskForPattern = Callable[[Instructions, LocalState], Pattern | None]
-"""Returns real replies to the first round's instructions with these arrays, if there are any."""
+AskForPattern = Callable[[Instructions, LocalState, Central | None], Pattern | None]
+"""Returns real replies to round 1 with these arrays, and a central evaluation's result, if it can."""
 
 
 @dataclass(frozen=True)
@@ -77,8 +77,8 @@ def server_side(rehearse: Rehearse, setting: Setting, ask_for_pattern: AskForPat
         first = rehearse(setting)
     second = rehearse(replace(setting, manner=Manner.CONTRARY))
     name = "the ServerApp" if first.strategy is None else f"the strategy {first.strategy}"
-    fitting = [rule for rule in first.rules if rule in second.rules or second.failure]
-    if not first.rules and first.failure is None:
+    fitting = [rule for rule in first.rules if rule in second.rules or second.hides_aggregate]
+    if not (first.rules or first.hides_aggregate):
         refuse_what_is_no_mean(rehearse, setting, name)
     rule = next(iter(fitting or first.rules), first.robust or WEIGHTED_MEAN)
     lost |= _lost_of_models(first, second, name, rule, fits=bool(fitting))
@@ -112,10 +112,13 @@ def _first_rehearsal(
             first = rehearse(setting)
         except UserError:
             raise error from error.__cause__
-        lost["server"] = f"Flower's Server takes the place of the app's own, since {error.message}"
+        lost["server"] = (
+            f"the app's own Server and central evaluation are left out: {error.message}"
+        )
     # Only the app's own code can tell which metrics its own aggregation reads.
     if first.has_own_aggregation or first.failure is not None:
-        pattern = ask_for_pattern(_instructions_of(first), first.initial)
+        central = first.failure and next((own.central for own in first.rounds if own.central), None)
+        pattern = ask_for_pattern(_instructions_of(first), first.initial, central or None)
         if pattern is not None:
             setting = replace(setting, pattern=pattern)
             first = rehearse(setting)
@@ -142,14 +145,14 @@ def _lost_of_models(
     """Return what the ServerApp does with models, and peers that combine them by `rule` do not."""
     lost = {}
     ours = "the mean" if rule.name == "mean" else f"panmesh's {rule.name}"
-    if first.failure is not None:
-        lost["unchecked"] = (
-            f"nobody knows whether peers do what {name} does, as it could not be rehearsed with "
-            f"made-up replies ({first.failure})"
-        )
-        return lost
     if not first.checked and first.has_own_aggregation:
         lost["unchecked"] = f"{name} sends nothing that shows what it makes of the replies"
+    if failure := first.failure or second.failure:
+        lost["unchecked"] = (
+            f"a rehearsal with made-up replies has not seen all that {name} does, since {failure}"
+        )
+    if first.hides_aggregate:
+        return lost
     if not first.rules:
         lost["aggregation"] = (
             f"{name} makes something else of the replies than {ours}, which peers take instead"
@@ -159,7 +162,7 @@ def _lost_of_models(
             f"{name} departs from {ours} when a reply is far off or the metrics change, and peers "
             "do not; if that is a defence, give the plan a defence.rule"
         )
-    if first.changes_weights or (second.changes_weights and second.failure is None):
+    if first.changes_weights or (second.changes_weights and not second.hides_aggregate):
         lost["weights"] = (
             f"{name} sends nodes other weights than it has aggregated, and peers get the aggregate"
         )
@@ -171,8 +174,8 @@ def _lost_of_rounds(first: Transcript, second: Transcript, setting: Setting) -> 
     lost = {}
     if reacting := freeze_reactions(first, second):
         lost["configs"] = (
-            f"the ServerApp sets {shown(reacting)} in the config by the replies, and peers keep "
-            "the value from before that"
+            f"the ServerApp sets {shown(reacting)} in the config by the replies or by chance, and "
+            "peers keep the value from before that"
         )
     elif _lacks_own_configs(first):
         lost["configs"] = (

@@ -41,11 +41,13 @@ class Manner(Enum):
 
 
 class Pattern(NamedTuple):
-    """The contents of real replies of one `partition`, which show what an app reports."""
+    """The contents of real replies of one `partition`, and of the central evaluation if
+    that has run. They show what an app reports."""
 
     partition: str
     train: RecordDict
     evaluate: RecordDict | None
+    central: Mapping[str, Any]
 
 
 class AnyMetrics(dict[str, float]):
@@ -54,7 +56,9 @@ class AnyMetrics(dict[str, float]):
     def __init__(self, replies: MadeUpReplies, t: int) -> None:
         self._replies = replies
         self._t = t
-        super().__init__({name: self[name] for name in ("loss", "accuracy")})
+        real = {} if replies.pattern is None else replies.pattern.central
+        known = {"loss": 0.5, "accuracy": 0.5, **real}
+        super().__init__({name: replies.metric(name, own, 0, t) for name, own in known.items()})
 
     def __missing__(self, name: str) -> float:
         return float(self._replies.metric(name, 0.5, 0, self._t))

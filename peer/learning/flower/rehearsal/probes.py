@@ -26,7 +26,7 @@ def refuse_what_is_no_mean(
     short = replace(setting, horizon=KEPT_STEPS)
     echo = rehearse(replace(short, manner=Manner.ECHO))
     zero = rehearse(replace(short, manner=Manner.ZERO))
-    if echo.failure or not echo.steps:
+    if echo.hides_aggregate or not echo.steps:
         return
     began_blank = not echo.steps[0][0].any()  # its first round has made a model to echo
     steps = echo.steps[began_blank:]
@@ -40,7 +40,7 @@ def refuse_what_is_no_mean(
         )
     size = np.linalg.norm(moves[0])
     is_far = not began_blank and size > 0.25 * np.linalg.norm(steps[0][0])
-    zeroed = [] if zero.failure else zero.steps[began_blank:]
+    zeroed = [] if zero.hides_aggregate else zero.steps[began_blank:]
     ignores_zeros = bool(zeroed) and np.linalg.norm(zeroed[0][1] - zeroed[0][0]) < 0.01 * size
     if is_far or ignores_zeros:
         raise NeedsServerError(

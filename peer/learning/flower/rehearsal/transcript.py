@@ -57,6 +57,7 @@ class Transcript:
         declared: the rounds that it has announced, if it has done so only once.
         has_ended: whether it has returned by itself.
         failure: why it, or a part of it, has not worked with the made-up replies.
+        hides_aggregate: whether an aggregation of models is among the parts that have failed.
         robust: our nearest rule to a robust one of Flower's that it has called.
         rules: those that have made what it has made of the replies, in all `checked` rounds.
         changes_weights: whether a node has got other weights than that result.
@@ -74,6 +75,7 @@ class Transcript:
     declared: int | None = None
     has_ended: bool = False
     failure: str | None = None
+    hides_aggregate: bool = False
     robust: Rule | None = None
     rules: list[Rule] = field(default_factory=lambda: [*PLAIN_RULES])
     checked: int = 0

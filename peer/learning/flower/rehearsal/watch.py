@@ -166,6 +166,7 @@ class Watch:
             raise
         except UserError as error:
             self.transcript.failure = self.transcript.failure or error.message
+            self.transcript.hides_aggregate |= real.__name__ != "aggregate_evaluate"
             is_legacy = hasattr(getattr(real, "__self__", None), "aggregate_fit")
             if is_legacy:
                 return None, {}
@@ -222,18 +223,23 @@ class Watch:
         self.transcript.evaluate_config = dict(arguments.get("evaluate_config") or {})
         function: Any = arguments.get("evaluate_fn")
 
-        def evaluate(t: int, arrays: LocalState) -> Any:
-            return function(t, ArrayRecord({name: Array(own) for name, own in arrays.items()}))
-
         def stand_in(*given: Any, **named: Any) -> AnyMetrics | None:
             values = [*given, *named.values()]
-            t = next((own for own in values if isinstance(own, int)), 0)
             record = next((own for own in values if isinstance(own, ArrayRecord)), None)
             if record is None:
                 return AnyMetrics(self.grid.replies, len(self.transcript.rounds))
-            return self._central(function and Central(evaluate, t, last or t), record)
+            t = next((own for own in values if type(own) is int), len(self.transcript.rounds))
+            if function is None:
+                return self._central(None, record)
+            # An own `start` may hand over more than the round and the arrays.
+            call = [*map(_kept, given)], {key: _kept(own) for key, own in named.items()}
+            return self._central(
+                Central(partial(_evaluated, function, *call), t, last or t), record
+            )
 
-        if function is not None or _is_flowers(real):
+        if self._setting.has_plain_server and "evaluate_fn" in arguments:
+            arguments["evaluate_fn"] = None
+        elif function is not None or _is_flowers(real):
             arguments["evaluate_fn"] = stand_in
         with patch.object(self, "_is_in_start", True):
             return real(*call.args, **call.kwargs)
@@ -296,6 +302,26 @@ class Watch:
         if not self.transcript.initial:
             random.setstate(state)
         return clients
+
+
+def _kept(argument: Any) -> Any:
+    """Return an argument of a central evaluation without the made-up arrays, which may be large."""
+    return ArrayRecord() if isinstance(argument, ArrayRecord) else argument
+
+
+def _evaluated(
+    function: Any, given: list[Any], named: dict[str, Any], t: int, arrays: LocalState
+) -> Any:
+    """Repeat a call of a central evaluation with the round t, and other arrays."""
+    record = ArrayRecord({name: Array(own) for name, own in arrays.items()})
+    rounds = iter([t])  # only the first whole number is the round
+
+    def filled(argument: Any) -> Any:
+        if isinstance(argument, ArrayRecord):
+            return record
+        return next(rounds, argument) if type(argument) is int else argument
+
+    return function(*map(filled, given), **{key: filled(own) for key, own in named.items()})
 
 
 def _record_of(parameters: Any) -> ArrayRecord:
