@@ -30,7 +30,9 @@ UNNAMED = "score"
 def check_task(plan: Plan, task: object) -> None:
     """Raise UserError unless `task`, as in `Sources`, fits the plan, and the plan its own task."""
     if plan.model == FLOWER:
-        raise UserError("the plan is for a Flower app", "name its folder: " + flag("flower", "DIR"))
+        raise UserError(
+            "the plan is for a Flower app", "name its folder or script: " + flag("flower", "DIR")
+        )
     kind = plan.task.kind
     if task is None and kind == CUSTOM:
         raise UserError("the plan's task is custom", "name it: " + flag("task", "module:name"))

@@ -7,7 +7,7 @@ import sys
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from peer.base.flower_app import FlowerApp, config_of
+from peer.base.flower_app import FlowerApp, FlowerScript, config_of
 from peer.base.logs import warn_once
 from peer.base.rng import Purpose, integer_seed
 from peer.base.sources import Sources
@@ -174,13 +174,18 @@ class OpenApp:
 
     def introduction(self, method: str, rounds: int | None) -> str:
         """Return what a start says: what `method` replaces, and whose number of `rounds` counts."""
+        from peer.learning.flower.scripts import states_rounds
+
         server = self.server
         text = f"Flower app {self.app.name}: {method} takes the place of its {server.strategy}"
-        if server.rounds not in (None, rounds):
+        own = server.rounds
+        if isinstance(self.app, FlowerScript) and not states_rounds():
+            own = None
+        if own not in (None, rounds):
             length = f"for {rounds} rounds" if rounds else "for rounds without end"
-            text += f", {length} instead of its {server.rounds}"
-        if server.rounds is not None and not (rounds and rounds <= server.rounds):
-            text += f"; the config of round {server.rounds} then stays"
+            text += f", {length} instead of its {own}"
+        if own is not None and not (rounds and rounds <= own):
+            text += f"; the config of round {own} then stays"
         if kept := [*server.optimisers, *{server.rule.name} - {"mean"}]:
             text += f". The peers keep its {' and '.join(kept)}"
         return f"{text}. Its ClientApp trains and evaluates."

@@ -12,11 +12,7 @@ from peer.base.flower_app import Config
 from peer.base.names import printable
 from peer.errors import UserError
 from peer.learning.flower.instructions import FIRST_NODE
-from peer.learning.flower.private_names import (
-    StoredRecords,
-    recorddict_from_proto,
-    recorddict_to_proto,
-)
+from peer.learning.flower.private_names import NOT_IMPLEMENTED, NOT_REGISTERED, bytes_of, records_of
 from peer.learning.flower.replies import refusal_in
 from peer.learning.flower.running import app_errors
 
@@ -70,23 +66,18 @@ class Node:
             try:
                 reply = self.app(message, context)
             except ValueError as error:
-                if "function registered with name" in str(error):
+                if NOT_REGISTERED in str(error):
                     raise missing from None
                 raise
-            state = recorddict_to_proto(context.state).SerializeToString()
+            state = bytes_of(context.state)
         if not isinstance(reply, Message):
             raise UserError(f"{what}: it returns {type(reply).__name__}", "return a Message")
         refusal = str(reply.error.reason) if reply.has_error() else refusal_in(reply.content)
         if refusal is None:
             return reply.content, state
-        if "does not implement" in refusal:
+        if NOT_IMPLEMENTED in refusal:
             raise missing
         raise UserError(f"{what}: {printable(refusal, 200)}", "that is the app's own answer")
-
-
-def records_of(state: bytes) -> RecordDict:
-    """Return a stored `context.state`."""
-    return recorddict_from_proto(StoredRecords.FromString(state))
 
 
 def holds_arrays(state: bytes) -> bool:

@@ -21,6 +21,12 @@ FIRST_NODE = 2
 _ROUND = re.compile(r"((server|current|curr?)[-_ ]?)?(round|rnd)([-_ ]?(num|number|idx|id))?", re.I)
 
 
+def record_of(parameters: Any) -> ArrayRecord:
+    """Return the `Parameters` of Flower's older API as a record."""
+    tensors = enumerate(parameters.tensors)
+    return ArrayRecord({str(at): Array("", (), parameters.tensor_type, own) for at, own in tensors})
+
+
 class Instruction(NamedTuple):
     """A message of round `t` without its weights, which go under `arrays_key`.
 

@@ -100,7 +100,7 @@ class ServerOptimised(Wrapper):
     def restore(self, state: LocalState) -> None:
         """Take over a `local_state`. One of release 0.6.0 has no optimiser, which begins anew."""
         restore(self.whole, {n: own for n, own in state.items() if not n.startswith(_PREFIX)})
-        own = {name.removeprefix(_PREFIX): state[name] for name in state if _PREFIX in name}
+        own = {n.removeprefix(_PREFIX): state[n] for n in state if n.startswith(_PREFIX)}
         moments = Moments(int(own["number"][0]), own["m"], own["v"]) if "m" in own else None
         t = int(own["t"][0]) if own else 0
         self._now = self._before = _Progress(t, moments, own.get("model"))

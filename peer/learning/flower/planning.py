@@ -13,6 +13,7 @@ from peer.base.progress import tell
 from peer.errors import UserError
 from peer.learning.flower.build import MOST_REHEARSED, OpenApp
 from peer.learning.flower.differences import keys_like
+from peer.learning.flower.shelter import sheltered
 from peer.learning.learner import enter_round
 from peer.metrics.app_names import is_of_training
 from peer.metrics.app_text import UNLIKE_FLOWER
@@ -77,7 +78,8 @@ def _headline(opened: OpenApp) -> str | None:
     if scores.accuracy is None and math.isnan(scores.loss):
         # A central evaluation may wait for the last round.
         enter_round(learner, opened.plan.last)
-        scores = learner.evaluate(learner.initial())
+        with sheltered():
+            scores = learner.evaluate(learner.initial())
     if scores.accuracy is not None:
         return "accuracy"
     if not math.isnan(scores.loss):

@@ -16,6 +16,7 @@ from peer.base.flower_app import PROJECT
 from peer.base.rng import GLOBAL_RNG, generators_kept
 from peer.base.user_code import user_code_errors, with_place
 from peer.errors import UserError, install
+from peer.learning.flower import private_names
 from peer.wording import flag
 
 Item = TypeVar("Item")
@@ -30,6 +31,7 @@ def import_flower() -> None:
     """Import Flower with its telemetry off. Raises UserError if it is missing or too old."""
     os.environ["FLWR_TELEMETRY_ENABLED"] = "0"
     os.environ["FLWR_DISABLE_UPDATE_CHECK"] = "1"
+    private_names.turn_telemetry_off()
     try:
         import flwr
     except ImportError:
@@ -38,9 +40,6 @@ def import_flower() -> None:
         ) from None
     if tuple(map(int, flwr.__version__.split(".")[:2])) < OLDEST:
         raise UserError(f"flwr {flwr.__version__} is too old", install("flower"))
-    from peer.learning.flower import private_names
-
-    private_names.turn_telemetry_off()
     private_names.name_the_sender()
 
 
@@ -88,6 +87,12 @@ def seeded(number: int | None, own: Generators | None = None) -> Iterator[None]:
             torch = sys.modules["torch"]
             torch.set_rng_state(torch.frombuffer(bytearray(own["torch"]), dtype=torch.uint8))
         yield
+
+
+def seeded_rng(default_rng: Callable[..., Any], seed: Any = None) -> Any:
+    """Stand in for `default_rng`: all peers must draw the same initial weights, also from a
+    generator without a seed."""
+    return default_rng(np.random.randint(2**31) if seed is None else seed)
 
 
 def generator_states() -> Generators:

@@ -23,6 +23,7 @@ from peer.base.flower_script import CLIENTS, MAIN
 from peer.base.logs import warn_once
 from peer.base.names import shown
 from peer.errors import UserError
+from peer.learning.flower.private_names import CLIENT_CALL, SERVER_FN
 from peer.learning.flower.running import app_errors
 from peer.learning.flower.script_clients import (
     client_app,
@@ -72,7 +73,7 @@ def apps_of(script: FlowerScript, *, is_repeated: bool) -> tuple[ServerApp, Clie
     client = client_app(found.client, script.name, found.arguments.get("clients_ids"))
     if found.server is not None:
         return found.server if is_fresh else _with_copied_strategy(found.server), client
-    if client._call is None:
+    if getattr(client, CLIENT_CALL) is None:
         raise UserError(
             f"{script.name} uses the Message API, and only a ServerApp has its initial arrays",
             "import one ServerApp into its module, or give the app's folder",
@@ -85,6 +86,11 @@ def apps_of(script: FlowerScript, *, is_repeated: bool) -> tuple[ServerApp, Clie
 def is_last(script: FlowerScript) -> bool:
     """Tell whether `apps_of` has last succeeded with this script and these configs."""
     return bool(_last) and _last[0].script == script
+
+
+def states_rounds() -> bool:
+    """Tell whether the script of the last `apps_of` has a number of rounds of its own."""
+    return _last[0].server is not None or "config" in _last[0].arguments
 
 
 def simulated_size(script: FlowerScript) -> int | None:
@@ -209,7 +215,7 @@ def _legacy_server(parts: Mapping[str, Any]) -> ServerApp:
 
 def _with_copied_strategy(server: ServerApp) -> ServerApp:
     """Return a ServerApp whose run leaves a strategy that the program keeps as it is."""
-    if (make := server._server_fn) is None:
+    if (make := getattr(server, SERVER_FN)) is None:
         other: ServerApp = _copied(server)
         return other
 
@@ -217,7 +223,7 @@ def _with_copied_strategy(server: ServerApp) -> ServerApp:
         return ServerAppComponents(**{k: _copied(own) for k, own in vars(make(context)).items()})
 
     other = copy.copy(server)
-    other._server_fn = server_fn
+    setattr(other, SERVER_FN, server_fn)
     return other
 
 

@@ -13,6 +13,7 @@ from safetensors import SafetensorError, safe_open
 from peer.base.logs import warn_once
 from peer.errors import UserError, install
 from peer.learning.flower.arrays import Layout
+from peer.learning.flower.private_names import records_of
 from peer.learning.flower.replies import arrays_in
 from peer.learning.flower.running import import_flower
 from peer.learning.learner import STEP, LocalState
@@ -42,7 +43,6 @@ def state_arrays(state: LocalState, layout: Layout) -> LocalState:
             f"which the scores may rest; {install('flower')}"
         )
         return {}
-    from peer.learning.flower.client import records_of
 
     prefix = _PREFIX
     while any(slot.name.startswith(prefix) for slot in layout.slots):

@@ -12,15 +12,13 @@ from peer.base.names import printable
 from peer.base.rng import GLOBAL_RNG, Purpose, integer_seed
 from peer.errors import UserError
 from peer.learning.flower.importing import Component
+from peer.learning.flower.instructions import EVALUATE, FIRST_NODE, TRAIN
+from peer.learning.flower.private_names import NOT_IMPLEMENTED, NOT_REGISTERED, RAISED_EXCEPTION
 from peer.learning.flower.replies import refusal_in
 from peer.learning.flower.running import app_errors, generator_states, seeded
 from peer.plan import Plan
 
-FIRST_NODE = 2
-"""The id of peer 0, as in the runs of the other methods."""
-TRAIN, EVALUATE, GET_PARAMETERS = "train", "evaluate", "get_parameters"
-_RAISED_EXCEPTION = 2
-"""Flower's code of the error reply to an exception in a ClientApp."""
+GET_PARAMETERS = "get_parameters"
 
 
 def kind_of(message: Message) -> str:
@@ -59,7 +57,7 @@ class Clients:
                 reply = self._seeded_call(message, t)
         except UserError as error:
             self._note(error, kind)
-            return Message(Error(_RAISED_EXCEPTION, error.message), reply_to=message)
+            return Message(Error(RAISED_EXCEPTION, error.message), reply_to=message)
         refusal = reply.error.reason if reply.has_error() else refusal_in(reply.content)
         if refusal is not None and kind in (TRAIN, EVALUATE):
             told = f"{what}: {printable(str(refusal), 200)}"
@@ -68,7 +66,7 @@ class Clients:
 
     def _note(self, error: UserError, kind: str) -> None:
         """A ClientApp may well have no evaluation."""
-        absences = ("function registered with name", "does not implement")
+        absences = (NOT_REGISTERED, NOT_IMPLEMENTED)
         if not (kind == EVALUATE and any(words in error.message for words in absences)):
             self.errors.append(error)
 

@@ -12,6 +12,7 @@ from typing import Any
 from flwr.app import Message, RecordDict
 
 from peer.errors import UserError
+from peer.learning.flower.private_names import node_info, number_message
 from peer.wording import flag
 
 MOST_WAITS = 8
@@ -54,9 +55,7 @@ class LocalGrid:
 
     def get_nodes(self) -> list[Any]:
         """Return what Flower knows of all nodes."""
-        from flwr.proto.node_pb2 import NodeInfo
-
-        return [NodeInfo(node_id=node) for node in self.get_node_ids()]
+        return [node_info(node) for node in self.get_node_ids()]
 
     def create_message(
         self,
@@ -75,7 +74,7 @@ class LocalGrid:
         with self._in_turn:
             ids = [str(next(self._numbers)) for _ in listed]
             for message, own in zip(listed, ids, strict=True):
-                vars(message.metadata)["_message_id"] = own
+                number_message(message, own)
             self._replies.update(zip(ids, self._deliver(listed), strict=True))
             self._waits = 0
         return ids

@@ -12,17 +12,18 @@ from types import SimpleNamespace
 from typing import Any, NamedTuple
 from unittest.mock import patch
 
-import flwr.server.compat.app_utils as node_updates
-import flwr.server.server as legacy_server
-import numpy as np
-from flwr.app import Array, ArrayRecord, Context
+from flwr.app import ArrayRecord, Context
 from flwr.server import History, Server, SimpleClientManager
 from flwr.serverapp.strategy import Result
 
+from peer.learning.flower.instructions import record_of
+from peer.learning.flower.private_names import (
+    POOL_OF_SERVER,
+    UPDATES_NODES,
+    WORKFLOW_MODEL,
+    located,
+)
 from simulations.populations.server_app.grid import too_few_nodes
-
-_WORKFLOW_MODEL = "parameters"
-"""Where `DefaultWorkflow` keeps the model in the ServerApp's `context.state`."""
 
 
 class News(NamedTuple):
@@ -44,10 +45,10 @@ class Watch:
         """Return what has changed since the last call."""
         result, server, history = map(self.latest.get, (Result, Server, History))
         model, central = None, {}
-        if self._is_new("workflow", kept := self._context.state.array_records.get(_WORKFLOW_MODEL)):
+        if self._is_new("workflow", kept := self._context.state.array_records.get(WORKFLOW_MODEL)):
             model = kept
         if self._is_new("server", parameters := getattr(server, "parameters", None)):
-            model = _record_of(parameters)
+            model = record_of(parameters)
         if history is not None and self._is_new("history", _last(history.losses_centralized)):
             t, loss = history.losses_centralized[-1]
             series = history.metrics_centralized.items()
@@ -66,11 +67,6 @@ class Watch:
 
 def _last(items: Iterable[Any]) -> Any:
     return next(reversed([*items]), None)
-
-
-def _record_of(parameters: Any) -> ArrayRecord:
-    kind, tensors = parameters.tensor_type, enumerate(parameters.tensors)
-    return ArrayRecord({str(place): Array("", (), kind, data) for place, data in tensors})
 
 
 def _numbers_in(metrics: Mapping[str, Any]) -> dict[str, float]:
@@ -114,17 +110,6 @@ def _wait_for(manager: Any, num_clients: int, timeout: int = 0) -> bool:  # noqa
     return True
 
 
-def _seeding(default_rng: Callable[..., Any]) -> Callable[..., Any]:
-    """The other methods draw their initial weights so, too."""
-
-    def seeded_rng(seed: Any = None) -> Any:
-        # A module that is imported meanwhile may keep this function for ever.
-        is_in_place = np.random.default_rng is seeded_rng
-        return default_rng(np.random.randint(2**31) if seed is None and is_in_place else seed)
-
-    return seeded_rng
-
-
 @contextmanager
 def watched(context: Context) -> Iterator[Watch]:
     """Yield the watch of the ServerApp that runs in the block, with `context`."""
@@ -151,7 +136,7 @@ def in_one_thread() -> Iterator[None]:
     Its `Server` would call the nodes from a pool of threads, and sum their replies in any order.
     """
     with ExitStack() as stack:
-        update = node_updates._update_client_manager
+        update = getattr(*located(UPDATES_NODES))
 
         def update_until_the_end(grid: Any, manager: Any, stop: Event, *others: Any) -> None:
             stack.callback(stop.set)  # Flower does so only after the app's last round
@@ -159,10 +144,9 @@ def in_one_thread() -> Iterator[None]:
 
         futures = SimpleNamespace(ThreadPoolExecutor=_InTurn, wait=_in_order)
         for owner, name, stand_in in (
-            (legacy_server, "concurrent", SimpleNamespace(futures=futures)),
-            (node_updates, "_update_client_manager", update_until_the_end),
+            (*located(POOL_OF_SERVER), SimpleNamespace(futures=futures)),
+            (*located(UPDATES_NODES), update_until_the_end),
             (SimpleClientManager, "wait_for", _wait_for),
-            (np.random, "default_rng", _seeding(np.random.default_rng)),
         ):
             stack.enter_context(patch.object(owner, name, stand_in))
         logger = logging.getLogger("flwr")

@@ -10,8 +10,10 @@ from dataclasses import dataclass, field
 import numpy as np
 from flwr.app import ArrayRecord, Message, RecordDict
 
+from peer.learning.flower.instructions import EVALUATE, TRAIN
+from peer.learning.flower.private_names import EVALUATE_PREFIX, FIT_PREFIX
 from peer.learning.flower.replies import WEIGHT, metrics_in, refusal_in
-from simulations.populations.server_app.clients import EVALUATE, TRAIN, Clients, index_of, kind_of
+from simulations.populations.server_app.clients import Clients, index_of, kind_of
 from simulations.populations.server_app.hooks import Watch
 
 Metrics = dict[str, float]
@@ -138,7 +140,7 @@ class Rounds:
         if self._model is None or like is None:
             return None
         records = {**like.content, **dict.fromkeys([*like.content.array_records][:1], self._model)}
-        content = {key.replace("fitins.", "evaluateins."): own for key, own in records.items()}
+        content = {key.replace(FIT_PREFIX, EVALUATE_PREFIX): own for key, own in records.items()}
         kind = like.metadata.message_type if kind_of(like) == EVALUATE else EVALUATE
         return Message(RecordDict(content), like.metadata.dst_node_id, kind)
 

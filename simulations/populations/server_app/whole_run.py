@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
-from types import SimpleNamespace
-from typing import Any, NamedTuple
+from contextlib import contextmanager, suppress
+from typing import NamedTuple
 from unittest.mock import patch
 
+import numpy as np
 from flwr.app import Context, Message, RecordDict
 
 from peer.base.flower_app import FlowerApp
@@ -16,7 +16,8 @@ from peer.base.rng import GLOBAL_RNG, Purpose, integer_seed
 from peer.errors import UserError
 from peer.learning.flower.arrays import NEEDS_WEIGHTS
 from peer.learning.flower.importing import import_app
-from peer.learning.flower.running import app_errors, seeded
+from peer.learning.flower.running import app_errors, seeded, seeded_rng
+from peer.learning.flower.shelter import sheltered
 from peer.plan import Plan
 from simulations.populations.server_app.clients import Clients
 from simulations.populations.server_app.grid import LocalGrid
@@ -48,11 +49,12 @@ def run_server_app(app: FlowerApp, plan: Plan, on_round: Callable[[int], None]) 
     context = Context(1, 1, {}, RecordDict(), app.whole_run_config())
     with (
         seeded(seed, server.generators),
-        server_app_shelter() as shelter,
+        sheltered(is_silent=False) as shelter,
         in_one_thread(),
         watched(context) as watch,
         _lock_lent(),
     ):
+        shelter.divert(np.random, "default_rng", seeded_rng, always=True)
         rounds = Rounds(clients, watch, plan.rounds, on_round)
 
         def deliver(messages: list[Message]) -> list[Message]:
@@ -71,14 +73,6 @@ def run_server_app(app: FlowerApp, plan: Plan, on_round: Callable[[int], None]) 
         shelter.is_on = False
         rounds.finish()
     return WholeRun(rounds.all, clients.errors, rounds.knows_final_model)
-
-
-def server_app_shelter() -> AbstractContextManager[Any]:
-    """Return the context in which the ServerApp writes its files, such as its final model.
-
-    It yields a switch, whose `is_on` says whether writes are kept away from the user's files.
-    """
-    return nullcontext(SimpleNamespace(is_on=False))
 
 
 def _raise_if_all_failed(rounds: Rounds, clients: Clients) -> None:

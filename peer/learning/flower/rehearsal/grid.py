@@ -12,7 +12,7 @@ from flwr.app import ArrayRecord, Error, Message, RecordDict
 from peer.errors import UserError
 from peer.learning.flower.arrays import NEEDS_WEIGHTS, Layout
 from peer.learning.flower.instructions import EVALUATE, FIRST_NODE, TRAIN, Instruction
-from peer.learning.flower.private_names import NodeInfo, number_message
+from peer.learning.flower.private_names import node_info, number_message
 from peer.learning.flower.rehearsal.made_up import MadeUpReplies
 from peer.learning.flower.rehearsal.transcript import KEPT_STEPS, Models, Round, Transcript
 from peer.learning.flower.replies import arrays_in, weights_in
@@ -85,7 +85,7 @@ class StandInGrid:
 
     def get_nodes(self) -> list[Any]:
         """Return what Flower knows of the nodes."""
-        return [NodeInfo(node_id=node) for node in self.get_node_ids()]
+        return [node_info(node) for node in self.get_node_ids()]
 
     def create_message(
         self, content: RecordDict, message_type: str, dst_node_id: int, *_: Any, **__: Any

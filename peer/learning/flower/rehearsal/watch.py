@@ -25,13 +25,13 @@ from peer.base.progress import tell
 from peer.errors import UserError
 from peer.learning.flower import private_names
 from peer.learning.flower.arrays import NEEDS_WEIGHTS
-from peer.learning.flower.instructions import TRAIN
+from peer.learning.flower.instructions import TRAIN, record_of
 from peer.learning.flower.rehearsal.grid import EnoughSeen, StandInGrid
 from peer.learning.flower.rehearsal.made_up import AnyMetrics, MadeUpReplies
 from peer.learning.flower.rehearsal.setting import NeedsServerError, Setting
 from peer.learning.flower.rehearsal.transcript import Central, Transcript
 from peer.learning.flower.replies import arrays_in
-from peer.learning.flower.running import app_errors
+from peer.learning.flower.running import app_errors, seeded_rng
 from peer.learning.flower.server_rules import optimiser_of, robust_rule_of
 from peer.learning.flower.shelter import Shelter
 from peer.learning.learner import LocalState
@@ -78,13 +78,13 @@ class Watch:
         kinds = _with_subclasses(flwr.serverapp.strategy.Strategy)
         for owner in {base for kind in kinds for base in kind.__mro__ if "start" in vars(base)}:
             self._wrap(owner, "start", self._start)
-        self._wrap(*private_names.MAKES_SERVER, self._make_server)
-        for module, name in private_names.REGISTERS_CLIENTS:
+        self._wrap(*private_names.located(private_names.MAKES_SERVER), self._make_server)
+        for module, name in map(private_names.located, private_names.STARTS_NODE_UPDATES):
             self._wrap(module, name, self._register_clients)
         self._wrap(DefaultWorkflow, "__call__", self._run_workflow)
         self._wrap(SecAggPlusWorkflow, "__call__", self._refuse_secure_aggregation)
         self._shelter.divert(time, "sleep", self._sleep, always=True)
-        self._shelter.divert(np.random, "default_rng", _seeded_rng, always=True)
+        self._shelter.divert(np.random, "default_rng", seeded_rng, always=True)
 
     def _wrap(self, owner: Any, name: str, handle: Callable[..., Any]) -> None:
         real = getattr(owner, name)
@@ -272,14 +272,14 @@ class Watch:
 
         def stand_in(_real: Any, server_round: int, parameters: Any) -> Any:
             central = None if is_flowers_and_empty else Central(evaluate, server_round, last)
-            metrics = self._central(central, _record_of(parameters))
+            metrics = self._central(central, record_of(parameters))
             return metrics and (metrics["loss"], metrics)
 
         def configure(real: Any, server_round: int, parameters: Any, client_manager: Any) -> Any:
             if self.grid.is_closed:
                 raise EnoughSeen
             # The strategy may change the weights that it sends.
-            self.transcript.initial = self.transcript.initial or arrays_in(_record_of(parameters))
+            self.transcript.initial = self.transcript.initial or arrays_in(record_of(parameters))
             return real(server_round, parameters, client_manager)
 
         self._wrap(strategy, "evaluate", stand_in)
@@ -290,7 +290,7 @@ class Watch:
         self._wrap(manager, "wait_for", lambda *_, **__: True)  # nobody else will come
         self._wrap(manager, "sample", self._sample)
         for node in self.grid.get_node_ids():
-            manager.register(private_names.GridClientProxy(node, grid, 1))
+            manager.register(private_names.client_proxy(node, grid))
         is_done = threading.Event()
         is_done.set()
         return SimpleNamespace(join=lambda: None), threading.Event(), is_done
@@ -324,11 +324,6 @@ def _evaluated(
     return function(*map(filled, given), **{key: filled(own) for key, own in named.items()})
 
 
-def _record_of(parameters: Any) -> ArrayRecord:
-    tensors = enumerate(parameters.tensors)
-    return ArrayRecord({str(at): Array("", (), parameters.tensor_type, own) for at, own in tensors})
-
-
 def _is_flowers(function: Any) -> bool:
     return str(getattr(function, "__module__", "")).startswith("flwr.")
 
@@ -344,8 +339,3 @@ def _with_subclasses(kind: Any) -> Iterator[Any]:
     yield kind
     for subclass in kind.__subclasses__():
         yield from _with_subclasses(subclass)
-
-
-def _seeded_rng(real: Any, seed: Any = None) -> Any:
-    """All peers must draw the same initial weights, also from a generator without a seed."""
-    return real(np.random.randint(2**31) if seed is None else seed)
