@@ -23,7 +23,7 @@ from peer.learning.learner import LocalState
 Rehearse = Callable[[Setting], Transcript]
 """Imports the app anew, and rehearses its ServerApp."""
 AskForPattern = Callable[[Instructions, LocalState, Central | None], Pattern | None]
-"""Returns real replies to round 1 with these arrays, and a central evaluation's result, if it can."""
+"""Returns real replies to round 1 with these arrays, and a central result, if it can."""
 
 
 @dataclass(frozen=True)

@@ -108,6 +108,7 @@ class TopologyResult:
         """Return what the columns measure."""
         plan = self._trials[0].scenario.plan
         title = headline_in(self._trials[0].summary).title
+        reported = [name for trial in self._trials for name in trial.summary.get("metrics", ())]
         common = f"each peer's {title} on {topology_text.common_test(plan)}"
         if all(line["common_mean"] is None for line in self.summary):
             common = topology_text.NO_COMMON_TEST
@@ -124,6 +125,7 @@ class TopologyResult:
             f"gap: the graph's spectral gap, {'; '.join(bases if len(bases) > 1 else graphs)}.",
             "A peer that is away at the end counts with its last score.",
             *([app_text.OPTIMISTIC] if _mark(self.summary) else []),
+            *filter(None, [app_text.differences_note(reported)]),
         ]
 
     def __repr__(self) -> str:
