@@ -178,7 +178,8 @@ def gain_lines(log: FederationLog) -> list[str]:
     due = []
     # There are models after round T, though only the node may know of their verdicts.
     last = plan.rounds if plan.hides_scores or log.trouble else plan.last
-    if log.round < last and not summed:
+    # Only its device knows whether an app can have a verdict.
+    if log.round < last and not summed and plan.model != FLOWER:
         due = [f"The first usable models come after round {plan.periods.end_of(log.round + 1)}"]
         due[0] += ", with their verdicts" * (not plan.hides_scores)
         if not log.round and plan.generation == 1 and plan.table.labels:

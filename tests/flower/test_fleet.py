@@ -47,9 +47,12 @@ async def test_devices_join_crash_and_follow_a_change(tmp_path, method, model):
         log = await world.node.run(look_at(world.node.directory))
         assert log.is_healthy, overview.problems(log)
         assert "eval_acc" in overview.gain_lines(log)[0]
-        assert (
-            overview.health_cells(log, first.row.index)["score"].endswith("%*") or method != "auto"
+        assert {first.row.index, late.row.index} <= {told.index for told in log.verdicts()}
+        assert (first.verdict.by_app, bool(first.verdict.parts)) == (
+            ("optimistic", True) if method == "auto" else ("fair", False)
         )
+        if method == "auto" and model != "custom":  # which asks for losses only in doubt
+            assert overview.health_cells(log, first.row.index)["score"].endswith("%*")
         export_model(late.state, "late.npz")
         assert [*np.load("late.npz")] == ["w", "b"]
 

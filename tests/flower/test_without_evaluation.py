@@ -58,6 +58,7 @@ async def test_devices_part_and_status_says_why_they_have_no_verdict(tmp_path):
         assert [log.partners_of(i) for i in indices] == [(indices[at ^ 2],) for at in range(4)]
         assert log.is_healthy, overview.problems(log)
         assert not log.verdicts()
+        assert "verdict" not in "".join(overview.gain_lines(log))
         assert "ClientApp evaluates nothing" in "".join(
             overview.finding_lines(log, are_stuck=False)
         )

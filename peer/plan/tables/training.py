@@ -89,7 +89,8 @@ class FinalPlan(PlanTable):
     blend: bool | None = Field(
         default=None,
         description="predict by a blend: a weighted mean of the federated model, its fine-tuned "
-        "forms and the peer's own models; the method decides if not given",
+        "forms and the peer's own models; with a Flower app, keep the better of the federated "
+        "model and the one trained alone; the method decides if not given",
     )
     sums: bool = Field(
         default=False,

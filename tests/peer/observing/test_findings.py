@@ -38,6 +38,8 @@ HARMLESS = {
     Cause.COLUMNS_LACKING,
     Cause.KEPT_MODEL,
     Cause.STEP_FAILS,
+    Cause.NO_EVALUATION,
+    Cause.NO_MODEL_ALONE,
 }
 
 
