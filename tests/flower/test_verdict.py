@@ -230,3 +230,11 @@ async def test_an_unlike_device_of_an_open_fleet_exports_its_model_alone(tmp_pat
         assert log.is_healthy, overview.problems(log)
         assert "chosen by the app's evaluation data" in overview.gain_lines(log)[-1]
         assert "the model alone is kept" in str(world.log)
+
+
+def test_a_verdict_changes_nothing_of_a_server_optimiser(tmp_path):
+    app = write_app(tmp_path, edits={"Slowing(FedAvg)": "Slowing(FedAdam)"})
+    keys = {"n": 3, "rounds": 4, "method": "fedavg"}
+    judged = final_arrays("judged", app, keys | {"final": {"verdict": True}})
+    np.testing.assert_equal(judged, final_arrays("plain", app, keys))
+    assert read_metrics(Path("judged"))[-1].verdict.by_app == "fair"

@@ -9,7 +9,7 @@ import numpy as np
 from peer.base.files.shelf import set_aside
 from peer.base.norms import model_norm
 from peer.learning.blend.blend import under, within
-from peer.learning.learner import Learner, LocalState, Vector, local_state, restore
+from peer.learning.learner import Learner, LocalState, after_mean, local_state, restore
 from peer.plan import Plan
 
 _STATE: Final = "state/"
@@ -40,13 +40,10 @@ class AppAlone:
     def _round(self, t: int) -> None:
         trained = self.learner.fit(self.model, t)
         if model_norm(trained, self.learner.manifest.trainable) <= self._plan.network.norm_limit:
-            self.model = set_aside(self._after_mean(trained, t))
+            if t <= self._plan.last:  # it is a mean of one, so a server optimiser steps
+                trained = after_mean(self.learner, trained, t)
+            self.model = set_aside(trained)
         self.t = t
-
-    def _after_mean(self, trained: Vector, t: int) -> Vector:
-        """Its model is the mean of one, after which the app's server optimiser steps, too."""
-        step = getattr(self.learner, "after_mean", None)
-        return trained if step is None or t > self._plan.last else step(trained, t)
 
     def tensors(self) -> LocalState:
         """Return all of it as arrays by name; nothing before its first round."""
