@@ -11,8 +11,7 @@ from peer.metrics.headline import Headline
 from peer.metrics.rows import MetricRow
 
 OPTIMISTIC = (
-    "* The app's evaluation data have also chosen among models, so these scores are optimistic "
-    "and give no verdict."
+    "* The app's evaluation data have also chosen among models, so these scores are optimistic."
 )
 UNLIKE_FLOWER = "unlike_flower_"
 """Begins the name of a metric that marks what peers do otherwise than their app's ServerApp."""

@@ -1,5 +1,6 @@
 """The promise: under fedavg an app ends with Flower's weights, or is told what differs."""
 
+import itertools
 import random
 import sys
 from pathlib import Path
@@ -8,16 +9,18 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 
+from peer.aggregation.defence import pool
 from peer.base.flower_app import FlowerApp
 from peer.base.logs import collected_warnings
 from peer.errors import UserError
 from peer.learning.flower.build import OpenApp
 from peer.learning.flower.planning import app_changes
 from peer.learning.flower.rehearsal import grid
-from peer.learning.learner import after_mean, local_state, restore, tensors_of
+from peer.learning.flower.server_rules import Rule
+from peer.learning.learner import after_mean, app_in, local_state, restore, tensors_of
 from peer.matching.base import Choice
 from peer.metrics.app_text import UNLIKE_FLOWER
-from peer.plan import Plan
+from peer.plan import DefencePlan, Plan
 from peer.rounds.local_work import LocalWork
 from peer.rounds.program import Mix
 from simulations.running.maker import ComputeOptions, PopulationMaker
@@ -415,7 +418,7 @@ def test_a_device_keeps_its_app_s_robust_rule_or_refuses(tmp_path, strategy, k, 
     others = {j: own + (1e3 if j == 1 else 1e-3 * j) for j in range(1, k + 1)}
     work.pulled(1, others, dict.fromkeys(others, 50))
     work.advance(request for request in [Mix(1, Choice([*others]))])
-    assert learner.defence.rule == rule
+    assert app_in(learner).defence.rule == rule
     assert np.abs(work.state.model - own).max() < 0.01
     assert [name for name in learner.evaluate(own).named if UNLIKE_FLOWER in name] == marks
     with pytest.raises(UserError, match="plain mean"):
@@ -440,3 +443,13 @@ def test_a_central_evaluation_keeps_its_further_arguments_and_shows_its_metrics(
         "central_fairness": 102.5
     }
     assert notes == []
+
+
+@pytest.mark.parametrize("name", ["mean", "median", "trimmed-mean", "krum", "multi-krum"])
+def test_a_server_app_is_checked_against_the_rule_that_peers_apply(name):
+    rng = np.random.default_rng(0)
+    for m, f in itertools.product(range(1, 10), range(4)):
+        models, weights = [*rng.normal(size=(m, 7)).astype(np.float32)], [*rng.uniform(1, 9, m)]
+        rule = Rule(name, f, weighted=name == "mean")
+        expected = pool(DefencePlan(rule=name, byzantine=f), None, models, weights)
+        np.testing.assert_allclose(rule.of(models, weights), expected, atol=1e-6)

@@ -134,7 +134,7 @@ def test_a_comparison_marks_what_has_chosen_by_loss(tmp_path):
     assert min(accuracy["panm-grad"], accuracy["auto"]) > 0.9
     assert [method for method, line in lines.items() if not line["below_local"]] == ["auto"]
     assert "takes the place of its strategy Slowing" in printed
-    assert "no verdict. That holds for auto." in " ".join(printed.split())
+    assert "optimistic. That holds for auto." in " ".join(printed.split())
 
 
 def test_an_app_without_accuracy_is_judged_by_its_loss(tmp_path):
@@ -181,7 +181,6 @@ def test_a_topology_has_a_common_score_and_keeps_states_through_churn(tmp_path):
     [
         {"plan": {"method": "ditto"}},
         {"plan": {"privacy": {"noise": 1.0}}},
-        {"plan": {"final": {"verdict": True}}},
         {"peers": {"data": 0.5}},
         {"peers": {"attack": "label-flip"}},
     ],
@@ -208,7 +207,8 @@ def test_real_processes_need_no_torch_and_no_telemetry(tmp_path, kind):
     command += ["--run-config", "optimiser.lr=1", "--backend", "processes", "--out", "run"]
     variables = {name: own for name, own in os.environ.items() if not name.startswith("FLWR")}
     subprocess.run(command, env=variables, check=True)
-    assert [call["lr"] for call in calls(app, "train", 2)] == pytest.approx([0.9, 0.81])
+    # The last two trainings are those of the model alone.
+    assert [call["lr"] for call in calls(app, "train", 2)] == pytest.approx([0.9, 0.81] * 2)
 
 
 def test_a_network_that_is_made_on_import_follows_the_seed(tmp_path):
@@ -227,7 +227,7 @@ def test_a_network_that_is_made_on_import_follows_the_seed(tmp_path):
 def test_a_scenario_is_compared_in_processes_of_its_own(tmp_path):
     Path("own.toml").write_text('[topology]\nkind = "ring"\n[plan]\nn = 4\n')
     words = ["compare", "own.toml", "--flower", write_app(tmp_path), "--run-config", "rounds=2"]
-    assert "give no verdict" in simulate(*words, "--methods", "panm-loss", "--out", "all")
+    assert "are optimistic" in simulate(*words, "--methods", "panm-loss", "--out", "all")
     assert "optimistic" in Path("all/sweep.csv").read_text(encoding="utf-8")
 
 
@@ -270,7 +270,7 @@ def test_the_doctor_tries_the_app_and_names_its_metrics_as_leaving(tmp_path):
 
 @pytest.mark.parametrize("method", ["panm-grad", "fedavg"])
 def test_a_long_run_forgets_nothing_that_a_falling_rate_could_not_learn_again(tmp_path, method):
-    app = write_app(tmp_path, edits={"*= 0.9": "*= float(server_round <= 4)"})
+    app = write_app(tmp_path, edits={"*= 0.9": "*= float(server_round < 4)"})
     keys = {"n": 2, "rounds": 4, "method": method, "model": "flower", "rolling": True}
     short, long = (federate(Plan(**keys, until=t), tmp_path / str(t), flower=app) for t in (4, 12))
     np.testing.assert_allclose(long[0].model, short[0].model, atol=1e-6)

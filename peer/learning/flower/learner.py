@@ -189,7 +189,7 @@ class FlowerLearner(AppLearner):
             self._facts.has_chosen_by_loss = True
             warn_once(
                 "models are chosen by their loss on the app's evaluation data, so the scores that "
-                "follow are marked as optimistic, and give no verdict"
+                "follow are marked as optimistic"
             )
         was_constant = self._facts.has_constant_loss
         losses = [self._loss_to_choose_by(model, max(1, t)) for model in models]

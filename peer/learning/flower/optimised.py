@@ -7,9 +7,9 @@ from typing import NamedTuple
 
 import numpy as np
 
+from peer.base.norms import model_norm
 from peer.learning.flower.server_rules import Moments, Optimiser
 from peer.learning.learner import STEP, Learner, LocalState, Vector, Wrapper, local_state, restore
-from peer.network.wire.vectors import is_sound
 from peer.plan import Plan
 
 _PREFIX = f"{STEP}flower.optimiser."
@@ -79,7 +79,7 @@ class ServerOptimised(Wrapper):
         if self._now.t != t:
             self._before = self._now
         model, moments = target, self._before.moments
-        is_usable = is_sound(target, self._plan.network.norm_limit, self.manifest.trainable)
+        is_usable = model_norm(target, self.manifest.trainable) <= self._plan.network.norm_limit
         if is_usable and (optimiser := self._optimiser_in(t)) is not None:
             model, moments = optimiser.step(start, target, moments)
             # A step beyond the mean could make a variance negative.

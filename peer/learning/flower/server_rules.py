@@ -15,9 +15,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from peer.aggregation import defence
 from peer.learning.learner import Vector
-from peer.plan import DefencePlan
 
 
 class Rule(NamedTuple):
@@ -29,9 +27,22 @@ class Rule(NamedTuple):
     weighted: bool = False
 
     def of(self, models: Sequence[Vector], weights: Sequence[float]) -> Vector:
-        """Return the one model [e] that this rule makes of some."""
-        plan = DefencePlan.model_validate({"rule": self.name, "byzantine": self.byzantine})
-        return defence.pool(plan, None, models, weights if self.weighted else None)
+        """Return the one model [e] that peers would make of some by this rule.
+
+        It only serves to check a ServerApp. A test keeps it equal to `peer.aggregation`, which a
+        learner may not import.
+        """
+        stack, m = np.stack(models), len(models)
+        if self.name in ("median", "trimmed-mean"):
+            f = min(m if self.name == "median" else self.byzantine, (m - 1) // 2)
+            stack = np.sort(stack, axis=0)[f : m - f]
+        elif self.name != "mean":
+            f = max(0, min(self.byzantine, (m - 3) // 2))
+            distances = np.sort([((stack - own) ** 2).sum(1, dtype=float) for own in stack])
+            ranks = np.argsort(distances[:, : max(2, m - f - 1)].sum(1), kind="stable")
+            stack = stack[ranks[: 1 if self.name == "krum" else m - f]]
+        shares = np.array(weights if self.weighted else [1] * len(stack), np.float32)
+        return np.asarray((shares / shares.sum()) @ stack, np.float32)
 
 
 WEIGHTED_MEAN = Rule(weighted=True)
@@ -67,7 +78,7 @@ class Optimiser(NamedTuple):
         if self.kind == "FedAvgM":
             m = self.beta_1 * last.m + delta
             return (start + self.eta * m).astype(np.float32), last._replace(m=m)
-        m = self.beta_1 * last.m + (1 - self.beta_1) * delta
+        m = (self.beta_1 * last.m + (1 - self.beta_1) * delta).astype(np.float32)
         squares = delta**2
         eta = self.eta
         if self.kind == "FedAdagrad":

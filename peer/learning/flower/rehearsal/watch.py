@@ -62,6 +62,7 @@ class Watch:
         self._shelter = shelter
         self._stack = stack
         self._strategies: list[Any] = []
+        self._with_start: set[type] = set()
         self._starts = 0
         self._is_in_start = False
         self._sleeps = 0, 0  # how many, and after how many messages
@@ -74,10 +75,11 @@ class Watch:
                 self._wrap(kind, name, self._configure)
             for name in vars(kind).keys() & _AGGREGATIONS:
                 self._wrap(kind, name, partial(self._aggregate, kind.__name__))
-        # A class may have its `start` from a mixin that is no Strategy.
-        kinds = _with_subclasses(flwr.serverapp.strategy.Strategy)
-        for owner in {base for kind in kinds for base in kind.__mro__ if "start" in vars(base)}:
-            self._wrap(owner, "start", self._start)
+        base = flwr.serverapp.strategy.Strategy
+        for kind in _with_subclasses(base):
+            self._watch_start_of(kind)
+        on_new_class = classmethod(lambda kind, **_: self._watch_start_of(kind))
+        self._stack.enter_context(patch.object(base, "__init_subclass__", on_new_class))
         self._wrap(*private_names.located(private_names.MAKES_SERVER), self._make_server)
         for module, name in map(private_names.located, private_names.STARTS_NODE_UPDATES):
             self._wrap(module, name, self._register_clients)
@@ -85,6 +87,12 @@ class Watch:
         self._wrap(SecAggPlusWorkflow, "__call__", self._refuse_secure_aggregation)
         self._shelter.divert(time, "sleep", self._sleep, always=True)
         self._shelter.divert(np.random, "default_rng", seeded_rng, always=True)
+
+    def _watch_start_of(self, kind: type) -> None:
+        """A class may have its `start` from a mixin that is no Strategy."""
+        for owner in {base for base in kind.__mro__ if "start" in vars(base)} - self._with_start:
+            self._with_start.add(owner)
+            self._wrap(owner, "start", self._start)
 
     def _wrap(self, owner: Any, name: str, handle: Callable[..., Any]) -> None:
         real = getattr(owner, name)
