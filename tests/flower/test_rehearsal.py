@@ -296,12 +296,14 @@ def test_a_rehearsal_leaves_the_user_s_files_terminal_and_tracker_alone(
 
     modes = []
     tracker = SimpleNamespace(init=lambda **named: modes.append(named["mode"]), finish=lambda: None)
+    tracker.log = modes.append
     monkeypatch.setitem(sys.modules, "wandb", tracker)
     main = """
         import os, time, torch, wandb
         wandb.init(mode="online")
         loop(grid, mean)
         time.sleep(3600)
+        wandb.log('made up')
         torch.save({"made up": 1}, "final.pt")
         assert torch.load("final.pt") == {"made up": 1}
         with open("log.txt", "a") as file:

@@ -81,12 +81,13 @@ class Optimiser(NamedTuple):
         m = (self.beta_1 * last.m + (1 - self.beta_1) * delta).astype(np.float32)
         squares = delta**2
         eta = self.eta
+        v: Any
         if self.kind == "FedAdagrad":
             v = last.v + squares
         elif self.kind == "FedYogi":
             v = last.v - (1 - self.beta_2) * squares * np.sign(last.v - squares)
         else:
-            v = (self.beta_2 * last.v + (1 - self.beta_2) * squares).astype(np.float32)
+            v = self.beta_2 * last.v + (1 - self.beta_2) * squares
             eta *= math.sqrt(1 - self.beta_2 ** (self.t + 1)) / (1 - self.beta_1 ** (self.t + 1))
         return start + eta * m / (np.sqrt(v) + self.tau), Moments(self.number, m, v)
 

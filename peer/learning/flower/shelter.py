@@ -83,6 +83,8 @@ class Shelter:
             self.divert(sys.modules["h5py"].File, "__init__", self._open_hdf5)
         if hasattr(sys.modules.get("wandb"), "init"):
             self.divert(sys.modules["wandb"], "init", self._untracked, always=True)
+            # A central evaluation logs to the run of a rehearsal, which has ended by then.
+            self.divert(sys.modules["wandb"], "log", lambda *_, **__: None)
 
     def _to_read(self, path: Any) -> Any:
         if not isinstance(path, str | os.PathLike):
