@@ -455,3 +455,49 @@ def test_a_server_app_is_checked_against_the_rule_that_peers_apply(name):
         rule = Rule(name, f, weighted=name == "mean")
         expected = pool(DefencePlan(rule=name, byzantine=f), None, models, weights)
         np.testing.assert_allclose(rule.of(models, weights), expected, atol=1e-6)
+
+
+def test_a_server_app_prepares_files_for_its_clients_and_spoils_no_results(tmp_path):
+    main = """
+        import shutil
+        shutil.rmtree("out")
+        pathlib.Path("out").mkdir()
+        for name in ("out/split.txt", "out/fresh.txt", "out/appended.txt"):
+            pathlib.Path(name).write_text("prepared")
+        with open("out/history.txt", "w") as old, open("out/new.txt", "w") as new:
+            loop(grid, mean)
+            for file in (old, new, open("out/appended.txt", "a")):
+                print("made up", file=file, flush=True)
+    """
+    Path("out").mkdir()
+    older = dict.fromkeys(("split", "history", "appended", "model"), "real")
+    for name, text in older.items():
+        Path(f"out/{name}.txt").write_text(text)
+    learner_of(message_app(tmp_path, main))
+    found = {file.stem: file.read_text() for file in Path("out").iterdir()}
+    assert found == older | {"split": "prepared", "fresh": "prepared", "new": ""}
+
+
+@pytest.mark.parametrize(
+    ("reaction", "kind"),
+    [
+        ("self.on_fit_config_fn = lambda t: {'lr': loss, 'server-round': t}", "configs"),
+        ("self.configure_fit = lambda *_, **__: []", "stopping"),
+    ],
+)
+def test_a_strategy_that_reacts_to_its_central_evaluation_is_marked(tmp_path, reaction, kind):
+    more = f"""
+class Reacting(FedAvg):
+    def evaluate(self, t, parameters):
+        loss, _ = super().evaluate(t, parameters) or (1, None)
+        if t and loss < 0.1:
+            {reaction}
+"""
+    assert simulated(legacy_app(tmp_path, "Reacting(", more))[1] == {kind}
+
+
+def test_a_central_evaluation_of_every_third_round_scores_the_last_model(tmp_path):
+    rarely = OF_FIRST_WEIGHT + " if t % 3 == 0 else None"
+    learner = learner_of(write_app(tmp_path, edits={CENTRAL: rarely}), rounds=4)
+    model = learner.fit(learner.initial(), 4)
+    assert learner.evaluate(model).metrics["central_loss"] == model[0]

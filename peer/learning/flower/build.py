@@ -188,7 +188,7 @@ class OpenApp:
             text += f"; the config of round {own} then stays"
         if kept := [*server.optimisers, *{server.rule.name} - {"mean"}]:
             text += f". The peers keep its {' and '.join(kept)}"
-        return f"{text}. Its ClientApp trains and evaluates."
+        return f"{text}."
 
 
 def app_learners(sources: Sources, plan: Plan) -> list[Learner]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import builtins
 import numbers
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
@@ -20,6 +21,8 @@ from peer.learning.learner import LocalState
 if TYPE_CHECKING:
     from peer.learning.flower.rehearsal.transcript import Central
 
+_LONGEST_GAP = 10
+"""[choice] A central evaluation may answer only in every so many rounds."""
 _last_call: dict[tuple[Any, ...], dict[str, float]] = {}
 """The peers of a coordinator ask for the same model one after another."""
 
@@ -29,22 +32,28 @@ def central_metrics(
 ) -> dict[str, float]:
     """Return the numbers that a central evaluation gives for some arrays; none if it fails.
 
-    Where the round `is_last`, it is told the app's last round, for which it may wait, and may
-    print. What it saves is thrown away, since it would take each peer's model for the global one.
+    Where the round `is_last`, it may print, and is told the app's last round, or else an earlier
+    one in which it answers. What it saves is thrown away, since it would take each peer's model for
+    the global one.
     """
-    t = central.last if is_last else central.t
+    rounds = [central.t]
+    if is_last:
+        rounds = [*range(central.last, max(0, central.last - _LONGEST_GAP), -1), 0]
     digests = [xxhash.xxh3_128_digest(np.ascontiguousarray(own).data) for own in arrays.values()]
-    key = central.evaluate, t, seed, *digests
+    key = central.evaluate, *rounds, seed, *digests
     if key in _last_call:
         return dict(_last_call[key])
     found: dict[str, float] = {}
     try:
         with (
-            seeded(integer_seed(seed, Purpose.LOSS_SAMPLES, t=t)),
-            sheltered(is_silent=not is_last),
+            seeded(integer_seed(seed, Purpose.LOSS_SAMPLES, t=rounds[0])),
+            sheltered(is_silent=not is_last) as shelter,
             app_errors("the app's central evaluation has failed"),
         ):
-            told = central.evaluate(t, arrays)
+            told = central.evaluate(rounds[0], arrays)
+            shelter.divert(builtins, "print", lambda *_, **__: None)
+            for t in rounds[1:]:
+                told = told or central.evaluate(t, arrays)
         if isinstance(told, Mapping):
             numeric = {k: float(v) for k, v in told.items() if isinstance(v, numbers.Real)}
             found = kept_metrics(numeric)

@@ -75,7 +75,12 @@ def server_side(rehearse: Rehearse, setting: Setting, ask_for_pattern: AskForPat
     if _lacks_own_configs(first):
         setting = replace(setting, samples_all=True)
         first = rehearse(setting)
-    second = rehearse(replace(setting, manner=Manner.CONTRARY))
+    try:
+        second = rehearse(replace(setting, manner=Manner.CONTRARY))
+    except NeedsServerError:
+        raise
+    except UserError:  # with these metrics it has not even begun
+        second = Transcript(first.nodes, rules=first.rules)
     name = "the ServerApp" if first.strategy is None else f"the strategy {first.strategy}"
     fitting = [rule for rule in first.rules if rule in second.rules or second.hides_aggregate]
     if not (first.rules or first.hides_aggregate):

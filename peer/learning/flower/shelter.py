@@ -14,6 +14,7 @@ import shutil
 import sys
 import tempfile
 import threading
+import weakref
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
@@ -33,15 +34,45 @@ _NATIVE_WRITERS = (
 
 
 class Shelter:
-    """Stand-ins for files, in the folder `scratch`. Nothing is diverted unless it `is_on`."""
+    """Stand-ins for files, in the folder `scratch`. Nothing is diverted unless it `is_on`.
 
-    def __init__(self, scratch: Path, stack: ExitStack, *, is_on: bool) -> None:
-        self.is_on = is_on
+    While it `is_preparing`, new files are really made, since a ServerApp may download data or leave
+    files for its clients. Those that are there already are safe even then.
+    """
+
+    def __init__(self, scratch: Path, stack: ExitStack, *, is_preparing: bool) -> None:
+        self.is_on = True
+        self.is_preparing = is_preparing
         self._scratch = scratch
         self._stack = stack
         self._thread = threading.get_ident()
         self._stand_ins: dict[str, str] = {}
+        self._new: set[str] = set()
+        self._prepared: set[str] = set()  # older files that only the preparation has rewritten
+        self._opened: list[tuple[str, weakref.ref[Any]]] = []
         self._is_at_work = False  # its own copies must reach the real functions
+
+    def end_preparation(self) -> None:
+        """Divert all writes from now on, also those to files that are open already."""
+        self.is_preparing = False
+        opened, self._opened = self._opened, []
+        for path, reference in opened:
+            if (file := reference()) is None or file.closed:
+                continue
+            self._prepared.discard(path)
+            if path in self._new:
+                file.flush()
+                stand_in = os.open(self._to_write(path, keeps_content=True), os.O_RDWR)
+                os.lseek(stand_in, 0, os.SEEK_END)
+                os.dup2(stand_in, file.fileno())
+                os.close(stand_in)
+
+    def keep_preparation(self) -> None:
+        """Really replace the files that only the preparation has rewritten. No result is in them,
+        and a client must not read those of an earlier run."""
+        with patch.object(self, "_is_at_work", True):
+            for path in self._prepared & self._stand_ins.keys():
+                shutil.copyfile(self._stand_ins[path], path)
 
     def divert(
         self, owner: Any, name: str, handle: Callable[..., Any], *, always: bool = False
@@ -74,8 +105,8 @@ class Shelter:
         self.divert(os, "rmdir", _if_possible)
         self.divert(os, "mkdir", _unless_it_exists, always=True)
         if is_silent:
-            self.divert(builtins, "print", _print_to_files)
-            self.divert(logging.Logger, "handle", _log_only_ours)
+            self.divert(builtins, "print", self._print_to_files)
+            self.divert(logging.Logger, "handle", self._log_only_ours)
         for module, name, place, key in _NATIVE_WRITERS:
             if hasattr(sys.modules.get(module), name):
                 self.divert(sys.modules[module], name, self._writing(place, key))
@@ -89,12 +120,14 @@ class Shelter:
     def _to_read(self, path: Any) -> Any:
         if not isinstance(path, str | os.PathLike):
             return path
-        return self._stand_ins.get(os.path.abspath(path), path)  # noqa: PTH100
+        return self._stand_ins.get(_absolute(path), path)
 
     def _to_write(self, path: Any, *, keeps_content: bool = False) -> Any:
         if not isinstance(path, str | os.PathLike):
             return path
-        real = Path(os.path.abspath(path))  # noqa: PTH100
+        real = Path(_absolute(path))
+        if not self.is_preparing:
+            self._prepared.discard(str(real))
         if str(real) in self._stand_ins:
             return self._stand_ins[str(real)]
         self._is_at_work = True
@@ -102,6 +135,11 @@ class Shelter:
             is_special = real.exists() and not real.is_file()
             if is_special or _CACHES.intersection(real.parts):
                 return path
+            if self.is_preparing and (str(real) in self._new or not real.exists()):
+                self._new.add(str(real))
+                return path
+            if self.is_preparing:
+                self._prepared.add(str(real))
             stand_in = Path(tempfile.mkdtemp(dir=self._scratch), real.name)
             if keeps_content and real.exists():
                 shutil.copyfile(real, stand_in)
@@ -116,7 +154,10 @@ class Shelter:
 
     def _open(self, real: Any, file: Any, mode: str = "r", *given: Any, **named: Any) -> Any:
         is_temporary = named.get("opener") is not None
-        return real(file if is_temporary else self._by_mode(file, mode), mode, *given, **named)
+        opened = real(file if is_temporary else self._by_mode(file, mode), mode, *given, **named)
+        if self.is_preparing and isinstance(file, str | os.PathLike) and opened.writable():
+            self._opened.append((_absolute(file), weakref.ref(opened)))
+        return opened
 
     def _open_hdf5(
         self, real: Any, file: Any, name: Any, mode: str = "r", *given: Any, **named: Any
@@ -135,21 +176,35 @@ class Shelter:
         return write
 
     def _move(self, real: Any, src: Any, dst: Any, **named: Any) -> None:
-        if _CACHES.intersection(Path(os.fsdecode(dst)).absolute().parts):
+        is_new = self.is_preparing and not os.path.lexists(dst)
+        if is_new or _CACHES.intersection(Path(_absolute(dst)).parts):
             real(self._to_read(src), dst, **named)
+            self._stand_ins.pop(_absolute(src), None)
         elif Path(os.fsdecode(src)).is_file():
             shutil.copyfile(src, dst)  # which opens both by the stand-in of `open`
 
     def _remove(self, real: Any, path: Any, **named: Any) -> None:
-        absolute = Path(os.fsdecode(path)).absolute()
-        if self._stand_ins.pop(str(absolute), None) is None and _CACHES.intersection(
-            absolute.parts
-        ):
+        absolute = _absolute(path)
+        is_ours = self.is_preparing and absolute in self._new and not named.get("dir_fd")
+        had_stand_in = self._stand_ins.pop(absolute, None) is not None
+        if not had_stand_in and (is_ours or _CACHES.intersection(Path(absolute).parts)):
             real(path, **named)
+
+    def _print_to_files(self, real: Any, *given: Any, **named: Any) -> None:
+        if self.is_preparing or named.get("file") not in (None, sys.stdout, sys.stderr):
+            real(*given, **named)
+
+    def _log_only_ours(self, real: Any, logger: logging.Logger, record: logging.LogRecord) -> None:
+        if self.is_preparing or logger.name.partition(".")[0] == "peer":
+            real(logger, record)
 
     def _untracked(self, real: Any, *given: Any, **named: Any) -> Any:
         self._stack.callback(sys.modules["wandb"].finish)
         return real(*given, **(named | {"mode": "disabled"}))
+
+
+def _absolute(path: Any) -> str:
+    return os.path.abspath(os.fsdecode(path))  # noqa: PTH100 - it must not ask the file system
 
 
 def _if_possible(real: Any, *given: Any, **named: Any) -> None:
@@ -163,18 +218,8 @@ def _unless_it_exists(real: Any, *given: Any, **named: Any) -> None:
         real(*given, **named)
 
 
-def _print_to_files(real: Any, *given: Any, **named: Any) -> None:
-    if named.get("file") not in (None, sys.stdout, sys.stderr):
-        real(*given, **named)
-
-
-def _log_only_ours(real: Any, logger: logging.Logger, record: logging.LogRecord) -> None:
-    if logger.name.partition(".")[0] == "peer":
-        real(logger, record)
-
-
 @contextmanager
-def sheltered(*, is_on: bool = True, is_silent: bool = True) -> Iterator[Shelter]:
+def sheltered(*, is_preparing: bool = False, is_silent: bool = True) -> Iterator[Shelter]:
     """Send this thread's writes to a scratch folder for a block.
 
     The block reads back what it has written. Folders are really made, and nothing is deleted. A run
@@ -182,6 +227,6 @@ def sheltered(*, is_on: bool = True, is_silent: bool = True) -> Iterator[Shelter
     thread is in such a block at a time.
     """
     with GLOBAL_RNG, tempfile.TemporaryDirectory() as scratch, ExitStack() as stack:
-        shelter = Shelter(Path(scratch), stack, is_on=is_on)
+        shelter = Shelter(Path(scratch), stack, is_preparing=is_preparing)
         shelter.begin(is_silent=is_silent)
         yield shelter

@@ -49,7 +49,7 @@ def run_server_app(app: FlowerApp, plan: Plan, on_round: Callable[[int], None]) 
     context = Context(1, 1, {}, RecordDict(), app.whole_run_config())
     with (
         seeded(seed, server.generators),
-        sheltered(is_silent=False) as shelter,
+        sheltered(is_preparing=True, is_silent=False) as shelter,
         in_one_thread(),
         watched(context) as watch,
         _lock_lent(),
@@ -58,6 +58,7 @@ def run_server_app(app: FlowerApp, plan: Plan, on_round: Callable[[int], None]) 
         rounds = Rounds(clients, watch, plan.rounds, on_round)
 
         def deliver(messages: list[Message]) -> list[Message]:
+            shelter.end_preparation()
             with patch.object(shelter, "is_on", False):  # ClientApps write as under other methods
                 return rounds.deliver(messages)
 

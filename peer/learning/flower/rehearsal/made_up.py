@@ -33,7 +33,7 @@ class Manner(Enum):
     LEARNING = auto()
     """All move the model a little, and their metrics improve in every round."""
     CONTRARY = auto()
-    """They move it otherwise, and one of them far. Their metrics are perfect from the start."""
+    """They move it otherwise, and one of them far. Their metrics are perfect from round 1 on."""
     ECHO = auto()
     """They return the model that they get."""
     ZERO = auto()
@@ -118,7 +118,7 @@ class MadeUpReplies:
         if is_an_error(name):
             return (1e-3 if is_perfect else 0.5 + 20 / (t + 9)) / by_node
         if _SHARE.search(name):
-            share = 1.0 if is_perfect else (0.6 - 5 / (t + 9)) * by_node
+            share = 1.0 if is_perfect and t else (0.6 - 5 / (t + 9)) * by_node
             return share * (100 if value > 1 else 1)
         return value * by_node * (2 if is_perfect else 1)
 

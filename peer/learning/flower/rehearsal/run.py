@@ -26,7 +26,7 @@ from peer.learning.flower.shelter import sheltered
 def rehearse(server: ServerApp, setting: Setting) -> Transcript:
     """Return what a ServerApp does. Raises UserError if it fails before its first round, or does
     what peers cannot do without it."""
-    with sheltered(is_on=not setting.is_first) as shelter, _quiet(), ExitStack() as stack:
+    with sheltered(is_preparing=setting.is_first) as shelter, _quiet(), ExitStack() as stack:
         watch = Watch(setting, shelter, stack)
         transcript, grid = watch.transcript, watch.grid
         watch.begin()
@@ -43,6 +43,8 @@ def rehearse(server: ServerApp, setting: Setting) -> Transcript:
         else:
             transcript.has_ended = not grid.is_closed
         grid.close()
+        if transcript.rounds and watch.refusal is None:
+            shelter.keep_preparation()
     if watch.refusal is not None:  # the app has caught it
         raise watch.refusal
     if not transcript.rounds:

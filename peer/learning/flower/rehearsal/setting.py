@@ -21,7 +21,7 @@ class Setting:
         horizon: the most rounds that are rehearsed.
         last: the last round that peers may run.
         ask: returns a real ClientApp's answer to a message. It raises UserError.
-        is_first: whether the ServerApp may really save and print, up to its first round.
+        is_first: whether the ServerApp may really prepare files and print, up to its first round.
         samples_all: whether strategies are told to sample every node.
         has_plain_server: whether Flower's Server and ClientManager replace those of the app,
             and `start` gets no central evaluation.

@@ -104,7 +104,7 @@ class Watch:
         self._stack.enter_context(patch.object(owner, name, wrapped))
 
     def _on_round(self, t: int) -> None:
-        self._shelter.is_on = True
+        self._shelter.end_preparation()
         if time.monotonic() > self._told_at + _NOTICE_SECONDS:
             self._told_at = time.monotonic()
             with patch.object(self._shelter, "is_on", False):
@@ -174,7 +174,9 @@ class Watch:
             raise
         except UserError as error:
             self.transcript.failure = self.transcript.failure or error.message
-            self.transcript.hides_aggregate |= real.__name__ != "aggregate_evaluate"
+            self.transcript.hides_aggregate |= real.__name__ in _AGGREGATIONS
+            if real.__name__ == "evaluate":
+                return None
             is_legacy = hasattr(getattr(real, "__self__", None), "aggregate_fit")
             if is_legacy:
                 return None, {}
@@ -278,10 +280,19 @@ class Watch:
             found = function(t, ndarrays_to_parameters([*arrays.values()]))
             return found and {**found[1], "loss": found[0]}
 
-        def stand_in(_real: Any, server_round: int, parameters: Any) -> Any:
+        def made_up(*_: Any, **__: Any) -> tuple[float, AnyMetrics]:
+            metrics = AnyMetrics(self.grid.replies, len(self.transcript.rounds))
+            return metrics["loss"], metrics
+
+        def stand_in(real: Any, server_round: int, parameters: Any) -> Any:
             central = None if is_flowers_and_empty else Central(evaluate, server_round, last)
-            metrics = self._central(central, record_of(parameters))
-            return metrics and (metrics["loss"], metrics)
+            if self._central(central, record_of(parameters)) is None:
+                return None
+            if _is_flowers(real) or not getattr(strategy, "evaluate_fn", None):
+                return made_up()
+            # Its own `evaluate` may change a rate by the result, or end the run.
+            with patch.object(strategy, "evaluate_fn", made_up):
+                return self._despite_errors(real, server_round, parameters)
 
         def configure(real: Any, server_round: int, parameters: Any, client_manager: Any) -> Any:
             if self.grid.is_closed:
