@@ -21,12 +21,12 @@ _LOST = {
     "weights": "its changes of the weights that it sends",
     "integers": "its mean of integer arrays",
     "sampling": "its sampling of nodes",
-    "configs": "configs that depend on replies or on the node",
+    "configs": "its configs that depend on replies or on the node",
     "stopping": "its early stopping",
-    "schedule": "the configs of late rounds",
+    "schedule": "its configs of late rounds",
     "messages": "its other messages",
     "server": "its own Server and central evaluation",
-    "unchecked": "whatever a failed rehearsal has hidden",
+    "unchecked": "whatever its rehearsal could not show",
 }
 
 
@@ -34,7 +34,7 @@ def differences_note(names: Iterable[str]) -> str:
     """Return a sentence on the marks among the names of some metrics; "" if there is none."""
     kinds = [name.removeprefix(UNLIKE_FLOWER) for name in names if name.startswith(UNLIKE_FLOWER)]
     lost = "; ".join(_LOST.get(kind, printable(kind, 64)) for kind in dict.fromkeys(kinds))
-    return lost and f"Unlike Flower, the peers went without this of the app's ServerApp: {lost}."
+    return lost and f"Unlike Flower, the peers lack what the ServerApp does: {lost}."
 
 
 def mark(by_app: str | None) -> str:

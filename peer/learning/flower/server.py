@@ -193,7 +193,9 @@ def _lost_of_rounds(first: Transcript, second: Transcript, setting: Setting) -> 
         )
     if first.other_messages:
         kinds = shown(sorted(first.other_messages))
-        lost["messages"] = f"the ServerApp also sends {kinds}, which peers never get"
+        lost["messages"] = (
+            f"the ServerApp also sends {kinds}, which peers never get, so no answer counts"
+        )
     is_cut_short = not first.has_ended and len(first.rounds) == setting.horizon < setting.last
     if is_cut_short:
         lost["schedule"] = f"peers keep the config of round {setting.horizon} in all later rounds"

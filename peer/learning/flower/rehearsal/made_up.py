@@ -120,7 +120,8 @@ class MadeUpReplies:
         if _SHARE.search(name):
             share = 1.0 if is_perfect and t else (0.6 - 5 / (t + 9)) * by_node
             return share * (100 if value > 1 else 1)
-        return value * by_node * (2 if is_perfect else 1)
+        other = value * by_node * (2 if is_perfect else 1)
+        return min(other, 1.0) if value <= 1 else other  # it may be a rate, which has no more
 
     def content(
         self, arrays: ArrayRecord | None, index: int, t: int, *, key: str, weight_key: str
