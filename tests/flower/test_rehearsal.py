@@ -204,6 +204,10 @@ def test_what_peers_do_otherwise_is_warned_of_and_marked(tmp_path, main, kind):
         assert {call["lr"] for call in calls(app, "train", 1)} == {0.5}
 
 
+LATE_NOISE = """
+scales = iter([0] * 8 + [1e-3] * 2 + [0] * 2)
+loop(grid, lambda old, new: new.mean(0) + next(scales) * np.random.randn(*old.shape), rounds=6)
+"""
 NOISY = "DifferentialPrivacyServerSideFixedClipping(FedAvg(), 1.0, 1.0, 2)"
 
 
@@ -218,8 +222,9 @@ NOISY = "DifferentialPrivacyServerSideFixedClipping(FedAvg(), 1.0, 1.0, 2)"
             "noise",
         ),
         (f"{NOISY}.configure_train(1, record(initial()), ConfigRecord(), grid)", "privacy"),
+        (LATE_NOISE, "noise"),
     ],
-    ids=["updates", "gradients", "noise", "privacy"],
+    ids=["updates", "gradients", "noise", "privacy", "late noise"],
 )
 def test_what_would_be_wrong_or_unprotected_is_refused(tmp_path, main, reason, is_blank):
     weights = "np.zeros(200)" if is_blank else "np.linspace(-0.1, 0.1, 200)"
@@ -501,3 +506,27 @@ def test_a_central_evaluation_of_every_third_round_scores_the_last_model(tmp_pat
     learner = learner_of(write_app(tmp_path, edits={CENTRAL: rarely}), rounds=4)
     model = learner.fit(learner.initial(), 4)
     assert learner.evaluate(model).metrics["central_loss"] == model[0]
+
+
+def test_weights_by_a_number_of_steps_are_not_taken_for_a_plain_mean(tmp_path):
+    main = """
+        class BySteps(FedAvg):
+            def aggregate_train(self, t, replies):
+                for own in replies:
+                    own.content["metrics"]["num-examples"] = own.content["metrics"]["tau"]
+                return super().aggregate_train(t, replies)
+        start(BySteps(), grid, record(initial()), 3)
+    """
+    app = message_app(
+        tmp_path, main, {'"num-examples": count,': '"num-examples": count, "tau": 1,'}
+    )
+    assert simulated(app)[1] == {"aggregation"}
+
+
+def test_random_rounding_is_not_refused_as_noise(tmp_path):
+    main = (
+        "loop(grid, lambda _, new: np.floor(new.mean(0) * 99 + np.random.rand(len(new[0]))) / 99)"
+    )
+    edits = {"np.linspace(-0.1, 0.1, 5)": "np.linspace(-0.1, 0.1, 200)"}
+    app = FlowerApp.of(message_app(tmp_path, main, edits))
+    assert [*OpenApp(app, Plan(n=4, model="flower")).server.lost] == ["aggregation"]

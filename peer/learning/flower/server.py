@@ -160,7 +160,8 @@ def _lost_of_models(
         return lost
     if not first.rules:
         lost["aggregation"] = (
-            f"{name} makes something else of the replies than {ours}, which peers take instead"
+            f"{name} makes something else of the replies than {ours}, which peers take instead; "
+            "if that is a defence, give the plan a defence.rule"
         )
     elif not fits:
         lost["aggregation"] = (

@@ -23,6 +23,7 @@ _FACTORS_BY_ROUND = (1.0, -0.6, 0.8)
 _MOST_VALUES = 2**24
 """[choice] Where the nodes' updates would have more values together, nodes share three of them."""
 _COUNT = re.compile(r"examples|samples|size|count|^n$", re.IGNORECASE)
+_EFFORT = re.compile(r"step|tau|epoch|batch|iter", re.IGNORECASE)
 _IDENTITY = re.compile(r"(^|[-_ ])(c?id|partition|client|node)$", re.IGNORECASE)
 _SHARE = re.compile(r"acc|f1|auc|dice|iou|precision|recall|score", re.IGNORECASE)
 
@@ -110,7 +111,11 @@ class MadeUpReplies:
             return value
         if _COUNT.search(name) and not is_an_error(name):
             return type(value)(self.weight(index))
-        return value if isinstance(value, int) else self._figure(name, value, index, t)
+        if isinstance(value, float):
+            return self._figure(name, value, index, t)
+        # A strategy may weigh by any number, as FedNova does by the steps. 0 and 1 may be flags.
+        is_amount = (value > 1 or _EFFORT.search(name)) and "round" not in name.lower()
+        return value * (1 + index % 3) if is_amount else value
 
     def _figure(self, name: str, value: float, index: int, t: int) -> float:
         by_node = 1 - 0.02 * (index % 5)

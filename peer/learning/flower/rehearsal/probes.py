@@ -1,4 +1,4 @@
-"""Tells whether an aggregation that is none of ours may be left out, by two more rehearsals."""
+"""Tells whether an aggregation that is none of ours may be left out, by further rehearsals."""
 
 from __future__ import annotations
 
@@ -13,6 +13,8 @@ from peer.learning.flower.rehearsal.setting import NeedsServerError, Setting
 from peer.learning.flower.rehearsal.transcript import KEPT_STEPS, Transcript
 from peer.learning.learner import Vector
 
+Step = tuple[Vector, Vector]
+"""A model [e] before and after a round."""
 _BY_FLOWER = "run it with Flower, as simulate compare --methods flower does"
 
 
@@ -23,31 +25,53 @@ def refuse_what_is_no_mean(
 
     Any rule for models keeps a model that all nodes return unchanged.
     """
-    short = replace(setting, horizon=KEPT_STEPS)
-    echo = rehearse(replace(short, manner=Manner.ECHO))
-    zero = rehearse(replace(short, manner=Manner.ZERO))
-    if echo.hides_aggregate or not echo.steps:
+    echoing = replace(setting, manner=Manner.ECHO)
+    echo = _steps_of(rehearse(echoing))
+    if not any(_is_dense(*step) for step in echo):
         return
-    began_blank = not echo.steps[0][0].any()  # its first round has made a model to echo
-    steps = echo.steps[began_blank:]
-    moves = [after - before for before, after in steps]
-    if not (moves and np.isfinite(moves).all() and _is_dense(*steps[0])):
-        return
-    if len(moves) > 1 and _are_unrelated(*moves[:2]):
+    if _shows_noise(echo, _steps_of(rehearse(replace(echoing, draws_otherwise=True)))):
         raise NeedsServerError(
             f"{name} adds noise to the model, and no peer would",
             "take it out, or " + _BY_FLOWER + "; noise that the ClientApp adds stays",
         )
-    size = np.linalg.norm(moves[0])
-    is_far = not began_blank and size > 0.25 * np.linalg.norm(steps[0][0])
-    zeroed = [] if zero.hides_aggregate else zero.steps[began_blank:]
-    ignores_zeros = bool(zeroed) and np.linalg.norm(zeroed[0][1] - zeroed[0][0]) < 0.01 * size
-    if is_far or ignores_zeros:
+    zero = rehearse(replace(setting, manner=Manner.ZERO, horizon=KEPT_STEPS))
+    before, after = echo[0]
+    size = np.linalg.norm(after - before)
+    # After a start from zeros, an optimiser's momentum may well move the model far.
+    is_far = not _began_blank(zero) and size > 0.25 * np.linalg.norm(before)
+    ignores_zeros = any(np.linalg.norm(new - old) < 0.01 * size for old, new in _steps_of(zero)[:1])
+    if _is_dense(before, after) and (is_far or ignores_zeros):
         raise NeedsServerError(
             f"the replies are no models to {name}, but updates or sums: it changes a model that "
             "all nodes return as they got it",
             "let the ClientApp return its trained model, or " + _BY_FLOWER,
         )
+
+
+def _began_blank(transcript: Transcript) -> bool:
+    return not any(own.any() for own in transcript.initial.values() if own.dtype.kind == "f")
+
+
+def _steps_of(transcript: Transcript) -> list[Step]:
+    """Return the finite steps of a probe, without the round that has made a model of zeros."""
+    steps = [] if transcript.hides_aggregate else transcript.steps[_began_blank(transcript) :]
+    return [step for step in steps if np.isfinite(step).all()]
+
+
+def _shows_noise(steps: list[Step], again: list[Step]) -> bool:
+    """Tell whether a model's moves are new in each round, or `again` with other random draws."""
+    moves, repeated = (
+        [after - before for before, after in own if _is_dense(before, after) and _is_fine(after)]
+        for own in (steps, again)
+    )
+    others = [*moves[1:2], *repeated[:1]]
+    return any(_are_unrelated(first, other) for first in moves[:1] for other in others)
+
+
+def _is_fine(model: Vector) -> bool:
+    """Tell whether a model [e] has more different values than random rounding would leave."""
+    some = model[:4096]
+    return len(np.unique(some)) > some.size / 2
 
 
 def _is_dense(before: Vector, after: Vector) -> bool:

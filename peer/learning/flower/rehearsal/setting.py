@@ -22,6 +22,7 @@ class Setting:
         last: the last round that peers may run.
         ask: returns a real ClientApp's answer to a message. It raises UserError.
         is_first: whether the ServerApp may really prepare files and print, up to its first round.
+        draws_otherwise: whether the global generators give other numbers from round 1 on.
         samples_all: whether strategies are told to sample every node.
         has_plain_server: whether Flower's Server and ClientManager replace those of the app,
             and `start` gets no central evaluation.
@@ -35,6 +36,7 @@ class Setting:
     manner: Manner = Manner.LEARNING
     pattern: Pattern | None = None
     is_first: bool = False
+    draws_otherwise: bool = False
     samples_all: bool = False
     has_plain_server: bool = False
 

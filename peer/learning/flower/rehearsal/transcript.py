@@ -62,7 +62,8 @@ class Transcript:
         rules: those that have made what it has made of the replies, in all `checked` rounds.
         changes_weights: whether a node has got other weights than that result.
         other_messages: the kinds of its messages that are neither training nor evaluation.
-        steps: the model [e] before and after each of the first rounds.
+        steps: the model [e] before and after each of the first rounds, and the first later ones
+            that have changed it.
     """
 
     nodes: int
@@ -97,7 +98,8 @@ class Transcript:
         if not (seen and models.returned):
             return
         start = models.given[min(models.given)]
-        if len(self.steps) < KEPT_STEPS:
+        is_early = self.checked < KEPT_STEPS
+        if is_early or (len(self.steps) < 2 * KEPT_STEPS and not np.allclose(start, seen[0])):
             self.steps.append((start, seen[0]))
         self.checked += 1
         self.changes_weights |= not all(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import random
+import sys
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
@@ -105,6 +106,11 @@ class Watch:
 
     def _on_round(self, t: int) -> None:
         self._shelter.end_preparation()
+        if t == 1 and self._setting.draws_otherwise:
+            random.random()
+            np.random.random()
+            if "torch" in sys.modules:
+                sys.modules["torch"].rand(1)
         if time.monotonic() > self._told_at + _NOTICE_SECONDS:
             self._told_at = time.monotonic()
             with patch.object(self._shelter, "is_on", False):
