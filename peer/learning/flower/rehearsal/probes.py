@@ -15,6 +15,10 @@ from peer.learning.learner import Vector
 
 Step = tuple[Vector, Vector]
 """A model [e] before and after a round."""
+_FAR = 0.25
+"""[choice] A move by this share of an unchanged model's length is no mere decay of its weights."""
+_NEGLIGIBLE = 0.01
+"""[choice] Zeros count as ignored if they move a model by less than this share of an echo."""
 _BY_FLOWER = "run it with Flower, as simulate compare --methods flower does"
 
 
@@ -38,8 +42,10 @@ def refuse_what_is_no_mean(
     before, after = echo[0]
     size = np.linalg.norm(after - before)
     # After a start from zeros, an optimiser's momentum may well move the model far.
-    is_far = not _began_blank(zero) and size > 0.25 * np.linalg.norm(before)
-    ignores_zeros = any(np.linalg.norm(new - old) < 0.01 * size for old, new in _steps_of(zero)[:1])
+    is_far = not _began_blank(zero) and size > _FAR * np.linalg.norm(before)
+    ignores_zeros = any(
+        np.linalg.norm(new - old) < _NEGLIGIBLE * size for old, new in _steps_of(zero)[:1]
+    )
     if _is_dense(before, after) and (is_far or ignores_zeros):
         raise NeedsServerError(
             f"the replies are no models to {name}, but updates or sums: it changes a model that "
@@ -83,5 +89,5 @@ def _is_dense(before: Vector, after: Vector) -> bool:
 def _are_unrelated(one: Vector, other: Vector) -> bool:
     """Tell whether two moves [e] have as little in common as independent draws of noise."""
     lengths = float(np.linalg.norm(one)) * float(np.linalg.norm(other))
-    # The cosine of two such draws has the standard deviation 1 / sqrt(e).
+    # The cosine of two such draws has the standard deviation 1 / sqrt(e). [choice] Four count.
     return abs(float(one @ other)) < lengths * min(0.9, 4 / math.sqrt(one.size))

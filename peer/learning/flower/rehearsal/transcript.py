@@ -128,5 +128,6 @@ def _is_close(layout: Layout, theirs: Vector, ours: Vector, start: Vector) -> bo
     """Tell whether two models [e] differ only by rounding, beside the step from `start` [e]."""
     floats = (slot.dtype for slot in layout.slots if slot.dtype.startswith("float"))
     rounding = max(np.finfo(kind).eps for kind in ("float32", *floats))
+    # [choice] A thousandth of the step is well below what other weights in a mean would change.
     step = max(STEP_SIZE, float(np.abs(ours - start).mean()))
     return theirs is ours or bool(np.allclose(theirs, ours, rtol=16 * rounding, atol=1e-3 * step))
