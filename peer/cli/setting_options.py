@@ -64,7 +64,7 @@ _HELP = {
     },
     _WITHOUT_TICKET: {
         "--plan": "Plan file, to run without a bootstrap node.",
-        "--index": "This peer's number, from 0, with --plan.",
+        "--index": "This peer's number, from 0; needed with --plan.",
         "--peer HOST:PORT": "Another peer to dial; repeatable.",
         "--federation": "File from peer federation new, which admits peers and encrypts. A restart "
         "remembers it; none lifts it.",

@@ -141,7 +141,13 @@ class ByAddress(Joining):
             patience=None if remembered is None or index is None else 5.0,
         )
         if enrolled is not None:
-            return Plan.from_toml(enrolled.toml, source="the bootstrap node's plan"), enrolled.index
+            served = Plan.from_toml(enrolled.toml, source="the bootstrap node's plan")
+            # With another index it would read another site's data. The node settles the claim when
+            # this peer announces itself: it hands over the index of a holder that is long absent.
+            sources = (self.settings.data or "", *self.settings.node_config)
+            if self.settings.index is not None and any("{index}" in text for text in sources):
+                return served, index
+            return served, enrolled.index
         assert remembered is not None
         assert index is not None
         log.info("no bootstrap node answers; using the plan that it gave before")

@@ -35,6 +35,9 @@ FULL_PATIENCE = 90.0
 """Seconds to wait for a place in a full federation; a bootstrap node keeps a lost one for less."""
 GREETING_PATIENCE = 2.0
 """Seconds that whoever answers at a bootstrap node's address has to greet as ZeroMQ does."""
+NODE_START_SECONDS = 60.0
+"""[choice] For so long, the silence of a node with a federation file is no warning: containers
+start it together with its peers."""
 
 _SILENCES = {
     Answer.REFUSED: "nobody listens at {}",
@@ -61,10 +64,11 @@ async def enrol(
     transport.introduce(sender=peer_id, plan="")
     loop = asyncio.get_running_loop()
     started, pause, excluded = loop.time(), 0.2, False
-    told: dict[str, str] = {}
+    told: dict[str, tuple[str, int]] = {}
     while True:
         admitted = len(addresses)
         for address in addresses:
+            level = logging.WARNING
             try:
                 reply, _ = await transport.request(
                     address, Enrol(index=index), timeout=RENDEZVOUS_TIMEOUT
@@ -83,9 +87,10 @@ async def enrol(
                 if refusal.reason not in (Reason.BUSY, Reason.NOT_YET) and (
                     not full or loop.time() - started > FULL_PATIENCE
                 ):
+                    is_beyond_n = index is not None and refusal.reason == Reason.BAD_REQUEST
                     raise UserError(
                         f"the {node_title(address)} refuses: {refusal}",
-                        "start no more peers than the n of its plan" if full else "",
+                        "start no more peers than the n of its plan" if full or is_beyond_n else "",
                     ) from None
                 kind = refusal.reason  # the rest of it counts seconds
                 trouble = f"the bootstrap node {address} has no place yet: {refusal}"
@@ -93,11 +98,14 @@ async def enrol(
                 admitted -= isinstance(error, NotAdmittedError)
                 why = await why_silent(address, error, keyed=transport.proves_senders)
                 kind = trouble = f"no bootstrap node yet: {why}"
+                may_be_starting = transport.proves_senders and isinstance(error, SilentError)
+                if may_be_starting and loop.time() - started < NODE_START_SECONDS:
+                    level = logging.INFO
             else:
                 return reply
-            if told.get(address) != kind:
-                log.warning("%s; retrying", trouble)
-                told[address] = kind
+            if told.get(address) != (kind, level):
+                log.log(level, "%s; retrying", trouble)
+                told[address] = kind, level
         if not admitted and not excluded:
             log.error(NOT_ADMITTED, f"{', '.join(addresses)} does")
             excluded = True
