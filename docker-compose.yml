@@ -5,11 +5,13 @@
 #   docker compose down --volumes                  ends it and forgets the state
 # With your own module and data, from ./mine/net.py and ./mine/site-0.npz, site-1.npz and so on:
 #   FOLDER=./mine PANMESH_MODEL=net:Net PANMESH_DATA='site-{index}.npz' docker compose up --scale peer=3
+# With a Flower app. Either way, the folder's requirements.txt or pyproject.toml is installed:
+#   FOLDER=./my-app PANMESH_FLOWER=. docker compose up --build --scale peer=8
 # PLAN is any plan file; if it has an n, scale to that. TORCH_INDEX is where the build of the image
 # takes torch from: the CPU build of PyTorch's own index; empty: wherever pip looks anyway. Every
 # container has a state volume of its own: replicas that shared one would take each other for
 # themselves. What lets them trust each other is made once, in volumes: the federation file, which all
-# have, and the secret keys of root and bootstrap node, which no peer sees. More: docs/guides/deployment.md.
+# have, and the secret keys of root and bootstrap node, which no peer sees. More: docs/guides/compose.md.
 
 x-contained: &contained
   image: panmesh
@@ -45,13 +47,77 @@ x-own: &own
   environment:
     PLAN:
     FOLDER:
-    PANMESH_MODEL:
+    REQUIREMENTS:
+    METRIC:
+    DIRECTION:
+    # The requirements of FOLDER that the build has not seen.
+    PYTHONPATH: /packages/environment/site
+    # Compose passes on only what is named, so here is every setting. setup refuses those that the
+    # commands below overrule.
+    PANMESH_ADVERTISE:
+    PANMESH_BOOTSTRAP:
+    PANMESH_BOOTSTRAP_ADVERTISE:
+    PANMESH_BOOTSTRAP_EXIT_WHEN_DONE:
+    PANMESH_BOOTSTRAP_FEDERATION:
+    PANMESH_BOOTSTRAP_IMPORTS:
+    PANMESH_BOOTSTRAP_INSECURE:
+    PANMESH_BOOTSTRAP_KEY:
+    PANMESH_BOOTSTRAP_LISTEN:
+    PANMESH_BOOTSTRAP_LOG:
+    PANMESH_BOOTSTRAP_OBSERVABLE:
+    PANMESH_BOOTSTRAP_PLAN:
+    PANMESH_BOOTSTRAP_RECLAIM_AFTER:
+    PANMESH_BOOTSTRAP_RELAY_LIMIT:
+    PANMESH_BOOTSTRAP_STATE:
+    PANMESH_BOOTSTRAP_WEB:
+    PANMESH_BOOTSTRAP_WEB_TOKEN_FILE:
+    PANMESH_CACHE:
+    PANMESH_CONFIG:
+    PANMESH_DAILY_BYTES:
     PANMESH_DATA:
+    PANMESH_DATASETS:
     PANMESH_DEALT:
-    PANMESH_TASK:
-    PANMESH_TRAIN:
+    PANMESH_DEVICE:
+    PANMESH_EPSILON:
     PANMESH_EVALUATE:
+    PANMESH_FEDERATION:
+    PANMESH_FLOWER:
     PANMESH_IMPORTS:
+    PANMESH_INDEX:
+    PANMESH_INSECURE:
+    PANMESH_LISTEN:
+    PANMESH_LOG:
+    PANMESH_MEMBERS:
+    PANMESH_METRICS:
+    PANMESH_MODEL:
+    PANMESH_MQTT:
+    PANMESH_MQTT_CA:
+    PANMESH_MQTT_PASSWORD:
+    PANMESH_MQTT_PASSWORD_FILE:
+    PANMESH_NAME:
+    PANMESH_NODE_CONFIG:
+    PANMESH_OBSERVABLE:
+    PANMESH_PEER:
+    PANMESH_PLAN:
+    # How far all peers are, the bootstrap node tells.
+    PANMESH_QUIET: ${PANMESH_QUIET:-true}
+    PANMESH_RELAY:
+    PANMESH_RELAY_LIMIT:
+    PANMESH_REPLICAS:
+    PANMESH_RUN_CONFIG:
+    PANMESH_SECRET:
+    PANMESH_SECRET_FILE:
+    PANMESH_SHARE:
+    PANMESH_SHARE_FROZEN:
+    PANMESH_STATE:
+    PANMESH_STAY:
+    PANMESH_SUPERVISED:
+    PANMESH_TASK:
+    PANMESH_THREADS:
+    PANMESH_TICKET:
+    PANMESH_TICKET_FILE:
+    PANMESH_TRACK:
+    PANMESH_TRAIN:
 
 services:
   # Before anything else starts: can the plan be run, with this code and these data? Then the keys, once.
@@ -65,10 +131,17 @@ services:
       network: ${BUILD_NETWORK:-default}
       args:
         TORCH_INDEX: ${TORCH_INDEX-https://download.pytorch.org/whl/cpu}
+        PYTHON_IMAGE:
+        EXTRAS:
+        FOLDER:
+        REQUIREMENTS:
+        PANMESH_FLOWER:
+    network_mode: ${BUILD_NETWORK:-}
     entrypoint: ["sh", "-euc"]
     command:
       - |
         rm -f /federation/count
+        python -I -m bootstrap.cli.packages into-volume
         python -P -m bootstrap.cli.compose check
         if [ -e /node/registry.json ] && [ ! -e /state/begun ]; then
           echo "error: the containers were removed, and the peers' keys and rounds with them" >&2
@@ -76,11 +149,12 @@ services:
           exit 2
         fi
         touch /state/begun
-        peer federation new /federation/federation.toml --keys /authority --if-missing
+        PANMESH_CONFIG= peer federation new /federation/federation.toml --keys /authority --if-missing
     mem_limit: ${MEMORY_LIMIT:-768m}
     volumes:
       - *plan
       - *folder
+      - packages:/packages
       - federation:/federation
       - authority:/authority
       - node:/node:ro
@@ -103,14 +177,9 @@ services:
     # What was killed goes on from its state. A person's mistake ends with an error, too, and stays one
     # however often it is tried: hence not for ever.
     restart: on-failure:3
-    # A process that has ended takes its container along, so only a frozen one is left to find. The age
-    # of its health file shows that, by the limit of `peer health` and without starting a Python.
+    # A process that has ended takes its container along, so only a frozen one is left to find.
     healthcheck: &health
-      test:
-        - CMD-SHELL
-        - |
-          if [ -d /state/replica-0 ]; then exec peer health --state /state; fi
-          [ -n "$$(find /state/health.json -newermt '75 seconds ago')" ]
+      test: ["CMD", "sh", "/opt/panmesh/probe.sh"]
       interval: 30s
       timeout: 30s
       retries: 2
@@ -119,6 +188,7 @@ services:
     volumes:
       - *plan
       - *folder
+      - packages:/packages:ro
       - federation:/federation:ro
       - authority:/authority:ro
       - node:/state
@@ -133,20 +203,19 @@ services:
         condition: service_started
     # Modules and files are looked for in the working directory, which without FOLDER is /state.
     entrypoint: ["sh", "-ec", '[ -z "$$FOLDER" ] || cd /own; exec peer "$$@"', "peer"]
-    # Others dial the container's own address on the network of the project, hence advertise auto. How
-    # far all are, the bootstrap node tells.
+    # Others dial the container's own address on the network of the project, hence advertise auto.
     command:
       - --bootstrap=bootstrap:7700
       - --listen=0.0.0.0:7701
       - --advertise=auto
       - --state=/state
       - --federation=/federation/federation.toml
-      - --quiet
     mem_limit: ${MEMORY_LIMIT:-768m}
     restart: on-failure:3
     healthcheck: *health
     volumes:
       - *folder
+      - packages:/packages:ro
       - federation:/federation:ro
       - /state
 
@@ -159,15 +228,16 @@ services:
       peer:
         condition: service_started
     entrypoint: ["python", "-P", "-m", "bootstrap.cli.compose", "count"]
-    mem_limit: ${MEMORY_LIMIT:-512m}
+    mem_limit: ${MEMORY_LIMIT:-768m}
     volumes:
       - *plan
       - *folder
+      - packages:/packages:ro
       - federation:/federation
       - node:/node:ro
 
   # docker compose --profile web up --build --scale peer=8: the federation as a page at
-  # http://localhost:7780. The port is published on this machine's loopback alone, hence no token.
+  # http://localhost:7780, or at PAGE_PORT. It is published on this machine's loopback alone, hence no token.
   page:
     <<: *contained
     profiles: ["web"]
@@ -185,7 +255,7 @@ services:
     mem_limit: 512m
     restart: on-failure:3
     ports:
-      - "127.0.0.1:7780:7780"
+      - "127.0.0.1:${PAGE_PORT:-7780}:7780"
     volumes:
       - federation:/federation:ro
 
@@ -207,3 +277,4 @@ volumes:
   federation:
   authority:
   node:
+  packages:

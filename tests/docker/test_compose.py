@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 import subprocess
 import urllib.request
 from contextlib import suppress
@@ -15,6 +14,7 @@ from safetensors.numpy import load_file
 
 from peer.storage.runs.merging import merge
 from peer.storage.runs.rows import read_metrics
+from simulations.running.launcher import free_port
 from tests.support.compose import (
     BUILD_SECONDS,
     ROOT,
@@ -23,6 +23,9 @@ from tests.support.compose import (
     compose_command,
     documented,
     inspect,
+    said_by,
+    table,
+    warnings_at_start,
 )
 from tests.support.live_federation import wait_for
 from tests.support.own_folder import write_folder
@@ -30,21 +33,6 @@ from tests.support.own_folder import write_folder
 PEERS = 8
 
 pytestmark = [pytest.mark.docker, pytest.mark.timeout(BUILD_SECONDS + RUN_SECONDS + 120)]
-
-
-def said_by(service: str, output: str) -> list[str]:
-    """Return the lines of a service in what `up` prints, without compose's colours and prefix."""
-    lines = re.sub(r"\x1b\[[0-9;]*[A-Za-z]", "", output).splitlines()
-    prefix = re.compile(rf"{service}[-_]\d+ +\| ?")
-    return [prefix.sub("", line) for line in lines if prefix.match(line)]
-
-
-def table(output: str) -> list[list[str]]:
-    """Return the rows of the results that the bootstrap node has printed, headings included."""
-    row = re.compile(r" *(peer  round|\d+ |mean |worst )")
-    results = output.partition("Verdict of the federation")[0]  # which has tables of its own
-    lines = [line for line in said_by("bootstrap", results) if row.match(line)]
-    return [line.replace(" %", "").split() for line in lines]
 
 
 def shares(summary: dict[str, float], *keys: str) -> list[str]:
@@ -64,14 +52,15 @@ def test_the_example_of_the_readme_from_no_image_to_results(
     mean = next(row for row in table(output) if row[0] == "mean")
     assert float(mean[1]) > 80
     assert "2 groups" in output
-    project.shell(documented("docs/guides/deployment.md", "{}:/state/models"), folder=tmp_path)
+    assert warnings_at_start(output) == []
+    project.shell(documented("docs/guides/compose.md", "{}:/state/models"), folder=tmp_path)
     for index in range(4):
         tensors = load_file(tmp_path / f"models/peer-{index:03}.safetensors")
         assert tensors["0.weight"].shape == (8, 1, 3, 3)
 
 
 def test_the_demo_finds_its_clusters(image: None, project: Project, tmp_path: Path) -> None:
-    up = documented("docs/guides/deployment.md", "# the demo")
+    up = documented("docs/guides/compose.md", "# the demo")
     output = project.shell(up, timeout=RUN_SECONDS)
     for service in ("bootstrap", "peer"):
         codes = [state["ExitCode"] for state in project.states(service)]
@@ -79,7 +68,7 @@ def test_the_demo_finds_its_clusters(image: None, project: Project, tmp_path: Pa
 
     states = tmp_path / "states"
     states.mkdir()
-    project.shell(documented("docs/guides/deployment.md", ":/state states/"), folder=tmp_path)
+    project.shell(documented("docs/guides/compose.md", ":/state states/"), folder=tmp_path)
     summary = merge(sorted(states.iterdir()), tmp_path / "run")
     assert summary["finished"] == PEERS
     assert summary["precision"] == 1.0
@@ -91,13 +80,13 @@ def test_the_demo_finds_its_clusters(image: None, project: Project, tmp_path: Pa
     assert [row[:2] for row in rows] == [[str(i), "16"] for i in range(PEERS)]
     assert mean == ["mean", *shares(summary, "accuracy_mean"), "1.00"]
     assert worst == ["worst", *shares(summary, "accuracy_worst"), "1.00"]
-    project.shell(documented("docs/guides/deployment.md", "/state/results.json"), folder=tmp_path)
+    project.shell(documented("docs/guides/compose.md", "/state/results.json"), folder=tmp_path)
     results = json.loads((tmp_path / "results.json").read_text())
     assert [results["peers"][row[0]]["accuracy"] for row in rows] == [
         pytest.approx(float(row[2]) / 100, abs=6e-4) for row in rows
     ]
 
-    project.shell(documented("docs/guides/deployment.md", "{}:/state/models"), folder=tmp_path)
+    project.shell(documented("docs/guides/compose.md", "{}:/state/models"), folder=tmp_path)
     models = sorted(path.name for path in (tmp_path / "models").iterdir())
     assert models == [f"peer-{i:03}.safetensors" for i in range(PEERS)]
 
@@ -124,7 +113,7 @@ def test_an_own_module_learns_from_a_file_for_each_peer(
     assert "own step in round 2" in said_by("peer", output)
     worst = next(row for row in table(output) if row[0] == "worst")
     assert float(worst[1]) > 85
-    project.shell(documented("docs/guides/deployment.md", "{}:/state/models"), folder=tmp_path)
+    project.shell(documented("docs/guides/compose.md", "{}:/state/models"), folder=tmp_path)
     for index in range(3):
         tensors = load_file(tmp_path / f"models/peer-{index:03}.safetensors")
         assert tensors["mine.0.weight"].shape == (16, 8)
@@ -151,7 +140,7 @@ def test_a_folder_that_cannot_be_read_ends_before_anything_starts(
 def copied_states(project: Project, folder: Path) -> list[Path]:
     """Return copies of the peers' state directories, by the ids of their containers."""
     (folder / "states").mkdir(parents=True)
-    project.shell(documented("docs/guides/deployment.md", ":/state states/"), folder=folder)
+    project.shell(documented("docs/guides/compose.md", ":/state states/"), folder=folder)
     return sorted((folder / "states").iterdir())
 
 
@@ -173,13 +162,13 @@ def test_a_federation_is_stopped_half_way_and_resumed(
 
     peers = project.containers("peer")
     wait_for(lambda: all(map(has_begun, peers)), RUN_SECONDS)
-    project.shell(documented("docs/guides/deployment.md", "compose stop"))
+    project.shell(documented("docs/guides/compose.md", "compose stop"))
     stopped = copied_states(project, tmp_path / "stopped")
     assert "finished" not in project.run("logs", "bootstrap")
 
-    project.shell(documented("docs/guides/deployment.md", "compose start"))
+    project.shell(documented("docs/guides/compose.md", "compose start"))
     output = project.shell(
-        documented("docs/guides/deployment.md", "logs --follow"), timeout=RUN_SECONDS
+        documented("docs/guides/compose.md", "logs --follow"), timeout=RUN_SECONDS
     )
     assert f"2 of 2 peers have finished {rounds} rounds" in output
     for before, after in zip(stopped, copied_states(project, tmp_path / "ended"), strict=True):
@@ -243,7 +232,7 @@ def test_own_data_a_coordinator_and_one_peer_too_many(
     # Each has its own site. With no cluster of two peers, there is no precision to print.
     assert rows[0] == ["peer", "round", "accuracy"]
     (tmp_path / "states").mkdir()
-    project.shell(documented("docs/guides/deployment.md", ":/state states/"), folder=tmp_path)
+    project.shell(documented("docs/guides/compose.md", ":/state states/"), folder=tmp_path)
     states = [file.parent for file in tmp_path.glob("states/*/metrics.jsonl")]
     clusters = {(row.index, row.cluster) for state in states for row in read_metrics(state)}
     assert clusters == {(0, 0), (1, 1)}
@@ -252,16 +241,20 @@ def test_own_data_a_coordinator_and_one_peer_too_many(
 
 def documented_override() -> str:
     """Return the first override file of the documentation."""
-    page = (ROOT / "docs" / "guides/deployment.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs" / "guides/compose.md").read_text(encoding="utf-8")
     return page.partition("```yaml\n")[2].partition("```")[0]
 
 
 def test_the_page_of_a_federation_of_containers(image: None, project: Project) -> None:
-    up = documented("docs/guides/deployment.md", "--profile web up")
+    up = documented("docs/guides/compose.md", "--profile web up")
+    project.environment["PAGE_PORT"] = str(port := free_port())
     project.shell(up.replace("--build", "--detach"), timeout=RUN_SECONDS)
 
     def shows_the_plan() -> bool:
-        with suppress(OSError), urllib.request.urlopen("http://localhost:7780/", timeout=5) as page:
+        with (
+            suppress(OSError),
+            urllib.request.urlopen(f"http://localhost:{port}/", timeout=5) as page,
+        ):
             return f"{PEERS} peers (" in page.read().decode()
         return False
 
@@ -285,5 +278,5 @@ def test_containers_are_contained(image: None, project: Project) -> None:
         assert host["Memory"] > 0
         assert host["RestartPolicy"] == {"Name": "on-failure", "MaximumRetryCount": 3}
         assert config["User"] not in ("", "root", "0")
-    tools = "sh -c 'command -v gcc cc make pip || true'"
+    tools = "sh -c 'command -v gcc cc make || true'"
     assert project.run("exec", "-T", "bootstrap", tools).strip() == ""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import subprocess
 from pathlib import Path
 
@@ -25,6 +26,28 @@ def documented(page: str, part: str) -> str:
     lines = (ROOT / page).read_text(encoding="utf-8").splitlines()
     (line,) = [line for line in lines if line.startswith("$ ") and part in line]
     return line.removeprefix("$ ").replace("docker compose", " ".join(compose_command()))
+
+
+def said_by(service: str, output: str) -> list[str]:
+    """Return the lines of a service in what `up` prints, without compose's colours and prefix."""
+    lines = re.sub(r"\x1b\[[0-9;]*[A-Za-z]", "", output).splitlines()
+    prefix = re.compile(rf"{service}[-_]\d+ +\| ?")
+    return [prefix.sub("", line) for line in lines if prefix.match(line)]
+
+
+def table(output: str) -> list[list[str]]:
+    """Return the rows of the results that the bootstrap node has printed, headings included."""
+    row = re.compile(r" *(peer  round|\d+ |mean |worst )")
+    results = output.partition("Verdict of the federation")[0]  # which has tables of its own
+    lines = [line for line in said_by("bootstrap", results) if row.match(line)]
+    return [line.replace(" %", "").split() for line in lines]
+
+
+def warnings_at_start(output):
+    """Return the warnings of the containers, until the first peer has joined."""
+    start = output.partition("Attaching to")[2].partition(" joined in round ")[0]
+    assert start
+    return [line for line in start.splitlines() if "warning" in line.lower()]
 
 
 class Project:

@@ -46,6 +46,38 @@ def load(index):
         return site["x"], site["y"]
 """
 
+LIGHTNING = """\
+import lightning
+import torch
+from own_net import Net, load
+from torch.utils.data import DataLoader, TensorDataset
+
+
+class Lit(lightning.LightningModule):
+    def __init__(self):
+        super().__init__()
+        self.net = Net()
+
+    def training_step(self, batch, _):
+        return torch.nn.functional.cross_entropy(self.net(batch[0]), batch[1])
+
+    def validation_step(self, batch, _):
+        self.log("val_loss", self.training_step(batch, _))
+
+    def configure_optimizers(self):
+        return torch.optim.SGD(self.parameters(), lr=0.3)
+
+
+def loaders(index):
+    x, y = map(torch.tensor, load(index))
+    return tuple(DataLoader(TensorDataset(x[i::3], y[i::3]), batch_size=20) for i in range(3))
+
+
+def evaluate(module, loader):
+    hits = torch.cat([module(x).argmax(1) == y for x, y in loader]).float().mean().item()
+    return {"hits": hits, "misses": 1 - hits}
+"""
+
 
 def write_folder(folder: Path, sites: int) -> Path:
     """Write own_net.py, a module that it imports, and site-0.npz and so on; return the folder."""

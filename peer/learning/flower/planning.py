@@ -1,4 +1,4 @@
-"""Fits the plan of a simulation to a Flower app."""
+"""Fits the plan of a simulation, or of containers, to a Flower app."""
 
 from __future__ import annotations
 
@@ -30,13 +30,16 @@ def stated_keys(plan: Plan) -> dict[str, Any]:
     return dotted(plan.model_dump(exclude_unset=True, exclude_none=True))
 
 
-def app_changes(app: FlowerApp, stated: Mapping[str, Any], *, method: str | None) -> dict[str, Any]:
+def app_changes(
+    app: FlowerApp, stated: Mapping[str, Any], *, method: str | None, is_simulated: bool = True
+) -> dict[str, Any]:
     """Return the dotted keys that make a plan one of this app, beside those that are `stated`.
 
     It opens the app, so that one which cannot work is refused before anything starts, and tells
-    that `method` replaces its strategy. Raises UserError.
+    that `method` replaces its strategy. Unless it `is_simulated`, the app gets what a device gives
+    it. Raises UserError.
     """
-    if "partition-id" in config_of(app.node_config):
+    if is_simulated and "partition-id" in config_of(app.node_config):
         raise UserError(
             "a simulation gives each peer its own partition-id",
             "take it out of " + flag("node_config"),
@@ -47,7 +50,8 @@ def app_changes(app: FlowerApp, stated: Mapping[str, Any], *, method: str | None
         return changes  # the plan is refused for that
     rounds = stated.get("rounds")
     length = {"rounds": rounds} if type(rounds) is int and 0 < rounds <= MOST_REHEARSED else {}
-    opened = OpenApp(app, Plan.model_validate({"n": n, "model": FLOWER, "method": ALONE, **length}))
+    plan = Plan.model_validate({"n": n, "model": FLOWER, "method": ALONE, **length})
+    opened = OpenApp(app, plan, is_simulated=is_simulated)
     changes |= keys_like(opened.server, stated)
     changes["rounds"] = stated.get("rounds", opened.server.rounds or opened.plan.rounds)
     kind = stated.get("partition.kind", "none")

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from bootstrap.cli import compose
+from bootstrap.containers import mounts
 from bootstrap.registry.last_start import LastStart
 from peer.errors import UserError
 from peer.plan import Plan
@@ -18,7 +19,7 @@ from peer.settings import PeerSettings
 from peer.storage.runs.rows import read_metrics
 from tests.support.bootstrapped import federate
 from tests.support.compose import ROOT
-from tests.support.own_folder import write_folder
+from tests.support.own_folder import LIGHTNING, write_folder
 
 DEMO = ROOT / "simulations/plans/demo.toml"
 OWN = {"model": "own_net:Net", "data": "site-{index}.npz"}
@@ -31,7 +32,7 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     monkeypatch.chdir(write_folder(tmp_path / "own", 3))
     monkeypatch.syspath_prepend(Path.cwd())
     yield Path.cwd()
-    for module in ("own_net", "own_sizes"):
+    for module in ("own_net", "own_sizes", "own_lit"):
         sys.modules.pop(module, None)
 
 
@@ -39,17 +40,17 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
 def up(folder: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Up:
     """What checks and counts so many peers, and returns the plan that the node would serve."""
     paths = {"PLAN": tmp_path / "plan.toml", "COUNT": tmp_path / "count", "NODE": tmp_path}
-    for name, path in (paths | {"FOLDER": folder}).items():
-        monkeypatch.setattr(compose, name, path)
+    for name, path in (paths | {"FOLDER": folder, "KEYS_OF_CODE": tmp_path / "keys"}).items():
+        monkeypatch.setattr(mounts, name, path)
     monkeypatch.setattr(logging.getLogger("peer"), "handlers", [])
     monkeypatch.setenv("FOLDER", "./own")
-    shutil.copy(DEMO, compose.PLAN)
+    shutil.copy(DEMO, mounts.PLAN)
 
     def run(peers: int, plan: str = "", **variables: str) -> Plan:
         monkeypatch.setattr(compose, "running_peers", lambda: peers)
         monkeypatch.setenv("PLAN", plan and "./plan.toml")
         if plan:
-            compose.PLAN.write_text(plan, encoding="utf-8")
+            mounts.PLAN.write_text(plan, encoding="utf-8")
         for name, value in variables.items():
             monkeypatch.setenv(f"PANMESH_{name.upper()}", value)
         for step in ("check", "count"):
@@ -75,8 +76,8 @@ def test_a_complete_plan_is_served_as_it_stands(up: Up, plan: str, peers: int) -
 
 def test_a_federation_that_has_begun_keeps_its_number(up: Up) -> None:
     plan = up(3)
-    LastStart(toml=plan.to_toml(), address="", has_keys=True).keep(compose.NODE)
-    compose.COUNT.unlink()
+    LastStart(toml=plan.to_toml(), address="", has_keys=True).keep(mounts.NODE)
+    mounts.COUNT.unlink()
     assert up(3) == plan
     with pytest.raises(UserError, match="is for 3 peers, and --scale gives 4"):
         up(4)
@@ -108,6 +109,11 @@ def test_the_check_takes_more_clusters_than_the_two_peers_that_it_assumes(up: Up
         (4, OWN, "FOLDER lacks site-3.npz", "--scale peer=3"),
         (3, OWN | {"model": "own_nte:Net"}, "cannot import 'own_nte'", "which is ./own"),
         (3, OWN | {"train": "own_net:stpe"}, "has no 'stpe'", "PANMESH_TRAIN=own_net:stpe"),
+        (3, {"state": "/elsewhere"}, "PANMESH_STATE has no effect", "unset PANMESH_STATE"),
+        (3, {"daily_bytes": "50"}, "100kB or more", "config show"),
+        (3, {"datasets": "/of/the/host"}, "no folder /of/the/host", "within FOLDER"),
+        (3, {"cache": "/of/the/host"}, "cannot write to /of/the/host", "below /state"),
+        (3, {"run_config": "lr=1"}, "is for a Flower app", "PANMESH_FLOWER"),
         (3, OWN | {"data": "stie.npz"}, "stie.npz", "FOLDER=./own"),
     ],
 )
@@ -117,7 +123,7 @@ def test_a_mistake_is_told_with_a_hint(
     with pytest.raises(UserError, match=message) as raised:
         up(peers, **given)
     assert hint in raised.value.hint
-    assert not compose.COUNT.exists()
+    assert not mounts.COUNT.exists()
 
 
 @pytest.mark.parametrize("data", ["site-{{index}}.npz", "own_net:load({{index}})"])
@@ -134,3 +140,45 @@ def test_the_demo_also_begins_without_the_service_count(monkeypatch):
     monkeypatch.setattr(compose, "WITHOUT_COUNT", 0)
     monkeypatch.setattr(compose, "running_peers", iter([3, 3, 8, 8]).__next__)
     assert compose.served_plan(PeerSettings()) == Plan.load(DEMO)
+
+
+def test_a_configuration_file_loses_no_key(up):
+    Path("peer.toml").write_text('listen = "127.0.0.1:1"')
+    with pytest.raises(UserError, match="the setting listen has no effect"):
+        up(3, config="peer.toml")
+
+
+def test_another_project_is_told_how_to_begin_anew(up):
+    LastStart(toml=up(3).to_toml(), address="", has_keys=True).keep(mounts.NODE)
+    with pytest.raises(UserError, match="another plan") as raised:
+        up(3, **OWN)
+    assert "down --volumes" in raised.value.hint
+
+
+def test_variables_name_the_number_that_decides(up, monkeypatch):
+    Path("own_lit.py").write_text(LIGHTNING)
+    code = {"train": "own_net:step", "evaluate": "own_lit:evaluate"}
+    with pytest.raises(UserError) as raised:
+        up(3, model="own_net:Net", data="own_lit:loaders({index})", **code)
+    assert "METRIC=" in raised.value.hint
+    monkeypatch.setenv("METRIC", "misses")
+    monkeypatch.setenv("DIRECTION", "min")
+    task = up(3).task
+    assert (task.metric, task.direction) == ("misses", "min")
+
+
+def test_a_lightning_module_names_its_own_number(up):
+    Path("own_lit.py").write_text(LIGHTNING)
+    task = up(3, model="own_lit:Lit", data="own_lit:loaders({index})").task
+    assert (task.metric, task.direction) == ("val_loss", "min")
+
+
+@pytest.mark.parametrize(
+    ("plan", "method", "rounds"),
+    [("", "panm-grad", 7), ('method = "cfl"', "cfl", 7), ('method = "cfl"\nrounds = 3', "cfl", 3)],
+)
+def test_a_flower_app_gives_what_the_plan_leaves_out(up, plan, method, rounds):
+    shutil.copytree(ROOT / "examples/flower", "app")
+    served = up(5, plan, flower="app", run_config="num-server-rounds=7")
+    assert (served.model, served.n, served.method, served.rounds) == ("flower", 5, method, rounds)
+    assert (served.task.metric, served.partition.kind) == ("accuracy", "none")

@@ -1,0 +1,1 @@
+"""What the containers make of a user's folder and variables: packages, settings and a plan."""
