@@ -13,7 +13,9 @@
 #                 NEWEST_PYTHON=/path/to/python3
 #   make installs lowest and newest, side by side
 #   make docker   the image and the tests in containers
-#   make docker-short   the example in containers, from no image to the results, and the demo in them
+#   make docker-short   two examples in containers, from no image to the results, and the demo in them
+#   make kubernetes     a batch and an open federation on the cluster that kubectl reaches; LOAD or
+#                 IMAGE says how it gets the image, as in docs/guides/kubernetes.md
 #   make docs     the documentation as a site, in site/
 #   make dist     wheel and source archive
 #   make dev      only install what tests and checks need
@@ -46,7 +48,7 @@ FIRST := tests/docs/test_fleet.py::test_the_guide_takes_a_fleet_from_its_first_d
 	$(foreach seed,0 1 4 6 7 9 10001 10005,tests/stories/test_drawn.py::test_the_promises_hold[$(seed)])
 
 .PHONY: demo dev test first rest system slow soak studies lowest newest installs check docker \
-	docker-short docs dist clean
+	docker-short kubernetes docs dist clean
 .DEFAULT_GOAL := demo
 
 demo: $(RUNTIME)
@@ -100,7 +102,11 @@ docker: $(DEV)
 	$(BIN)/python -m pytest -m docker --timeout 1800
 
 docker-short: $(DEV)
-	$(BIN)/python -m pytest tests/docker/test_compose.py -m docker -k 'readme or demo or contained'
+	$(BIN)/python -m pytest tests/docker/test_compose.py tests/docker/test_projects.py -m docker \
+		-k 'readme or demo or contained or dependency'
+
+kubernetes: $(DEV)
+	$(BIN)/python -m pytest --capture no --exitfirst tests/docker/on_kubernetes.py
 
 docs: $(DEV)
 	$(BIN)/python docs/reference/generate.py

@@ -63,6 +63,8 @@ nav:
       - Changing a federation: guides/changing.md
       - Behind a web proxy: guides/proxy.md
       - Running as a service: guides/service.md
+      - Docker Compose: guides/compose.md
+      - Kubernetes: guides/kubernetes.md
       - Deployment: guides/deployment.md
       - When something fails: guides/troubleshooting.md
       - Extending: guides/extending.md

@@ -46,6 +46,9 @@ spec:
           image: panmesh
           imagePullPolicy: IfNotPresent
           command: ["bootstrap", "check", "/plan/plan.toml"]
+          envFrom: &settings
+            - configMapRef:
+                name: panmesh-settings
           securityContext: &container
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -68,27 +71,25 @@ spec:
           image: panmesh
           imagePullPolicy: IfNotPresent
           command: ["bootstrap"]
-          args:
-            - --plan=/plan/plan.toml
-            - --listen=0.0.0.0:7700
-            - --state=/state
-            - --federation=/federation/federation.toml
-            - --key=/authority/bootstrap.pem
+          args: []
+          envFrom: *settings
           ports:
             - name: control
               containerPort: 7700
             - name: data
               containerPort: 7701
           startupProbe:
-            exec: &health
-              command: ["peer", "health", "--state=/state", "--finished"]
-            periodSeconds: 5
+            exec: &alive
+              command: ["sh", "/opt/panmesh/probe.sh"]
+            periodSeconds: 2
             timeoutSeconds: 10
-            failureThreshold: 24
+            failureThreshold: 60
           livenessProbe:
-            exec: *health
-            periodSeconds: 15
+            exec: *alive
+            periodSeconds: 30
             timeoutSeconds: 10
+            # After a kill, the last container's file passes the startup probe.
+            failureThreshold: 4
           securityContext: *container
           resources: *bootstrap-resources
           volumeMounts:

@@ -1,4 +1,4 @@
-# A federation on Kubernetes: a bootstrap node and eight peers, with keys. docs/guides/deployment.md says how
+# A federation on Kubernetes: a bootstrap node and eight peers, with keys. docs/guides/kubernetes.md says how
 # to start it, what each object is for, and what to change.
 #   kubectl apply --kustomize deploy/kubernetes
 apiVersion: kustomize.config.k8s.io/v1beta1
@@ -14,6 +14,9 @@ configMapGenerator:
   - name: panmesh-plan
     files:
       - plan.toml
+  - name: panmesh-settings
+    envs:
+      - settings.env
 images:
   - name: panmesh
     newName: panmesh

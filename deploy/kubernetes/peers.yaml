@@ -20,7 +20,7 @@ metadata:
   name: panmesh-peer
 spec:
   serviceName: panmesh-peer
-  # The plan's n.
+  # The plan's n, if it has one.
   replicas: 8
   # A federation begins when all are there: one after the other would never be.
   podManagementPolicy: Parallel
@@ -57,33 +57,36 @@ spec:
           image: panmesh
           imagePullPolicy: IfNotPresent
           command: ["peer"]
-          # --stay: a StatefulSet restarts what ends, a finished peer too.
           args:
-            - --bootstrap=panmesh-bootstrap:7700
-            - --listen=0.0.0.0:7701
-            - --advertise=auto
-            - --state=/state
-            - --federation=/federation/federation.toml
-            - --quiet
-            - --stay
+            - --index=$(POD_INDEX)
+          env:
+            - name: POD_INDEX
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
+          envFrom:
+            - configMapRef:
+                name: panmesh-settings
           ports:
             - name: control
               containerPort: 7701
             - name: data
               containerPort: 7702
           startupProbe:
-            exec: &health
-              command: ["peer", "health", "--state=/state", "--finished"]
+            exec: &alive
+              command: ["sh", "/opt/panmesh/probe.sh"]
             periodSeconds: 5
             timeoutSeconds: 10
             failureThreshold: 60
           livenessProbe:
-            exec: *health
-            periodSeconds: 15
+            exec: *alive
+            periodSeconds: 30
             timeoutSeconds: 10
+            # After a kill, the last container's file passes the startup probe.
+            failureThreshold: 4
           readinessProbe:
             exec:
-              command: ["peer", "health", "--state=/state", "--finished", "--ready"]
+              command: ["sh", "/opt/panmesh/probe.sh", "ready"]
             periodSeconds: 15
             timeoutSeconds: 10
           securityContext:
@@ -93,8 +96,8 @@ spec:
               drop: ["ALL"]
           resources:
             requests:
-              cpu: 250m
-              memory: 384Mi
+              cpu: 100m
+              memory: 256Mi
             limits:
               memory: 768Mi
           volumeMounts:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 import subprocess
@@ -12,11 +13,13 @@ from typing import Any
 import pytest
 
 from peer.plan import Plan
+from peer.storage.runs.rows import read_metrics
 from simulations.running.launcher import free_port
 
 yaml = pytest.importorskip("yaml")
 ROOT = Path(__file__).parents[2]
 BASE = ROOT / "deploy" / "kubernetes"
+EXAMPLE = ROOT / "examples/project"
 VERSIONS = ("1.30", "1.37")
 
 Manifest = dict[str, Any]
@@ -69,7 +72,7 @@ def test_the_files_are_valid(version: str) -> None:
 def test_what_kustomize_builds_is_valid(version: str, with_prometheus: Path) -> None:
     validator = pytest.importorskip("kubernetes_validate")
     plain, measured = build(BASE), build(with_prometheus)
-    for manifest in plain + measured:
+    for manifest in plain + measured + build(ROOT / "deploy/batch") + build(EXAMPLE):
         validator.validate(manifest, version, strict=True)
     assert len(measured) == len(plain) + 1
     pod = named(measured, "StatefulSet", "panmesh-peer")["spec"]["template"]
@@ -78,7 +81,7 @@ def test_what_kustomize_builds_is_valid(version: str, with_prometheus: Path) -> 
 
 
 def test_every_object_and_every_thing_to_change_is_documented() -> None:
-    text = (ROOT / "docs" / "guides/deployment.md").read_text(encoding="utf-8")
+    text = (ROOT / "docs" / "guides/kubernetes.md").read_text(encoding="utf-8")
     documented = set(re.findall(r"`([A-Z]\w+/panmesh[\w-]*)`", text))
     there = {
         f"{own['kind']}/{own['metadata']['name']}" for own in read(BASE) + read(BASE / "prometheus")
@@ -90,7 +93,9 @@ def test_every_object_and_every_thing_to_change_is_documented() -> None:
         for volume in own["spec"]["template"]["spec"]["volumes"]
         if "secret" in volume
     }
-    assert documented == there | secrets | {"ConfigMap/panmesh-plan"}
+    generated = {"ConfigMap/panmesh-plan", "ConfigMap/panmesh-settings"}
+    of_batch = {"Job/panmesh-peer", "PersistentVolumeClaim/panmesh-states"}
+    assert documented == there | secrets | generated | of_batch
     files = {file.name for file in BASE.iterdir() if file.is_file()}
     told = set(re.findall(r"`([\w-]+\.(?:yaml|toml))`", text))
     assert {"plan.toml", "peers.yaml", "bootstrap.yaml", "kustomization.yaml"} <= told & files
@@ -99,6 +104,13 @@ def test_every_object_and_every_thing_to_change_is_documented() -> None:
 def test_the_plan_is_of_as_many_peers_as_there_are() -> None:
     peers = named(read(BASE), "StatefulSet", "panmesh-peer")
     assert Plan.load(BASE / "plan.toml").n == peers["spec"]["replicas"]
+
+
+def test_the_demo_leaves_one_of_two_cores_to_the_cluster():
+    def millicores(name):
+        return int(container(read(BASE), name)["resources"]["requests"]["cpu"].removesuffix("m"))
+
+    assert 8 * millicores("peer") + millicores("bootstrap") <= 1000
 
 
 def test_containers_may_do_no_more_than_they_must() -> None:
@@ -143,17 +155,22 @@ def test_a_federation_runs_with_the_arguments_and_probes_of_the_manifests(tmp_pa
         text = text.replace("0.0.0.0:7700", f"127.0.0.1:{port}")
         return text.replace("0.0.0.0:7701", "127.0.0.1:0")
 
-    def command(name: str, state: str) -> list[str]:
+    def variables(state):
+        settings = re.findall(r"^(\w+)=(.*)", (BASE / "settings.env").read_text(), flags=re.M)
+        return os.environ | {name: here(value, state) for name, value in settings}
+
+    def start(name, state):
         own = container(manifests, name)
-        return [sys.executable, "-m", *(here(part, state) for part in own["command"] + own["args"])]
+        words = [word.replace("$(POD_INDEX)", state[1:]) for word in own["command"] + own["args"]]
+        command = [sys.executable, "-m", *words]
+        return subprocess.Popen(command, env=variables(state), stderr=subprocess.PIPE, text=True)
 
     def healthy(name: str, probe: str, state: str) -> bool:
         parts = container(manifests, name)[probe]["exec"]["command"]
-        asked = [sys.executable, "-m", *(here(part, state) for part in parts)]
-        return subprocess.run(asked, check=False, capture_output=True).returncode == 0
+        asked = [part.replace("/opt/panmesh", str(ROOT / "deploy/image")) for part in parts]
+        return subprocess.run(asked, env=variables(state), check=False).returncode == 0
 
-    commands = [command("bootstrap", "boot"), command("peer", "p0"), command("peer", "p1")]
-    processes = [subprocess.Popen(own, stderr=subprocess.PIPE, text=True) for own in commands]
+    processes = [start("bootstrap", "boot"), start("peer", "p1"), start("peer", "p0")]
     try:
         for process in processes[1:]:
             assert process.stderr is not None
@@ -171,3 +188,4 @@ def test_a_federation_runs_with_the_arguments_and_probes_of_the_manifests(tmp_pa
             process.terminate()
         codes = [process.wait(30) for process in processes]
     assert codes[1:] == [0, 0]
+    assert [read_metrics(tmp_path / state)[0].index for state in ("p0", "p1")] == [0, 1]
