@@ -20,7 +20,7 @@ RUN sh install-torch.sh && sh tidy.sh
 COPY pyproject.toml LICENSE ./
 ARG EXTRAS=dp,prometheus,web
 RUN touch README.md panmesh.py \
-    && pip install --no-compile --constraint constraints.txt ".[$EXTRAS]" \
+    && pip install --no-compile --constraint constraints.txt ".${EXTRAS:+[$EXTRAS]}" \
     && pip uninstall --yes --quiet panmesh \
     && echo "$EXTRAS" > /opt/panmesh/extras.txt \
     && sh tidy.sh \

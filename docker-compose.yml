@@ -131,8 +131,9 @@ services:
       network: ${BUILD_NETWORK:-default}
       args:
         TORCH_INDEX: ${TORCH_INDEX-https://download.pytorch.org/whl/cpu}
-        PYTHON_IMAGE:
-        EXTRAS:
+        # docker-compose 1.29 would overrule the defaults of the Dockerfile by empty values.
+        PYTHON_IMAGE: ${PYTHON_IMAGE:-python:3.11-slim-bookworm}
+        EXTRAS: ${EXTRAS-dp,prometheus,web}
         FOLDER:
         REQUIREMENTS:
         PANMESH_FLOWER:

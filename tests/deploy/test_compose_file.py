@@ -28,6 +28,13 @@ def test_one_service_builds_the_image_and_the_others_wait_for_it() -> None:
         assert "setup" in SERVICES[name]["depends_on"]
 
 
+def test_the_build_has_the_defaults_of_the_dockerfile():
+    dockerfile = FILE.with_name("Dockerfile").read_text(encoding="utf-8")
+    for name, value in SERVICES["setup"]["build"]["args"].items():
+        default = (value or "").partition("-")[2].removesuffix("}")
+        assert f"ARG {name}={default}\n" in dockerfile
+
+
 def test_the_build_asks_for_the_network_of_the_host_only_if_told() -> None:
     assert SERVICES["setup"]["build"]["network"] == "${BUILD_NETWORK:-default}"
 
