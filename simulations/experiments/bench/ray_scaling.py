@@ -14,12 +14,14 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from unittest.mock import patch
 
 from peer.plan import Plan
 from simulations.engine import machine
 from simulations.experiments.bench.harness import Row, announce, markdown_table, timed
 from simulations.running.maker import ComputeOptions, PopulationMaker
 from simulations.running.ray_cluster import RayCluster, RayOptions
+from simulations.running.ray_start import quiet_variables
 from simulations.running.run_tasks import RunTask
 
 RUNS = 6
@@ -114,16 +116,13 @@ def _nodes_here() -> Iterator[str]:
     """Yield the address of a cluster of one-core nodes on this machine, one for each core."""
     from ray.cluster_utils import Cluster
 
-    # Unlike that of `ray.init`, this cluster sends usage statistics, or a report that it does not.
-    os.environ.setdefault("RAY_USAGE_STATS_ENABLED", "0")
-    if os.environ["RAY_USAGE_STATS_ENABLED"] == "0":
-        os.environ.setdefault("RAY_USAGE_STATS_REPORT_URL", "")
     given = {"num_cpus": 1, "object_store_memory": STORE}
-    cluster = Cluster(initialize_head=True, head_node_args=given)
-    try:
-        for _ in range(machine.cores() - 1):
-            cluster.add_node(**given)
-        cluster.wait_for_nodes()
-        yield cluster.address
-    finally:
-        cluster.shutdown()
+    with quiet_variables() as variables, patch.dict(os.environ, variables):
+        cluster = Cluster(initialize_head=True, head_node_args=given)
+        try:
+            for _ in range(machine.cores() - 1):
+                cluster.add_node(**given)
+            cluster.wait_for_nodes()
+            yield cluster.address
+        finally:
+            cluster.shutdown()

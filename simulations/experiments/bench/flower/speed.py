@@ -17,13 +17,12 @@ from peer.storage.run_directory import MODELS
 from peer.storage.runs.rows import read_metrics
 from simulations.engine import children
 from simulations.experiments.bench.harness import Row, announce, markdown_table, timed_command
+from simulations.running.ray_start import quiet_variables
 
 RUNNERS = ("Flower", "laboratory", "processes")
 _LOCAL_RAY = {
     "RAY_ADDRESS": "local",
     "RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER": "0",  # on Linux, too, this keeps Ray to loopback
-    "RAY_USAGE_STATS_ENABLED": "0",
-    "RAY_USAGE_STATS_REPORT_URL": "",
 }
 
 
@@ -63,8 +62,9 @@ def _run(runner: str, folder: Path) -> tuple[Row, LocalState]:
     if runner != "Flower":
         command = [*children.python("simulations"), "run", "--flower", str(Path(__file__).parent)]
         command += [f"--peers={CLIENTS}", "--method=fedavg", f"--backend={runner}", "--out=run"]
-    variables = children.environment() | children.ONE_THREAD | _LOCAL_RAY
-    seconds = timed_command(f"the run by {runner}", command, cwd=folder, env=variables)
+    with quiet_variables() as quiet:
+        variables = children.environment() | children.ONE_THREAD | _LOCAL_RAY | quiet
+        seconds = timed_command(f"the run by {runner}", command, cwd=folder, env=variables)
     if runner == "Flower":
         ends = json.loads((folder / "ends.json").read_bytes())
         model = folder / "model.safetensors"
