@@ -1,4 +1,4 @@
-"""The plan that `simulate run` and `simulate compare` give a Flower app."""
+"""The plan that `simulate run`, `compare` and `sweep` give a Flower app."""
 
 from __future__ import annotations
 
@@ -84,12 +84,15 @@ def without_server_app(methods: Sequence[str], reason: str) -> list[str]:
 
 
 def fixed_keys(
-    variations: Sequence[str] | None, compute: ComputeOptions, prefix: str = ""
+    variations: Sequence[str] | None,
+    compute: ComputeOptions,
+    prefix: str = "",
+    option: str = "--set",
 ) -> dict[str, Any]:
-    """Return the plan's keys that --set gives one value, if an app's plan must know them."""
+    """Return the plan's keys that an `option` gives one value, if an app's plan must know them."""
     if compute.flower is None:
         return {}
-    grid = parse_grid(variations or [], "--set")
+    grid = parse_grid(variations or [], option)
     fixed = [(key, values) for key, values in grid if len(values) == 1 and key.startswith(prefix)]
     _, changes = next(iter(combinations(fixed)))
     return {key.removeprefix(prefix): value for key, value in changes.items()}

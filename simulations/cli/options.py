@@ -13,7 +13,6 @@ import typer
 
 from peer.base.user_code import import_module
 from peer.cli.parsing import Commands
-from peer.errors import UserError
 from peer.plan.catalog import OWN
 
 if TYPE_CHECKING:
@@ -100,6 +99,22 @@ StepSpec = Annotated[
 EvaluateSpec = Annotated[
     str | None,
     typer.Option(help="Your own measure: evaluate(module, loader).", metavar="MODULE:FUNCTION"),
+]
+FlowerSpec = Annotated[
+    Path | None,
+    _flower(
+        help="Folder of a Flower app, its script, or MODULE:NAME of its client, in place of "
+        "--data and --model.",
+        metavar="DIR",
+    ),
+]
+RunConfig = Annotated[
+    list[str] | None,
+    _flower(help="Values for its run config, or a TOML file; repeatable.", metavar="KEY=VALUE"),
+]
+NodeConfig = Annotated[
+    list[str] | None,
+    _flower(help="Every peer's node config; {index} is its number.", metavar="KEY=VALUE"),
 ]
 MetricName = Annotated[
     str | None, typer.Option(help="The number that decides, instead of the plan's.", metavar="NAME")
@@ -195,22 +210,9 @@ class ComputeFlags:
     attack: Annotated[
         str | None, _attack(help="Laboratory: an attack by some peers, such as sign-flip.")
     ] = None
-    flower: Annotated[
-        Path | None,
-        _flower(
-            help="Folder of a Flower app, its script, or MODULE:NAME of its client, in place of "
-            "--data and --model.",
-            metavar="DIR",
-        ),
-    ] = None
-    run_config: Annotated[
-        list[str] | None,
-        _flower(help="Values for its run config, or a TOML file; repeatable.", metavar="KEY=VALUE"),
-    ] = None
-    node_config: Annotated[
-        list[str] | None,
-        _flower(help="Every peer's node config; {index} is its number.", metavar="KEY=VALUE"),
-    ] = None
+    flower: FlowerSpec = None
+    run_config: RunConfig = None
+    node_config: NodeConfig = None
     evaluate: EvaluateSpec = None
     metric: MetricName = None
     direction: Direction = None
@@ -265,8 +267,6 @@ class RayFlags:
 
         if self.ray is None:
             return None
-        if compute is not None and compute.flower is not None:
-            raise UserError("a Flower app runs on this machine only", "leave out --ray")
         imports, gpus = [*(modules or [])], 0
         if compute is not None:
             paths = (
@@ -274,7 +274,6 @@ class RayFlags:
                 compute.task,
                 compute.step,
                 compute.evaluate,
-                compute.data if compute.sources.is_opaque else None,
             )
             imports += [path.partition(":")[0] for path in paths if path]
             gpus = int(compute.device == "cuda")

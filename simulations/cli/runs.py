@@ -5,7 +5,7 @@ It loads torch and matplotlib, so the commands import it only when they run some
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from functools import partial
@@ -38,6 +38,7 @@ from simulations.running.jobs import on_ctrl_c, progress_bar
 from simulations.running.launcher import ProcessInputs
 from simulations.running.maker import ComputeOptions, PopulationMaker
 from simulations.running.ray_cluster import RayCluster, RayOptions
+from simulations.running.ray_whole_run import needs_one_node, run_on_one_node
 from simulations.running.run import changed, kept_in, note_attributes, run_population, run_processes
 from simulations.running.study import remark_on
 from simulations.scenarios.run_scenario import Isolation, refuse_threat, run_real, run_scenario
@@ -105,10 +106,10 @@ def run_plan(
         backend = Backend.PROCESSES if live else Backend.LABORATORY
     if cluster is not None and backend is not Backend.LABORATORY:
         raise UserError("--ray is for the laboratory", "use --backend laboratory")
-    if cluster is not None and compute.evaluate is not None:
+    if cluster is not None and (shards or 1) > 1 and needs_one_node(plan, compute):
         raise UserError(
-            "with --evaluate, all peers of a run are trained in one process",
-            "leave out --ray; simulate compare spreads whole runs over a cluster",
+            "with this code or plan, all peers of a run are trained in one process",
+            "leave out --ray-shards; simulate compare spreads whole runs over a cluster",
         )
     if backend is Backend.PROCESSES:
         if not request.suits_live_peers:
@@ -123,17 +124,12 @@ def run_plan(
         if backend is Backend.PROCESSES:
             run = partial(run_processes, inputs=request.inputs)
         else:
-            compute, sharded = replace(compute, reference=backend is Backend.ONE_PROCESS), None
-            if cluster is not None:
-                from simulations.running.ray_shards import sharded_engine  # it imports torch
-
-                ray = stack.enter_context(RayCluster(cluster))
-                sharded = partial(sharded_engine, ray, compute=compute, shards=shards)
-            maker = stack.enter_context(PopulationMaker(compute, sharded=sharded))
+            compute = replace(compute, reference=backend is Backend.ONE_PROCESS)
+            laboratory = _laboratory(plan, compute, cluster, shards, stack)
             bar = progress_bar(console, plan.last, "rounds", what=plan.method, transient=True)
             update = stack.enter_context(bar)
             run = partial(
-                run_population, maker=maker, models=request.models, evaluate_every=evaluate_every,
+                laboratory, models=request.models, evaluate_every=evaluate_every,
                 progress=lambda _, t: update(completed=t),
             )  # fmt: skip
         on_row = trackers.add if targets else None
@@ -143,6 +139,26 @@ def run_plan(
         names = ", ".join(map(str, summary["attackers"]))
         print(f"Attack:   {summary['attack']} by peers {names}; all figures are of the others")
     _conclude(summary, headline_of(plan), out)
+
+
+def _laboratory(
+    plan: Plan,
+    compute: ComputeOptions,
+    cluster: RayOptions | None,
+    shards: int | None,
+    stack: ExitStack,
+) -> Callable[..., dict[str, Any]]:
+    """Return what runs a population: here, on one node, or in shards. `stack` ends its parts."""
+    sharded = None
+    if cluster is not None:
+        if needs_one_node(plan, compute):
+            return partial(run_on_one_node, ray=cluster, compute=compute)
+        from simulations.running.ray_shards import sharded_engine  # it imports torch
+
+        ray = stack.enter_context(RayCluster(cluster, compute.sources))
+        sharded = partial(sharded_engine, ray, compute=compute, shards=shards)
+    maker = stack.enter_context(PopulationMaker(compute, sharded=sharded))
+    return partial(run_population, maker=maker)
 
 
 def with_logged_metric(plan: Plan, compute: ComputeOptions) -> Plan:

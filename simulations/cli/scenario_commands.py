@@ -16,12 +16,15 @@ from simulations.cli.options import (
     DataSpec,
     Direction,
     EvaluateSpec,
+    FlowerSpec,
     MetricName,
     ModelSpec,
     Modules,
+    NodeConfig,
     Peers,
     RayFlags,
     Rounds,
+    RunConfig,
     ScenarioFile,
     StepSpec,
     TaskSpec,
@@ -112,6 +115,9 @@ def sweep(
     metric: MetricName = None,
     direction: Direction = None,
     modules: Modules = None,
+    flower: FlowerSpec = None,
+    run_config: RunConfig = None,
+    node_config: NodeConfig = None,
     processes: Annotated[
         int | None, typer.Option(min=1, help="Runs at a time; one per core if not given.")
     ] = None,
@@ -122,7 +128,7 @@ def sweep(
     overwrite: Again = False,
 ) -> None:
     """Run a scenario with every combination of some keys' values. Repeat it to resume."""
-    from simulations.cli import runs
+    from simulations.cli import flower_plans, runs
     from simulations.experiments.sweep_process import CellOptions
     from simulations.scenarios.spec.scenario import find
 
@@ -135,10 +141,16 @@ def sweep(
         metric=metric,
         direction=direction,
         modules=modules,
+        flower=flower,
+        run_config=run_config,
+        node_config=node_config,
     )
     compute, changes = flags.resolve(AttackFlags())
     changes["rounds"] = rounds
-    chosen = _load(scenario).changed({f"plan.{key}": value for key, value in changes.items()})
+    chosen = _load(scenario)
+    changes |= flower_plans.fixed_keys(grid, compute, "plan.", "--grid")
+    changes = flower_plans.with_app(chosen.plan, changes, compute, "each run's method")
+    chosen = chosen.changed({f"plan.{key}": value for key, value in changes.items()})
     runs.sweep(
         chosen,
         grid,

@@ -11,7 +11,7 @@ import subprocess
 import time
 from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import ExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -35,6 +35,7 @@ from simulations.experiments.sweep_process import CellOptions, pass_on_outcome, 
 from simulations.reports.tables import terminal_table, write_rows
 from simulations.running.earlier_studies import warn_of_former_rules
 from simulations.running.jobs import Show, run_jobs
+from simulations.running.ray_project import on_this_node
 from simulations.running.study import CELLS, check_collection, line_of, remark_on, tell_reuse
 from simulations.scenarios.run_scenario import check_virtual, graph_digest
 from simulations.scenarios.spec.scenario import SCENARIO, Scenario, load
@@ -209,6 +210,7 @@ def _run_there(
     """Run the scenario of a text in a Ray worker; `on_rows` gets the number of rows so far."""
     write_atomically(folder.with_suffix(".toml"), text)
     rows = itertools.count(1)
+    options = replace(options, compute=on_this_node(options.compute))
     run_cell(folder, options, lambda _row: on_rows(next(rows)))
 
 

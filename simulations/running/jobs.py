@@ -127,6 +127,6 @@ def _on_ray(jobs: Sequence[AnyJob], ray: RayOptions, show: Show) -> Generator[An
         show(sum(rows.values()), f"{len(rows)} under way")
 
     runs = [job.remote(str(number), ray) for number, job in enumerate(jobs)]
-    with RayCluster(ray) as cluster:
+    with RayCluster(ray, runs[0].sources) as cluster:  # a command's runs have the same code
         for run in cluster.finish(runs, show_all):
             yield jobs[int(run.name)]

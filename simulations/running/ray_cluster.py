@@ -1,47 +1,44 @@
 """Runs on a Ray cluster: each is a task that asks for cores, and its directory comes back whole.
 
-Nodes need panmesh of the same version, and no shared disk: plans and data sets are sent, each data
-set once a node, and a finished run's directory is returned. A run whose node dies is repeated by
-Ray, `RETRIES` times at most. Ray's own messages are pickles: a cluster must be trusted.
+Nodes need panmesh of the same version, and no shared disk: plans, data sets and the user's project
+are sent, each once a node. A run whose node dies is repeated by Ray, `RETRIES` times at most. Ray's
+own messages are pickles: a cluster must be trusted.
 """
 
 from __future__ import annotations
 
 import hashlib
-import importlib.util
-import logging
-import os
-import shutil
-import socket
 import sys
 import tempfile
 import time
+import uuid
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import suppress
-from dataclasses import dataclass, fields
-from importlib.metadata import version
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass, fields, replace
 from pathlib import Path
-from typing import Any, NamedTuple, Self
+from typing import Any, Self
 
 import numpy as np
 
 from peer.base.files.atomic import write_atomically
+from peer.base.logs import warn_once
 from peer.base.sources import Sources
-from peer.base.user_code import first_line, import_module
+from peer.base.user_code import user_code_errors
 from peer.data.dataset.dataset import Dataset
 from peer.data.dataset.lazy_rows import unread
 from peer.data.loading.loading import data_key
 from peer.errors import FederationError, UserError, install
-from peer.learning.build import load_data, provide, task_for
+from peer.learning.build import load_data, task_for
 from peer.plan import Plan
 from peer.storage.run_directory import SUMMARY
-from simulations.engine.children import NAMES, hides_panmesh
+from simulations.running.ray_node import CANNOT_TRAVEL, TRAVEL_HINT, Needs, make_run, releases
+from simulations.running.ray_project import project_folders, runtime_environment
+from simulations.running.ray_start import connected
 from simulations.running.run import clear_run
 
 RETRIES = 3
 """How often a run is repeated whose node or process died."""
 POLL_SECONDS = 0.5
-LOOK_SECONDS = 5.0
 
 Told = Callable[[int], None]
 """Called with the number of rows that a run has so far."""
@@ -85,20 +82,13 @@ class RemoteRun:
     sources: Sources = Sources()  # noqa: RUF009 - it is frozen
 
 
-class Failure(NamedTuple):
-    """A person's mistake that came to light on a node."""
-
-    message: str
-    hint: str
-
-
 class RayCluster:
-    """A connection to a Ray cluster; a context manager.
+    """A connection to a Ray cluster, for runs of some `sources`; a context manager.
 
-    Entering raises UserError without Ray, or when no cluster answers at the address.
+    Raises UserError without Ray, when no cluster admits it, or when the project cannot be sent.
     """
 
-    def __init__(self, options: RayOptions) -> None:
+    def __init__(self, options: RayOptions, sources: Sources | None = None) -> None:
         try:
             import ray
         except ImportError:
@@ -106,31 +96,19 @@ class RayCluster:
         self.ray: Any = ray
         self.options = options
         self._sent: dict[str, Any] = {}
+        self._sources = sources or Sources()
+        self._folders = project_folders(options.modules, self._sources)
+        self._stack = ExitStack()
 
     def __enter__(self) -> Self:
-        address = None if self.options.address == "auto" else self.options.address
-        named = address or os.environ.get("RAY_ADDRESS", "")
-        if named.startswith("ray://") and importlib.util.find_spec("grpc") is None:
-            raise UserError(f"{named} needs Ray's client, which is not installed", install("ray"))
-        try:
-            if address is not None:
-                _look(address)
-            with tempfile.TemporaryDirectory(prefix="panmesh-modules-") as folder:
-                self.ray.init(
-                    address, include_dashboard=False if address is None else None,
-                    log_to_driver=False, logging_level=logging.ERROR, configure_logging=False,
-                    runtime_env=_environment(self.options.modules, Path(folder)),
-                )  # fmt: skip
-        except (OSError, ValueError, RuntimeError, self.ray.exceptions.RayError) as error:
-            raise UserError(
-                f"no Ray cluster answers at {self.options.address}: {first_line(error)}",
-                "start one with `ray start --head`, or leave out the address",
-            ) from None
+        with tempfile.TemporaryDirectory(prefix="panmesh-project-") as scratch:
+            environment = runtime_environment(self._folders, self._sources, Path(scratch))
+            self._stack.enter_context(connected(self.ray, self.options.address, environment))
         return self
 
     def __exit__(self, *_: object) -> None:
         self._sent.clear()
-        self.ray.shutdown()
+        self._stack.close()
 
     def finish(
         self, runs: Sequence[RemoteRun], show: Callable[[Mapping[str, int]], None]
@@ -230,43 +208,49 @@ class RayCluster:
         return {"scheduling_strategy": NodeAffinitySchedulingStrategy(node, soft=False)}
 
     def _submit(self, run: RemoteRun, counter: Any, options: Mapping[str, Any]) -> Any:
-        remote = self.ray.remote(_make).options(**options)
-        dataset = self.send(run.plan, run.sources)
-        return remote.remote(run, dataset, self.options.modules, versions(), counter)
+        with user_code_errors(CANNOT_TRAVEL, TRAVEL_HINT):
+            work = self.ray.put(run.work)
+        # The user's code gets a new process, or its global variables would be an earlier run's.
+        remote = self.ray.remote(max_calls=1 if self._folders else 0)(make_run).options(**options)
+        return remote.remote(run.name, [work], self.needs(run.plan, run.sources), counter)
 
-    def send(self, plan: Plan, sources: Sources) -> Any:
-        """Put the data set of a run into the cluster's store, equal ones once. Opaque sources have
-        none: the user's function makes their loaders on the node."""
-        if sources.is_opaque:
-            return None
-        key = repr(key_of(plan, sources))
-        if key not in self._sent:
-            dataset = load_data(plan, sources, shared=True)
-            if (rows := unread(dataset.train_x)) and rows.source.draws:
-                raise UserError("inputs that change at random cannot be sent", "leave out --ray")
-            dataset = dataset.in_memory()
-            digest = _digest(dataset)
-            if digest not in self._sent:
+    def needs(self, plan: Plan, sources: Sources) -> Needs:
+        """Return what a node needs for a run, and send its data set. Raises UserError."""
+        needs = Needs(releases(), bool(self._folders), self.options.modules)
+        if sources.is_opaque or sources.flower is not None:
+            return needs  # the user's code loads the data on the node
+        key = data_key(sources, plan, task_for(plan, sources.task).targets)
+        if repr(key) not in self._sent:
+            self._sent[repr(key)] = self._send(load_data(plan, sources, shared=True))
+        return replace(needs, key=key, dataset=self._sent[repr(key)])
+
+    def _send(self, dataset: Dataset) -> Any:
+        """Put a data set into the cluster's store, equal ones once; None if nodes must load it."""
+        if (rows := unread(dataset.train_x)) and rows.source.draws:
+            if self._folders:
+                return None
+            raise UserError("inputs that change at random cannot be sent", "leave out --ray")
+        dataset = dataset.in_memory()
+        # What a user's loader has yet to read cannot be compared.
+        digest = uuid.uuid4().hex if unread(dataset.train_x) else _digest(dataset)
+        if digest not in self._sent:
+            with user_code_errors(CANNOT_TRAVEL, TRAVEL_HINT):
                 self._sent[digest] = self.ray.put(dataset)
-            self._sent[key] = self._sent[digest]
-        return self._sent[key]
+        return self._sent[digest]
 
     def _keep(self, run: RemoteRun, task: Any) -> None:
         """Write the directory of a finished run; its summary last, which makes it finished."""
         try:
-            result = self.ray.get(task)
+            files, notes = self.ray.get(task)
         except self.ray.exceptions.RayError as error:
-            told = str(error).strip().splitlines()[-1]
-            raise FederationError(
-                f"the run {run.folder.name} failed on the cluster: {told}"
-            ) from error
-        if isinstance(result, Failure):
-            raise UserError(*result)
+            raise failure_of(error, f"the run {run.folder.name} failed on the cluster") from error
+        for note in notes:
+            warn_once(note)
         clear_run(run.folder, overwrite=True)
-        for name in sorted(result, key=lambda name: name == SUMMARY):
+        for name in sorted(files, key=lambda name: name == SUMMARY):
             file = run.folder / name
             file.parent.mkdir(parents=True, exist_ok=True)
-            write_atomically(file, [result[name]])
+            write_atomically(file, [files[name]])
 
     def _show(
         self, counter: Any, names: set[str], show: Callable[[Mapping[str, int]], None]
@@ -277,10 +261,11 @@ class RayCluster:
             show({name: done for name, done in rows.items() if name in names})
 
 
-def _look(address: str) -> None:
-    """Raise OSError or ValueError unless something listens there: Ray itself tries for minutes."""
-    host, _, port = address.removeprefix("ray://").rpartition(":")
-    socket.create_connection((host, int(port)), timeout=LOOK_SECONDS).close()
+def failure_of(error: Exception, what: str) -> UserError | FederationError:
+    """Return the person's mistake within an error of Ray's, or else say `what` has happened."""
+    if isinstance(cause := getattr(error, "cause", None), UserError):
+        return cause
+    return FederationError(f"{what}: {str(error).strip().splitlines()[-1]}")
 
 
 class _Counter:
@@ -296,52 +281,6 @@ class _Counter:
         return self._rows
 
 
-def _make(
-    run: RemoteRun,
-    dataset: Dataset | None,
-    modules: Sequence[str],
-    expected: Mapping[str, str],
-    counter: Any,
-) -> dict[str, bytes] | Failure:
-    """Make a run on a node, and return its files by their paths in the run directory."""
-    try:
-        prepare_node(run.plan, run.sources, dataset, modules, expected)
-        with tempfile.TemporaryDirectory(prefix="panmesh-run-") as directory:
-            folder = Path(directory) / "run"
-            run.work(folder, lambda rows: counter.report.remote(run.name, rows))
-            files = [path for path in folder.rglob("*") if path.is_file()]
-            return {str(path.relative_to(folder)): path.read_bytes() for path in files}
-    except UserError as error:
-        return Failure(error.message, error.hint)
-
-
-def prepare_node(
-    plan: Plan,
-    sources: Sources,
-    dataset: Dataset | None,
-    modules: Sequence[str],
-    expected: Mapping[str, str],
-) -> None:
-    """Give this process of a node the modules and the data set of a run. Raises UserError when its
-    versions are not those `expected`."""
-    if (here := versions()) != expected:
-        raise UserError(f"a node of the cluster has {here}, this machine {dict(expected)}")
-    for module in modules:
-        import_module(module, "--import")
-    if dataset is not None:
-        provide(key_of(plan, sources), dataset)
-
-
-def key_of(plan: Plan, sources: Sources) -> tuple[Any, ...]:
-    """Return the key of a plan's data set, or of that of the sources."""
-    return data_key(sources, plan, task_for(plan, sources.task).targets)
-
-
-def versions() -> dict[str, str]:
-    """The releases on which the numbers of a run depend, without the build (+cpu, +cu128)."""
-    return {name: version(name).partition("+")[0] for name in ("panmesh", "torch", "numpy")}
-
-
 def _digest(dataset: Dataset) -> str:
     """Return the digest of a data set: many seeds may have the same one."""
     digest = hashlib.sha256()
@@ -351,47 +290,3 @@ def _digest(dataset: Dataset) -> str:
         is_array = isinstance(value, np.ndarray)
         digest.update(np.ascontiguousarray(value).tobytes() if is_array else repr(value).encode())
     return digest.hexdigest()
-
-
-def _environment(modules: Sequence[str], folder: Path) -> dict[str, Any]:
-    """Return Ray's runtime environment, whose `folder` takes the user's modules to the nodes.
-
-    These are all that this process has imported from the working directory, `modules` and what
-    they import among them. Installed packages are not, even where an environment lies inside it.
-    """
-    for name in modules:
-        import_module(name, "--import")
-    here = Path.cwd()
-    # Without a folder of its own, Ray puts these first on its workers' search path.
-    first = (here, Path(sys.argv[0]).resolve().parent)
-    if not modules and not any(hides_panmesh(str(place)) for place in first):
-        return {}
-    for name, module in [*sys.modules.items()]:
-        top = name.partition(".")[0]
-        # Not getattr: lazy modules of libraries answer it by importing.
-        file = getattr(module, "__dict__", {}).get("__file__")
-        if not isinstance(file, str) or top in (*NAMES, "__main__", "__mp_main__"):
-            continue
-        source = Path(file)
-        if not source.is_relative_to(here) or _installed(source, here):
-            continue
-        package = source.stem == "__init__"
-        # The folder of sys.path in which it was found: `here`, or such as here/src.
-        place = Path(*source.parts[-(name.count(".") + 1 + package) :])
-        if place.parts[0].partition(".")[0] != top or (folder / place).exists():
-            continue
-        (folder / place).parent.mkdir(parents=True, exist_ok=True)
-        if package:  # whole, with its data files and the modules that it imports later
-            shutil.copytree(source.parent, (folder / place).parent, dirs_exist_ok=True)
-        else:
-            shutil.copy(source, folder / place)
-    (folder / "panmesh.txt").write_text("The user's modules.\n")  # Ray sends no empty folder
-    return {"working_dir": str(folder)}
-
-
-def _installed(file: Path, here: Path) -> bool:
-    """Tell whether a file belongs to Python or to an environment, and not to the user."""
-    homes = [Path(prefix) for prefix in (sys.prefix, sys.base_prefix)]
-    return not {"site-packages", "dist-packages"}.isdisjoint(file.parts) or any(
-        file.is_relative_to(home / "lib" if here.is_relative_to(home) else home) for home in homes
-    )

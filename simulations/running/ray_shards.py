@@ -6,17 +6,18 @@ A shard that is lost takes its peers' models with it: the run fails, and what it
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import ExitStack
 from typing import Any
 
 import numpy as np
 
-from peer.data.dataset.dataset import Dataset
-from peer.errors import FederationError, UserError
+from peer.errors import UserError
 from peer.plan import Plan
 from simulations.engine.shard import Shard
 from simulations.engine.sharded import ShardedEngine, check
 from simulations.running.maker import ComputeOptions
-from simulations.running.ray_cluster import Failure, RayCluster, prepare_node, versions
+from simulations.running.ray_cluster import RayCluster, failure_of
+from simulations.running.ray_node import Needs, explaining
 
 
 def sharded_engine(
@@ -53,7 +54,7 @@ class RayShards:
         self.count = count
         self._ray, options = cluster.ray, cluster.options
         cluster.check_resources(count)
-        dataset = cluster.send(plan, compute.sources)
+        needs = cluster.needs(plan, compute.sources)
         engine = {
             "sources": compute.sources,
             "workers": options.workers,
@@ -73,28 +74,25 @@ class RayShards:
             for number in range(count)
         ]
         started = [
-            actor.start.remote(
-                plan, range(*cuts[shard : shard + 2]), engine, dataset,
-                modules=options.modules, expected=versions(),
-            )
+            actor.start.remote(plan, range(*cuts[shard : shard + 2]), engine, needs)
             for shard, actor in enumerate(self._actors)
-        ]  # fmt: skip
-        for result in self.results(started):
-            if result is not None:
-                self.close()
-                raise UserError(*result)
+        ]
+        try:
+            self.results(started)
+        except UserError:
+            self.close()
+            raise
 
     def submit(self, shard: int, name: str, *arguments: Any) -> Any:
         """Call a method of a shard."""
         return self._actors[shard].call.remote(name, *arguments)
 
     def results(self, submitted: Sequence[Any]) -> list[Any]:
-        """Return what the calls return. Raises FederationError when a shard is lost or fails."""
+        """Return what the calls return. Raises UserError, or FederationError for a lost shard."""
         try:
             results: list[Any] = self._ray.get(list(submitted))
         except self._ray.exceptions.RayError as error:
-            told = str(error).strip().splitlines()[-1]
-            raise FederationError(f"a shard of the population is lost: {told}") from error
+            raise failure_of(error, "a shard of the population is lost") from error
         return results
 
     def close(self) -> None:
@@ -104,24 +102,14 @@ class RayShards:
 
 
 class _Actor:
-    """A node's shard; a method of Ray's would not pass a person's mistake on as such."""
+    """A node's shard."""
 
-    def start(
-        self,
-        plan: Plan,
-        peers: range,
-        options: Mapping[str, Any],
-        dataset: Dataset,
-        *,
-        modules: Sequence[str],
-        expected: Mapping[str, str],
-    ) -> Failure | None:
-        try:
-            prepare_node(plan, options["sources"], dataset, modules, expected)
+    def start(self, plan: Plan, peers: range, options: Mapping[str, Any], needs: Needs) -> None:
+        self._stack = ExitStack()  # open as long as the process lives
+        with explaining():
+            needs.meet(self._stack)
             self._shard = Shard(plan, peers, options)
-        except UserError as error:
-            return Failure(error.message, error.hint)
-        return None
 
     def call(self, name: str, *arguments: Any) -> Any:
-        return getattr(self._shard, name)(*arguments)
+        with explaining():
+            return getattr(self._shard, name)(*arguments)

@@ -18,6 +18,7 @@ from peer.plan import Plan
 from peer.storage.run_directory import SUMMARY, read_json, read_plan
 from simulations.running.jobs import Show, run_jobs
 from simulations.running.maker import ComputeOptions, PopulationMaker
+from simulations.running.ray_project import ProjectCopy, on_this_node
 from simulations.running.run import run_population
 
 if TYPE_CHECKING:
@@ -29,13 +30,14 @@ class RunTask:
     """A run to be made: its plan, its directory, and what computes it.
 
     Peers are evaluated in every `evaluate_every`-th round (by default a twentieth of all) and in
-    the last.
+    the last. `models` is as in `run_population`.
     """
 
     plan: Plan
     folder: Path
     compute: ComputeOptions
     evaluate_every: int | None = None
+    models: bool | None = False
 
     @property
     def name(self) -> str:
@@ -69,7 +71,7 @@ class RunTask:
             maker=maker,
             evaluate_every=self.evaluate_every or max(1, plan.rounds // 20),
             progress=lambda _method, t: on_rows(t * plan.n),
-            models=False,
+            models=self.models,
         )
 
 
@@ -149,10 +151,15 @@ _makers: dict[ComputeOptions, PopulationMaker] = {}
 
 def _run_there(task: RunTask, workers: int, folder: Path, on_rows: Callable[[int], None]) -> None:
     """Make a run in a Ray worker."""
-    compute = task.compute
+    compute = on_this_node(task.compute)
+    task = replace(task, folder=folder, compute=compute)
+    if ProjectCopy.current is not None:  # the process ends with this run, and so must its engine
+        with PopulationMaker(compute, workers=workers) as maker:
+            task.run(maker, on_rows)
+        return
     if compute not in _makers:
         for maker in _makers.values():
             maker.close()
         _makers.clear()
         _makers[compute] = PopulationMaker(compute, workers=workers)
-    replace(task, folder=folder).run(_makers[compute], on_rows)
+    task.run(_makers[compute], on_rows)

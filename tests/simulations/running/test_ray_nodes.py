@@ -16,11 +16,12 @@ import pytest
 from peer.errors import UserError, install
 from peer.plan import Plan
 from simulations.engine import children
-from simulations.running import ray_cluster
+from simulations.running import ray_node
 from simulations.running.launcher import free_port
 from simulations.running.maker import ComputeOptions
 from simulations.running.ray_cluster import RayCluster, RayOptions
 from simulations.running.ray_shards import sharded_engine
+from tests.simulations.running.own_project import write
 
 PLAN = Plan(n=4, rounds=2, matching={"l": 2, "k": 1}, partition={"train_per_peer": 20})
 STORE = 100_000_000
@@ -43,12 +44,6 @@ def cluster(start_cluster: Callable[..., Any]) -> Any:
     return made
 
 
-def write(folder: Path, files: dict[str, str]) -> None:
-    for name, text in files.items():
-        (folder / name).parent.mkdir(parents=True, exist_ok=True)
-        (folder / name).write_text(text)
-
-
 def refusal(call: Callable[..., Any], *arguments: Any) -> str:
     with pytest.raises(UserError) as raised:
         call(*arguments)
@@ -59,7 +54,7 @@ def refusal(call: Callable[..., Any], *arguments: Any) -> str:
 def test_shards_are_as_many_as_fit_and_nodes_may_have_another_build(
     cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(ray_cluster, "version", lambda name: f"{version(name).split('+')[0]}+rocm")
+    monkeypatch.setattr(ray_node, "version", lambda name: f"{version(name).split('+')[0]}+rocm")
     with RayCluster(RayOptions(cluster.address, cores=2)) as ray:
         assert len(ray.nodes()) == 1
         said = refusal(sharded_engine, ray, PLAN, ComputeOptions(), 2)
@@ -68,7 +63,7 @@ def test_shards_are_as_many_as_fit_and_nodes_may_have_another_build(
         engine = sharded_engine(ray, PLAN, ComputeOptions())
         assert engine.samples == [20] * 4
         engine.close()
-        monkeypatch.setattr(ray_cluster, "version", lambda _: "0.0.1+cpu")
+        monkeypatch.setattr(ray_node, "version", lambda _: "0.0.1+cpu")
         assert "this machine {'panmesh': '0.0.1'" in refusal(
             sharded_engine, ray, PLAN, ComputeOptions()
         )
@@ -121,25 +116,6 @@ def test_a_lack_of_gpus_is_named_and_a_cluster_that_scales_up_is_waited_for(clus
     with RayCluster(RayOptions(cluster.address, gpus=1)) as ray:
         said = refusal(sharded_engine, ray, PLAN, ComputeOptions(), 4)
     assert "room for 1 of 4 shards, each with 1 cores and 1 GPUs" in said
-
-
-def test_what_the_users_modules_import_is_sent_but_no_installed_package(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    here, sent, packages = tmp_path / "here", tmp_path / "sent", "venv/lib/site-packages"
-    files = OWN_MODULES | {"patient.py": "import helper\n"}
-    write(here, files | {f"{packages}/installed/__init__.py": "", "unused.py": "", "peer.py": ""})
-    sent.mkdir()
-    monkeypatch.chdir(here)
-    monkeypatch.setattr(sys, "path", [*sys.path, str(here / packages)])
-    monkeypatch.setattr(sys, "dont_write_bytecode", True)
-    try:
-        made = ray_cluster._environment(["patient", "installed"], sent)
-    finally:
-        for name in ("patient", "helper", "loose", "loose.base", "whole", "installed"):
-            sys.modules.pop(name, None)
-    assert made == {"working_dir": str(sent)}
-    assert {str(file.relative_to(sent)) for file in sent.rglob("*.*")} == {*files, "panmesh.txt"}
 
 
 @pytest.mark.parametrize("address", ["ray://127.0.0.1:1", "auto"])

@@ -1,0 +1,126 @@
+"""What a process of a Ray node does around a run: it gets ready, and reports what went wrong."""
+
+from __future__ import annotations
+
+import sys
+import tempfile
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from importlib.metadata import PackageNotFoundError, version
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from peer.base.logs import collected_warnings
+from peer.base.user_code import import_module, user_code_errors
+from peer.errors import UserError
+from peer.learning.build import provide
+from simulations.running.ray_project import ProjectCopy, in_project
+
+CANNOT_TRAVEL = "an object of your code or data cannot be sent to the nodes"
+TRAVEL_HINT = "define it in a file of the working directory, without open files or locks in it"
+_INSTALL = "install the same packages on every node; only your project's folder is sent"
+_TRAINERS = ("flwr", "lightning", "pytorch_lightning")
+
+
+@dataclass(frozen=True)
+class Needs:
+    """What a node must have for a run.
+
+    `dataset` is a reference into Ray's store, or None, and `key` is its `data_key`. It is fetched
+    only when the project is there, whose classes it may name.
+    """
+
+    releases: Mapping[str, str]
+    has_project: bool
+    modules: tuple[str, ...]
+    key: tuple[Any, ...] = ()
+    dataset: Any = None
+
+    def meet(self, stack: ExitStack) -> None:
+        """Get this process ready, until the stack closes. Raises UserError."""
+        if (here := _releases_of(self.releases)) != self.releases:
+            problem = f"a node of the cluster has {here}, this machine {dict(self.releases)}"
+            raise UserError(problem, _INSTALL)
+        if self.has_project:
+            stack.enter_context(in_project())
+        for module in self.modules:
+            import_module(module, "your code")
+        if self.dataset is not None:
+            provide(self.key, _fetched(self.dataset))
+
+
+def _fetched(reference: Any) -> Any:
+    import ray
+
+    with user_code_errors(CANNOT_TRAVEL, TRAVEL_HINT):
+        return ray.get(reference)
+
+
+class Finished(NamedTuple):
+    """A run's files by their paths in its directory, and what it has warned of."""
+
+    files: dict[str, bytes]
+    notes: list[str]
+
+
+def make_run(name: str, sent: list[Any], needs: Needs, counter: Any) -> Finished:
+    """Do the `work` of a `RemoteRun`. Raises UserError.
+
+    `sent` has its reference. Outside a list, Ray would fetch it before the project is there.
+    """
+    with explaining(), ExitStack() as stack, collected_warnings() as notes:
+        needs.meet(stack)
+        (work,) = _fetched(sent)
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="panmesh-")), "run")
+        work(folder, lambda rows: counter.report.remote(name, rows))
+        paths = [path for path in folder.rglob("*") if path.is_file()]
+        files = {str(path.relative_to(folder)): path.read_bytes() for path in paths}
+        return Finished(files, [*map(_with_users_paths, notes)])
+
+
+@contextmanager
+def explaining() -> Iterator[None]:
+    """Let a UserError of the block say what the node lacks, where that is its cause."""
+    try:
+        yield
+    except UserError as error:
+        message, hint = _with_users_paths(error.message), _with_users_paths(error.hint)
+        if remedy := _remedy_for(error):
+            message, hint = f"on a node of the cluster: {message}", remedy
+        # Its kind stays, since a comparison can go on after an error of the ServerApp.
+        raise type(error)(message, hint) from None
+    finally:
+        if ProjectCopy.current is not None:
+            ProjectCopy.current.check()
+
+
+def _remedy_for(error: BaseException | None) -> str:
+    while error is not None:
+        if isinstance(error, ImportError):
+            return _INSTALL
+        if isinstance(error, FileNotFoundError):
+            return "read it by a relative path within your project, or put it on every node"
+        error = error.__cause__
+    return ""
+
+
+def _with_users_paths(text: str) -> str:
+    copy = ProjectCopy.current
+    return text.replace(copy.base, "") if copy else text
+
+
+def releases() -> dict[str, str]:
+    """Return the releases on which the numbers of this process's runs depend."""
+    trainers = [name for name in _TRAINERS if name in sys.modules]
+    return _releases_of(["panmesh", "torch", "numpy", *trainers])
+
+
+def _releases_of(names: Iterable[str]) -> dict[str, str]:
+    found = {}
+    for name in names:
+        try:
+            found[name] = version(name).partition("+")[0]  # without the build: +cpu, +cu128
+        except PackageNotFoundError:
+            found[name] = "none"
+    return found
