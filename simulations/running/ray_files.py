@@ -79,6 +79,11 @@ class Selection:
         if sum(self.sent.values()) > MOST_BYTES:
             raise _too_large(root, f"{MOST_BYTES // 10**6} MB", self.sent)
 
+    def add_module(self, file: Path, root: Path) -> None:
+        """Add a file below `root` without which no run could begin, whatever ignores it."""
+        self.folders.update(folder for folder in file.parents if folder.is_relative_to(root))
+        self._add_file(file, "", is_named=True)
+
     def _walk(self, folder: Path, inherited: str, of_git: list[_Rule], of_ray: list[_Rule]) -> None:
         self.folders.add(folder)
         of_git = of_git + _rules_in(folder / ".gitignore")

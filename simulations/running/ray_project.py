@@ -22,6 +22,7 @@ from types import ModuleType
 from typing import Any
 from zipfile import ZipFile
 
+from peer.base.logs import warn_once
 from peer.base.progress import tell
 from peer.base.sources import Sources
 from peer.base.user_code import import_module
@@ -62,9 +63,7 @@ def runtime_environment(folders: Sequence[Path], sources: Sources, scratch: Path
     first = (Path.cwd(), Path(sys.argv[0]).resolve().parent)
     if not folders and not any(children.hides_panmesh(str(place)) for place in first):
         return {}
-    selection = Selection(_data_files(sources))
-    for folder in folders:
-        selection.add(folder)
+    selection = _selection(folders, sources) if folders else Selection()
     file = scratch / "project.zip"
     with ZipFile(file, "w", strict_timestamps=False) as archive:
         archive.writestr(_LAYOUT, json.dumps(_layout(selection)))
@@ -74,6 +73,33 @@ def runtime_environment(folders: Sequence[Path], sources: Sources, scratch: Path
         size, names = human_bytes(sum(selection.sent.values())), " and ".join(map(str, folders))
         tell(f"Files for the nodes: {len(selection.sent):,} of {names}, {size}.")
     return {"working_dir": str(file)}
+
+
+def _selection(folders: Sequence[Path], sources: Sources) -> Selection:
+    """Return the files of the folders, and in any case the imported modules. Raises UserError."""
+    here = Path.cwd()
+    imported = []
+    for module in [*sys.modules.values()]:
+        if (place := _place_of(module)) and place.is_relative_to(here):
+            imported.append(Path(module.__dict__["__spec__"].origin))
+    # Python itself may be installed below a home.
+    imported = [file for file in imported if not file.is_relative_to(sysconfig.get_path("stdlib"))]
+
+    selection = Selection(_data_files(sources))
+    try:
+        for folder in folders:
+            selection.add(folder)
+    except UserError as error:
+        if sources.is_opaque or sources.flower is not None:  # a node would lack its data
+            raise
+        warn_once(f"{error.message}; so they get only the modules that are imported")
+        selection = Selection(selection.read_here)
+        for file in imported:
+            if file.stem == "__init__":  # whole, with its data and what it imports later
+                selection.add(file.parent)
+    for file in filter(Path.is_file, imported):
+        selection.add_module(file, here)
+    return selection
 
 
 def _data_files(sources: Sources) -> set[Path]:

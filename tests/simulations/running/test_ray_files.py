@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sys
 from pathlib import Path
 from zipfile import ZipFile
 
@@ -76,6 +77,29 @@ def test_a_home_is_not_sent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.setenv("HOME", str(tmp_path))
     with pytest.raises(UserError, match="would send all of"):
         sent(tmp_path)
+
+
+@pytest.mark.parametrize("obstacle", ["home", "size", "git"])
+def test_imported_modules_are_sent_where_their_folder_is_not(tmp_path, monkeypatch, obstacle):
+    here = tmp_path / "here"
+    code = {"my_rule.py": "import my_parts", "my_parts/__init__.py": "", "my_parts/words.txt": ""}
+    write(here, code | {"photos/a": "1" * 100})
+    if obstacle == "home":
+        monkeypatch.setenv("HOME", str(here))
+    elif obstacle == "size":
+        monkeypatch.setattr(ray_files, "MOST_BYTES", 50)
+    else:
+        write(here, {".gitignore": "*.py\nphotos"})
+    monkeypatch.chdir(here)
+    monkeypatch.syspath_prepend(here)
+    try:
+        folders = project_folders(["my_rule"], Sources())
+        environment = runtime_environment(folders, Sources(), tmp_path)
+    finally:
+        del sys.modules["my_rule"], sys.modules["my_parts"]
+    with ZipFile(environment["working_dir"]) as archive:
+        _, *files = (name for name in archive.namelist() if not name.endswith("/"))
+    assert {name.partition(f"{here}/")[2] for name in files} == code.keys()
 
 
 def test_installed_modules_need_no_folder() -> None:
