@@ -143,7 +143,7 @@ services:
       - |
         rm -f /federation/count
         python -I -m bootstrap.cli.packages into-volume
-        python -P -m bootstrap.cli.compose check
+        sh /opt/panmesh/enter.sh python -P -m bootstrap.cli.compose check
         if [ -e /node/registry.json ] && [ ! -e /state/begun ]; then
           echo "error: the containers were removed, and the peers' keys and rounds with them" >&2
           echo "hint: begin anew after docker compose down --volumes; to pause, use stop and start" >&2
@@ -155,6 +155,7 @@ services:
     volumes:
       - *plan
       - *folder
+      - /project
       - packages:/packages
       - federation:/federation
       - authority:/authority
@@ -166,7 +167,7 @@ services:
     depends_on:
       setup:
         condition: service_completed_successfully
-    entrypoint: ["python", "-P", "-m", "bootstrap.cli.compose", "serve"]
+    entrypoint: ["sh", "/opt/panmesh/enter.sh", "python", "-P", "-m", "bootstrap.cli.compose", "serve"]
     command:
       - --plan=/tmp/plan.toml
       - --listen=0.0.0.0:7700
@@ -189,6 +190,7 @@ services:
     volumes:
       - *plan
       - *folder
+      - /project
       - packages:/packages:ro
       - federation:/federation:ro
       - authority:/authority:ro
@@ -202,8 +204,7 @@ services:
         condition: service_completed_successfully
       bootstrap:
         condition: service_started
-    # Modules and files are looked for in the working directory, which without FOLDER is /state.
-    entrypoint: ["sh", "-ec", '[ -z "$$FOLDER" ] || cd /own; exec peer "$$@"', "peer"]
+    entrypoint: ["sh", "/opt/panmesh/enter.sh", "peer"]
     # Others dial the container's own address on the network of the project, hence advertise auto.
     command:
       - --bootstrap=bootstrap:7700
@@ -216,6 +217,7 @@ services:
     healthcheck: *health
     volumes:
       - *folder
+      - /project
       - packages:/packages:ro
       - federation:/federation:ro
       - /state
@@ -228,11 +230,12 @@ services:
         condition: service_completed_successfully
       peer:
         condition: service_started
-    entrypoint: ["python", "-P", "-m", "bootstrap.cli.compose", "count"]
+    entrypoint: ["sh", "/opt/panmesh/enter.sh", "python", "-P", "-m", "bootstrap.cli.compose", "count"]
     mem_limit: ${MEMORY_LIMIT:-768m}
     volumes:
       - *plan
       - *folder
+      - /project
       - packages:/packages:ro
       - federation:/federation
       - node:/node:ro

@@ -296,7 +296,8 @@ class BootstrapNode:
         if not request.sender:
             raise RefusedError(Reason.BAD_REQUEST, "a peer must say its id")
         try:
-            self._progress.refuse_the_late(request.sender)
+            if (request.index or 0) < self.plan.places:  # else no number of rounds would admit it
+                self._progress.refuse_the_late(request.sender)
             index = self._peers.enrol(request.sender, request.index)
         except RefusedError:
             self._progress.note_refusal()

@@ -6,25 +6,32 @@ and the project's DNS then has an address for each of them.
 
 from __future__ import annotations
 
+import json
 import logging
 import os
 import socket
 import sys
 import time
+from hashlib import sha256
+from importlib.metadata import PackageNotFoundError
 from typing import Final
 
 from bootstrap.containers import mounts
 from bootstrap.containers.plan import ask_code, needs_count, plan_for, stated_keys, written_keys
 from bootstrap.containers.variables import check_settings, peer_settings
 from bootstrap.registry.last_start import LastStart, check_continues
+from bootstrap.registry.results import plan_in
+from peer.base.files.atomic import write_atomically
 from peer.base.user_code import import_module, with_place
 from peer.cli.process import end_by_exception, run_command
 from peer.errors import MetricError, StateError, UserError
 from peer.network.wire import coding
 from peer.plan import Plan
+from peer.plan.history import adjusted
 from peer.runtime.start.plan_check import check_plan
 from peer.settings import PeerSettings
 from peer.text.terminal import print
+from peer.views.tracking.targets import Target
 
 WITHOUT_COUNT: Final = 10.0
 """Seconds between the node's own looks at the number of peers, while `count` says nothing."""
@@ -32,6 +39,7 @@ NODES_OF_APP: Final = 8
 """[choice] The peers for which an app that names no number is checked, until they are counted."""
 _OF_CODE: Final = ("PANMESH_MODEL", "PANMESH_TASK", "PANMESH_TRAIN", "PANMESH_EVALUATE")
 _OF_SOURCES: Final = ("FOLDER", "PANMESH_DATA", "PANMESH_FLOWER", *_OF_CODE)
+_OF_RESULTS: Final = (*_OF_SOURCES, "PANMESH_DEALT", "PANMESH_RUN_CONFIG", "PANMESH_NODE_CONFIG")
 _ANEW: Final = "begin anew after docker compose down --volumes"
 
 
@@ -46,10 +54,18 @@ def check(settings: PeerSettings) -> None:
     plan = plan_for(settings, peers)
     check_plan(plan, central=True)
     coding.plan_text(plan)  # it refuses a plan that is too long to send
-    try:
-        check_continues(mounts.NODE, plan)
-    except StateError as error:
-        raise UserError(error.message, f"give the variables of before, or {_ANEW}") from None
+    _check_resumption(plan)
+    for tracker in settings.track:
+        Target.parse(tracker)
+    _rehearse(settings, plan)
+
+
+def _rehearse(settings: PeerSettings, plan: Plan) -> None:
+    # The node runs this file, too, and needs none of these.
+    from peer.runtime.owner.floors import Floors
+
+    with_keys = settings.for_index(0).model_copy(update={"federation": mounts.FEDERATION})
+    Floors.of(with_keys).check(plan, with_keys)
     if settings.flower is not None:
         from peer.runtime.start.flower_start import rehearse_app
 
@@ -63,6 +79,28 @@ def check(settings: PeerSettings) -> None:
     from peer.runtime.start.rehearsal import rehearse
 
     rehearse(settings, plan, Preview(), Guard(settings, is_trial=True), FirstRound())
+
+
+def _check_resumption(plan: Plan) -> None:
+    """Raise UserError for a plan by which the node cannot go on, and warn of other code or data."""
+    last = LastStart.of(mounts.NODE)
+    # Hashes, since a run config may hold a token.
+    given = {name: sha256(os.fsencode(os.getenv(name, ""))).hexdigest() for name in _OF_RESULTS}
+    if last is None or not mounts.BEGUN_WITH.exists():
+        write_atomically(mounts.BEGUN_WITH, json.dumps(given))
+    if last is None:
+        return
+    try:
+        check_continues(mounts.NODE, plan_in(mounts.NODE, adjusted(plan, last.plan)))
+    except StateError as error:
+        raise UserError(error.message, f"give the variables of before, or {_ANEW}") from None
+    before = json.loads(mounts.BEGUN_WITH.read_bytes())
+    if changed := [name for name in given if given[name] != before.get(name)]:
+        print(
+            f"warning: this federation began with another {' and '.join(changed)}, and keeps the "
+            f"rounds and results that it has; for new ones, {_ANEW}",
+            file=sys.stderr,
+        )
 
 
 def _assumed_peers(settings: PeerSettings) -> int:
@@ -158,19 +196,18 @@ def main() -> None:
     """Run the step that the first argument names. Raises UserError or StateError."""
     # The node and the peers give the warnings, for the true number of peers.
     logging.getLogger("peer").addHandler(logging.NullHandler())
-    if os.getenv("FOLDER"):
-        os.chdir(mounts.FOLDER)
     try:
         settings = peer_settings()
         for module in settings.imports:
             import_module(module, "--import")
         {"check": check, "count": count, "serve": serve}[sys.argv[1]](settings)
     except UserError as error:
-        raise UserError(with_place(error), _hint(error)) from None
+        has_place = ", line " in error.message
+        raise UserError(error.message if has_place else with_place(error), _hint(error)) from None
 
 
-def _hint(error: UserError) -> str:
-    """Return an error's hint, or a better one where the mount is the likely cause."""
+def _hint(error: UserError) -> str:  # noqa: PLR0911 - one for each cause
+    """Return an error's hint, or a better one for somebody who runs Compose."""
     if "Permission denied" in error.message and str(mounts.PLAN) not in error.message:
         return mounts.READABLE
     if "Read-only file system" in error.message:
@@ -180,6 +217,10 @@ def _hint(error: UserError) -> str:
             "name the number that decides, and whether it is better high or low: "
             f"METRIC={error.metric} DIRECTION={error.direction}"
         )
+    if " -m pip install " in error.hint:
+        return f"add it to the requirements of FOLDER: {error.hint.partition(' pip install ')[2]}"
+    if isinstance(error.__cause__, PackageNotFoundError):
+        return "the code in FOLDER is not installed: catch that error, or require a wheel of it"
     if isinstance(error.__cause__, ModuleNotFoundError):
         folder = os.getenv("FOLDER") or "not set"
         return f"it is looked for in FOLDER, which is {folder}; list a package in its requirements"

@@ -23,6 +23,9 @@ from peer.cli.process import run_command
 from peer.errors import UserError
 from peer.text.terminal import print
 
+_OF_IMAGE = ("Requirement already satisfied", "Not uninstalling", "Can't uninstall")
+"""How pip's lines about the image's packages begin. They would hide those that matter."""
+
 
 def list_for_build() -> None:
     """Print the requirements file of the build, which is empty if `setup` must install them."""
@@ -123,7 +126,7 @@ def _install(requirements: Requirements, python: Path, *, scratch_in: Path | Non
         ) as pip:
             assert pip.stdout is not None
             for line in pip.stdout:
-                if not line.startswith("Requirement already satisfied"):
+                if not line.lstrip().startswith(_OF_IMAGE):
                     print(line.rstrip(), flush=True)
     if pip.returncode:
         raise UserError(

@@ -7,6 +7,8 @@ PLAN: Final = Path("/plan.toml")
 FOLDER: Final = Path("/own")
 NODE: Final = Path("/node")
 COUNT: Final = Path("/federation/count")
+FEDERATION: Final = Path("/federation/federation.toml")
+BEGUN_WITH: Final = Path("/federation/begun-with.json")
 KEYS_OF_CODE: Final = Path("/federation/keys-of-code.toml")
 """The plan's keys that only the user's code can tell. The node does not run that code."""
 SERVED: Final = Path("/tmp/plan.toml")  # noqa: S108 - each container has its own /tmp

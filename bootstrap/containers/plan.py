@@ -56,8 +56,10 @@ def stated_keys(settings: PeerSettings) -> dict[str, Any]:
     if metric or direction:
         flat = dotted(keys)
         metric = metric or flat.get("task.metric")
+        if settings.evaluate is not None:
+            return _changed(keys, measure_keys(metric, direction))
         measure = metric_keys(metric, direction, keys.get("model"), flat.get("task.kind"))
-        keys = _changed(keys, dotted({"task": measure}))
+        return _changed(keys, dotted({"task": measure}))
     return keys
 
 
@@ -103,7 +105,7 @@ def ask_code(settings: PeerSettings, peers: int) -> None:
         changes = app_changes(app, stated, method=None, is_simulated=settings.dealt)
     else:
         changes = _logged_measure(settings.for_index(0), plan)
-    write_atomically(mounts.KEYS_OF_CODE, tomli_w.dumps(changes).encode())
+    write_atomically(mounts.KEYS_OF_CODE, tomli_w.dumps(changes))
 
 
 def _logged_measure(settings: PeerSettings, plan: Plan) -> dict[str, Any]:
@@ -124,7 +126,13 @@ def _logged_measure(settings: PeerSettings, plan: Plan) -> dict[str, Any]:
 
 
 def _keys_for(settings: PeerSettings, peers: int) -> dict[str, Any]:
-    return stated_keys(settings) | ({"n": peers} if needs_count(settings) else {})
+    keys = stated_keys(settings)
+    if not needs_count(settings):
+        return keys
+    has_default_of_app = settings.flower is not None and not os.getenv("PLAN")
+    if has_default_of_app and peers <= keys["matching"]["k"] + 1:  # there is nobody to leave out
+        keys |= {"method": "random", "matching": {"k": peers - 1}}
+    return keys | {"n": peers}
 
 
 def _plan_of(keys: dict[str, Any]) -> Plan:

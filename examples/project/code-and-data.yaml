@@ -10,12 +10,8 @@ spec:
         - name: fetch
           image: panmesh
           imagePullPolicy: IfNotPresent
-          command: ["python", "/own/fetch.py", "$(POD_INDEX)", "/data/site-$(POD_INDEX).npz"]
-          env:
-            - name: POD_INDEX
-              valueFrom:
-                fieldRef:
-                  fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
+          # The host's name ends with the pod's number, also in a batch.
+          command: ["sh", "-c", 'site=${HOSTNAME##*-}; python /own/fetch.py $site /data/site-$site.npz']
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

@@ -106,6 +106,22 @@ def test_the_plan_is_of_as_many_peers_as_there_are() -> None:
     assert Plan.load(BASE / "plan.toml").n == peers["spec"]["replicas"]
 
 
+def test_the_manual_makes_a_batch_of_an_overlay(tmp_path):
+    shutil.copytree(ROOT / "deploy", tmp_path / "deploy")
+    shutil.copytree(EXAMPLE, tmp_path / "examples/project")
+    page = (ROOT / "docs/guides/kubernetes.md").read_text(encoding="utf-8")
+    text = page.partition("```yaml\n")[2].partition("```")[0].replace("mine", "examples/project")
+    (tmp_path / "batch").mkdir()
+    (tmp_path / "batch/kustomization.yaml").write_text(text)
+    job = named(build(tmp_path / "batch"), "Job", "panmesh-peer")["spec"]
+    assert job["completions"] == job["parallelism"] == 4
+    pod = job["template"]["spec"]
+    (peer,), (fetch,) = pod["containers"], pod["initContainers"]
+    assert [own["name"] for own in peer["volumeMounts"] if "subPathExpr" in own] == ["state"]
+    assert "job-completion-index" in str(peer["env"])
+    assert fetch["image"] == peer["image"]
+
+
 def test_the_demo_leaves_one_of_two_cores_to_the_cluster():
     def millicores(name):
         return int(container(read(BASE), name)["resources"]["requests"]["cpu"].removesuffix("m"))

@@ -1,8 +1,10 @@
 """A user's folder with its dependencies, under Compose and in an image of its own."""
 
+import shutil
+
 import pytest
 
-from tests.examples.running import COMMANDS
+from tests.examples.running import COMMANDS, EXAMPLES
 from tests.support.compose import BUILD_SECONDS, RUN_SECONDS, documented, table, warnings_at_start
 from tests.support.own_folder import LIGHTNING, write_folder
 
@@ -39,6 +41,18 @@ def test_the_flower_app(project):
     output = run_example(project, "the Flower app in containers")
     assert "8 of 8 peers have finished 20 rounds" in output
     assert mean_of(output) > 80
+
+
+def test_an_app_makes_files_beside_its_code(project, tmp_path):
+    folder = shutil.copytree(EXAMPLES / "flower", tmp_path / "my app")
+    (folder / "outputs").mkdir()
+    with (folder / "digits_app.py").open("a") as code:
+        code.write("np.save('outputs/downloaded.npy', X)\n")
+    project.environment |= {"FOLDER": str(folder), "PANMESH_FLOWER": "."}
+    output = project.run("up --build --scale peer=3", timeout=SECONDS)
+    assert "3 of 3 peers have finished 20 rounds" in output
+    assert warnings_at_start(output) == []
+    assert list((folder / "outputs").iterdir()) == []
 
 
 def test_lightning_from_a_folder_outside_the_checkout(image, project, tmp_path):

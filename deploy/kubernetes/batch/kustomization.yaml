@@ -12,6 +12,26 @@ patches:
   - target:
       kind: StatefulSet
       name: panmesh-peer
+    patch: |-
+      apiVersion: apps/v1
+      kind: StatefulSet
+      metadata:
+        name: panmesh-peer
+      spec:
+        template:
+          spec:
+            containers:
+              - name: peer
+                env:
+                  - name: POD_INDEX
+                    valueFrom:
+                      fieldRef:
+                        fieldPath: metadata.annotations['batch.kubernetes.io/job-completion-index']
+                volumeMounts:
+                  - {name: state, mountPath: /state, subPathExpr: peer-$(POD_INDEX)}
+  - target:
+      kind: StatefulSet
+      name: panmesh-peer
     options:
       allowKindChange: true
     patch: |-
@@ -27,12 +47,6 @@ patches:
       # A pod that fails is replaced, and keeps its log. Two pods must not hold one state.
       - {op: add, path: /spec/template/spec/restartPolicy, value: Never}
       - {op: add, path: /spec/podReplacementPolicy, value: Failed}
-      - op: replace
-        path: /spec/template/spec/containers/0/env/0/valueFrom/fieldRef/fieldPath
-        value: metadata.annotations['batch.kubernetes.io/job-completion-index']
-      - op: add
-        path: /spec/template/spec/containers/0/volumeMounts/0/subPathExpr
-        value: peer-$(POD_INDEX)
       - op: add
         path: /spec/template/spec/volumes/-
         value: {name: state, persistentVolumeClaim: {claimName: panmesh-states}}

@@ -40,6 +40,7 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
 def up(folder: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Up:
     """What checks and counts so many peers, and returns the plan that the node would serve."""
     paths = {"PLAN": tmp_path / "plan.toml", "COUNT": tmp_path / "count", "NODE": tmp_path}
+    paths["BEGUN_WITH"] = tmp_path / "begun"
     for name, path in (paths | {"FOLDER": folder, "KEYS_OF_CODE": tmp_path / "keys"}).items():
         monkeypatch.setattr(mounts, name, path)
     monkeypatch.setattr(logging.getLogger("peer"), "handlers", [])
@@ -113,6 +114,8 @@ def test_the_check_takes_more_clusters_than_the_two_peers_that_it_assumes(up: Up
         (3, {"daily_bytes": "50"}, "100kB or more", "config show"),
         (3, {"datasets": "/of/the/host"}, "no folder /of/the/host", "within FOLDER"),
         (3, {"cache": "/of/the/host"}, "cannot write to /of/the/host", "below /state"),
+        (3, OWN | {"epsilon": "1"}, "adds no noise", "epsilon"),
+        (3, {"track": "nothing"}, "names no tracker", "tensorboard:DIR"),
         (3, {"run_config": "lr=1"}, "is for a Flower app", "PANMESH_FLOWER"),
         (3, OWN | {"data": "stie.npz"}, "stie.npz", "FOLDER=./own"),
     ],
@@ -182,3 +185,21 @@ def test_a_flower_app_gives_what_the_plan_leaves_out(up, plan, method, rounds):
     served = up(5, plan, flower="app", run_config="num-server-rounds=7")
     assert (served.model, served.n, served.method, served.rounds) == ("flower", 5, method, rounds)
     assert (served.task.metric, served.partition.kind) == ("accuracy", "none")
+
+
+def test_three_peers_of_an_app_average_with_all(up):
+    shutil.copytree(ROOT / "examples/flower", "app")
+    served = up(3, flower="app")
+    assert (served.method, served.matching.k, served.rounds) == ("random", 2, 20)
+
+
+def test_a_finished_federation_takes_more_rounds_and_warns_of_other_data(
+    up, tmp_path, monkeypatch, capsys
+):
+    monkeypatch.setattr(mounts, "NODE", tmp_path / "bootstrap")
+    plan = 'method = "random"\nrounds = {}\ntraining.lr = {}'
+    federate(up(2, plan.format(2, 0.1), data="site-{index}.npz"), tmp_path, "site-{}.npz")
+    assert up(2, plan.format(4, 0.05)).rounds == 4
+    assert "warning" not in capsys.readouterr().err
+    up(2, plan.format(4, 0.05), data="site-2.npz")
+    assert "began with another PANMESH_DATA," in capsys.readouterr().err
