@@ -36,10 +36,10 @@ def image():
     print("building the image")
     project = Project("panmesh-test")
     project.run("--env-file examples/project/compose.env build setup", timeout=BUILD_SECONDS)
-    project.shell("docker tag panmesh panmesh:test")
+    project.shell("docker tag panmesh panmesh-pods:test")
     if load := os.getenv("LOAD"):
-        project.shell(f"docker save panmesh:test | {load}", timeout=BUILD_SECONDS)
-    return "panmesh:test"
+        project.shell(f"docker save panmesh-pods:test | {load}", timeout=BUILD_SECONDS)
+    return "panmesh-pods:test"
 
 
 @pytest.fixture

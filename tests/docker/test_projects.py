@@ -68,7 +68,7 @@ def test_lightning_from_a_folder_outside_the_checkout(image, project, tmp_path):
     }
     output = project.run("up --scale peer=2", timeout=SECONDS)
     assert "2 of 2 peers have finished 30 rounds" in output
-    assert " 1/30 " in output
+    assert "round 3/30" in output
     assert mean_of(output) < 0.3
     assert "the peers keep the image's torch" in output
     assert "nvidia" not in output
