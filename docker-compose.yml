@@ -142,6 +142,8 @@ services:
     command:
       - |
         rm -f /federation/count
+        # What a failed trial has saved must not fail the next one.
+        [ -e /state/begun ] || find /project -mindepth 1 -delete
         python -I -m bootstrap.cli.packages into-volume
         sh /opt/panmesh/enter.sh python -P -m bootstrap.cli.compose check
         if [ -e /node/registry.json ] && [ ! -e /state/begun ]; then

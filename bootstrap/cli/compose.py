@@ -12,6 +12,7 @@ import os
 import socket
 import sys
 import time
+from contextlib import suppress
 from hashlib import sha256
 from importlib.metadata import PackageNotFoundError
 from typing import Final
@@ -22,6 +23,7 @@ from bootstrap.containers.variables import check_settings, peer_settings
 from bootstrap.registry.last_start import LastStart, check_continues
 from bootstrap.registry.results import plan_in
 from peer.base.files.atomic import write_atomically
+from peer.base.flower_app import FlowerScript
 from peer.base.user_code import import_module, with_place
 from peer.cli.process import end_by_exception, run_command
 from peer.errors import MetricError, StateError, UserError
@@ -50,6 +52,20 @@ def check(settings: PeerSettings) -> None:
     settings = settings.model_copy(update={"bootstrap": ["bootstrap:7700"]})
     settings.check()
     peers = _assumed_peers(settings)
+    try:
+        _check_for(settings, peers)
+    except UserError as error:
+        is_guessed = needs_count(settings) and LastStart.of(mounts.NODE) is None
+        if settings.flower is None or not is_guessed or error.__cause__ is None:
+            raise
+        with suppress(UserError):  # the app may have too few samples for so many partitions
+            _check_for(settings, 2)
+            return
+        error.hint += f"; it was tried for {peers} peers, and the n of a PLAN would tell yours"
+        raise
+
+
+def _check_for(settings: PeerSettings, peers: int) -> None:
     ask_code(settings, peers)
     plan = plan_for(settings, peers)
     check_plan(plan, central=True)
@@ -67,9 +83,7 @@ def _rehearse(settings: PeerSettings, plan: Plan) -> None:
     with_keys = settings.for_index(0).model_copy(update={"federation": mounts.FEDERATION})
     Floors.of(with_keys).check(plan, with_keys)
     if settings.flower is not None:
-        from peer.runtime.start.flower_start import rehearse_app
-
-        rehearse_app(settings, plan, 0)
+        _rehearse_app(settings, plan)
         return
     if not any(settings.sources.texts):
         return  # an override file may give them to the peers alone
@@ -79,6 +93,25 @@ def _rehearse(settings: PeerSettings, plan: Plan) -> None:
     from peer.runtime.start.rehearsal import rehearse
 
     rehearse(settings, plan, Preview(), Guard(settings, is_trial=True), FirstRound())
+
+
+def _rehearse_app(settings: PeerSettings, plan: Plan) -> None:
+    from peer.runtime.start.flower_start import rehearse_app
+
+    rehearse_app(settings, plan, 0)
+    if not isinstance(script := settings.sources.flower, FlowerScript):
+        return
+    # This imports Flower, which only the rehearsal may be the first to do.
+    from peer.learning.flower.scripts import may_ignore_its_number, simulated_size
+
+    if settings.dealt:
+        simulated_size(script)  # it refuses a script with a single client
+    if may_ignore_its_number():
+        print(
+            f"warning: {script.name} does not ask which peer it is, so all may have the same data; "
+            "give its argument --KEY the peer's number by PANMESH_NODE_CONFIG='KEY={index}'",
+            file=sys.stderr,
+        )
 
 
 def _check_resumption(plan: Plan) -> None:
@@ -97,8 +130,8 @@ def _check_resumption(plan: Plan) -> None:
     before = json.loads(mounts.BEGUN_WITH.read_bytes())
     if changed := [name for name in given if given[name] != before.get(name)]:
         print(
-            f"warning: this federation began with another {' and '.join(changed)}, and keeps the "
-            f"rounds and results that it has; for new ones, {_ANEW}",
+            f"warning: this federation began with another {' and '.join(changed)}, and repeats no "
+            f"round, so its results mix both; if you want a new experiment, {_ANEW}",
             file=sys.stderr,
         )
 
@@ -194,7 +227,8 @@ def serve(settings: PeerSettings) -> None:
 
 def main() -> None:
     """Run the step that the first argument names. Raises UserError or StateError."""
-    # The node and the peers give the warnings, for the true number of peers.
+    # The node and the peers give the warnings and name the method, for the true number of peers.
+    logging.getLogger("peer.base.progress").setLevel(logging.INFO)
     logging.getLogger("peer").addHandler(logging.NullHandler())
     try:
         settings = peer_settings()

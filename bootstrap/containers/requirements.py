@@ -99,7 +99,9 @@ class Requirements:
         if (file.resolve(), extras) in self._seen:
             return
         self._seen.add((file.resolve(), extras))
-        lines = self._dependencies(file, extras) if file.suffix == ".toml" else _lines_of(file)
+        lines = (
+            self._dependencies(file, extras) if file.suffix.lower() == ".toml" else _lines_of(file)
+        )
         for line in lines:
             if option := _OPTION.fullmatch(line):
                 self._take_option(option[1], option[2].strip("\"'"), file)

@@ -108,12 +108,12 @@ def test_the_plan_is_of_as_many_peers_as_there_are() -> None:
 
 def test_the_manual_makes_a_batch_of_an_overlay(tmp_path):
     shutil.copytree(ROOT / "deploy", tmp_path / "deploy")
-    shutil.copytree(EXAMPLE, tmp_path / "examples/project")
+    shutil.copytree(EXAMPLE, tmp_path / "examples/mine")
     page = (ROOT / "docs/guides/kubernetes.md").read_text(encoding="utf-8")
-    text = page.partition("```yaml\n")[2].partition("```")[0].replace("mine", "examples/project")
-    (tmp_path / "batch").mkdir()
-    (tmp_path / "batch/kustomization.yaml").write_text(text)
-    job = named(build(tmp_path / "batch"), "Job", "panmesh-peer")["spec"]
+    text = page.partition("```yaml\n")[2].partition("```")[0]
+    (tmp_path / "examples/batch").mkdir()
+    (tmp_path / "examples/batch/kustomization.yaml").write_text(text)
+    job = named(build(tmp_path / "examples/batch"), "Job", "panmesh-peer")["spec"]
     assert job["completions"] == job["parallelism"] == 4
     pod = job["template"]["spec"]
     (peer,), (fetch,) = pod["containers"], pod["initContainers"]

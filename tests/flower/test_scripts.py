@@ -181,8 +181,9 @@ def test_a_script_that_runs_only_once_keeps_its_strategy(monkeypatch):
 def test_a_script_s_arguments_come_from_the_configs():
     write(DEVICE)
     assert after_round(opened("script.py", None, "partition-id=7 other=1"), 1) == 8
+    assert after_round(opened("script.py"), 1) == 3  # peer 2 of a plan with n
     with pytest.raises(UserError, match="required: --partition_id"):
-        opened("script.py")
+        opened("script.py", None, "other=1")
 
 
 def test_a_thread_of_a_script_starts_nothing_later(monkeypatch):

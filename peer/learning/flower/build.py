@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import re
 import sys
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from peer.base.flower_app import FlowerApp, FlowerScript, config_of
+from peer.base.flower_app import Config, FlowerApp, FlowerScript, config_of, config_pairs
 from peer.base.logs import warn_once
 from peer.base.rng import Purpose, integer_seed
 from peer.base.sources import Sources
@@ -40,12 +41,18 @@ class OpenApp:
     """An app that is imported for one run of a plan, and whose ServerApp has been rehearsed.
 
     The peers of a process share it. Only a simulation, or a plan with n at a peer without a node
-    config, sets `partition-id` and `num-partitions`. `first` is the index of a peer that is here.
-    Making it raises UserError.
+    config, sets `partition-id` and `num-partitions`. `first` is the index of a peer that is here,
+    and `replicas` their number on a device. Making it raises UserError.
     """
 
     def __init__(
-        self, app: FlowerApp, plan: Plan, *, is_simulated: bool = True, first: int = 0
+        self,
+        app: FlowerApp,
+        plan: Plan,
+        *,
+        is_simulated: bool = True,
+        first: int = 0,
+        replicas: int = 1,
     ) -> None:
         check_app_plan(plan)
         self.app = app
@@ -56,6 +63,9 @@ class OpenApp:
         self._seed = integer_seed(plan.seed, Purpose.INITIAL_WEIGHTS)
         # A client may draw numbers for its data before it makes its model, so all ask the same one.
         self._asked = 0 if is_simulated else first
+        self._to_import = app
+        if isinstance(app, FlowerScript) and not is_simulated and replicas == 1:
+            self._to_import = self._script_of_peer(app, first)
         import_flower()
         from peer.learning.flower.rehearsal.setting import Setting
         from peer.learning.flower.server import server_side
@@ -70,12 +80,20 @@ class OpenApp:
         )
         self.server = server_side(self._rehearse, setting, self._pattern)
 
+    def _script_of_peer(self, script: FlowerScript, index: int) -> FlowerScript:
+        """Return the script with a peer's node config, which its argparse reads on import."""
+        config = self._node_config(index)
+        if self.sets_partition:  # what the user has given counts more
+            given = {key.replace("_", "-") for key in self._run_config}
+            config = {key: value for key, value in config.items() if key not in given}
+        return replace(script, node_config=config_pairs(config, "node_config"))
+
     def _imported(self) -> Component:
         """Import the app anew, keep its ClientApp, and return its ServerApp."""
         from flwr.clientapp import ClientApp
         from flwr.serverapp import ServerApp
 
-        server, self._client = import_app(self.app, self._seed)
+        server, self._client = import_app(self._to_import, self._seed)
         for found, kind in ((server, ServerApp), (self._client, ClientApp)):
             if not isinstance(found.app, kind):
                 path = self.app.component(kind.__name__.lower())
@@ -122,10 +140,13 @@ class OpenApp:
     def _node(self, index: int) -> Node:
         from peer.learning.flower.client import Node
 
+        return Node(self._client.app, index, self._run_config, self._node_config(index))
+
+    def _node_config(self, index: int) -> Config:
         config = config_of([own.replace("{index}", str(index)) for own in self.app.node_config])
         if self.sets_partition:
             config = {"partition-id": index, "num-partitions": self.plan.n} | config
-        return Node(self._client.app, index, self._run_config, config)
+        return config
 
     def learner(self, index: int, *, threads: int | None = 1, is_device: bool = False) -> Learner:
         """Return the learner of a peer. `threads` are torch's, if the app has imported that.

@@ -47,6 +47,8 @@ class _Found:
     client: Any
     server: ServerApp | None
     arguments: Mapping[str, Any]
+    parsed: frozenset[str]
+    """The keys of the two configs that its argparse has taken."""
 
 
 _last: list[_Found] = []
@@ -93,6 +95,14 @@ def states_rounds() -> bool:
     return _last[0].server is not None or "config" in _last[0].arguments
 
 
+def may_ignore_its_number() -> bool:
+    """Tell whether the script of the last `apps_of` shows no use of its node config."""
+    found = _last[0]
+    if found.parsed & (config_of(found.script.node_config).keys() - {"num-partitions"}):
+        return False
+    return is_one_client(found.client) or not _TELLS_PEERS_APART.search(found.script.code)
+
+
 def simulated_size(script: FlowerScript) -> int | None:
     """Return how many clients the script of the last `apps_of` simulates, if it says so.
 
@@ -129,7 +139,7 @@ def _find(script: FlowerScript) -> _Found:
     unread = sorted(script.whole_run_config().keys() - heard.options)
     if unread and has_own_configs and script.held is None and b"run_config" not in script.code:
         warn_once(f"{script.name} makes its own configs, and never reads {shown(unread)}")
-    return _Found(script, client, server, given)
+    return _Found(script, client, server, given, frozenset(heard.options))
 
 
 def _variables_of(script: FlowerScript) -> tuple[Mapping[str, Any], Heard]:

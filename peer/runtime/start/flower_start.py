@@ -27,7 +27,13 @@ def app_learner(
     assert sources.flower is not None
     opened: OpenApp | None = sources.scans.get(OpenApp)  # the replicas of a process share it
     if opened is None or opened.plan != plan:
-        opened = OpenApp(sources.flower, plan, is_simulated=settings.dealt, first=index)
+        opened = OpenApp(
+            sources.flower,
+            plan,
+            is_simulated=settings.dealt,
+            first=index,
+            replicas=settings.replicas,
+        )
         sources.scans[OpenApp] = opened
     meets_strangers = settings.is_invited or settings.federation or settings.insecure
     is_device = bool(meets_strangers) and not settings.dealt

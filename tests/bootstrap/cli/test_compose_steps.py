@@ -23,6 +23,19 @@ from tests.support.own_folder import LIGHTNING, write_folder
 
 DEMO = ROOT / "simulations/plans/demo.toml"
 OWN = {"model": "own_net:Net", "data": "site-{index}.npz"}
+SCRIPT = """
+import argparse, flwr, numpy
+parser = argparse.ArgumentParser()
+parser.add_argument("--KEY", dest="part", type=int, default=0)
+part = parser.parse_args().part
+
+class Client(flwr.client.NumPyClient):
+    def get_parameters(self, config): return [numpy.zeros(2)]
+    def fit(self, arrays, config): return [arrays[0] + 1], 5, {}
+    def evaluate(self, arrays, config): return 1.0, 5, {"accuracy": part / 4}
+
+flwr.client.start_numpy_client(server_address="127.0.0.1:8080", client=Client())
+"""
 Up = Callable[..., Plan]
 
 
@@ -32,6 +45,7 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     monkeypatch.chdir(write_folder(tmp_path / "own", 3))
     monkeypatch.syspath_prepend(Path.cwd())
     yield Path.cwd()
+    logging.getLogger("peer.base.progress").setLevel(logging.NOTSET)
     for module in ("own_net", "own_sizes", "own_lit"):
         sys.modules.pop(module, None)
 
@@ -203,3 +217,31 @@ def test_a_finished_federation_takes_more_rounds_and_warns_of_other_data(
     assert "warning" not in capsys.readouterr().err
     up(2, plan.format(4, 0.05), data="site-2.npz")
     assert "began with another PANMESH_DATA," in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("key", "given", "parts"),
+    [
+        ("partition-id", {}, [0, 1, 2]),
+        ("cid", {"node_config": "cid={index}"}, [0, 1, 2]),
+        ("cid", {}, [0, 0, 0]),
+        ("partition-id", {"run_config": "partition_id=2"}, [2, 2, 2]),
+    ],
+)
+def test_a_script_gets_its_peers_number_or_a_warning(up, capsys, key, given, parts):
+    Path("old_client.py").write_text(SCRIPT.replace("KEY", key))
+    plan = up(3, 'method = "random"\nrounds = 2', flower="old_client.py", **given)
+    assert ("may have the same data" in capsys.readouterr().err) == (len({*parts}) == 1)
+    assert [4 * result.scores.accuracy for result in federate(plan, Path("run"))] == parts
+
+
+def test_a_single_client_is_not_dealt(up):
+    Path("old_client.py").write_text(SCRIPT)
+    with pytest.raises(UserError, match="cannot be many peers"):
+        up(3, flower="old_client.py", dealt="true")
+
+
+def test_an_app_for_few_peers_passes_before_they_are_counted(up):
+    code = shutil.copytree(ROOT / "examples/flower", Path("app")) / "digits_app.py"
+    code.write_text(code.read_text().replace("    return X", "    assert n < 5\n    return X"))
+    assert up(4, flower="app").n == 4
