@@ -72,7 +72,10 @@ def test_lightning_from_a_folder_outside_the_checkout(image, project, tmp_path):
     assert mean_of(output) < 0.3
     assert "the peers keep the image's torch" in output
     assert "nvidia" not in output
-    assert "that the image lacks" not in project.run("run --rm -T setup", timeout=RUN_SECONDS)
+    assert "that the image lacks" in output
+    again = project.run("up --scale peer=2", timeout=RUN_SECONDS)
+    assert "has finished before" in again
+    assert "that the image lacks" not in again
 
 
 def test_images_of_ones_own_get_their_packages(image, project, tmp_path):
