@@ -165,6 +165,14 @@ class Condition:
     """What that module computes of a made-up input with made-up weights."""
     moves_until: float = 0.0
     """The monotonic time until which a model counts as being under way, to or from this device."""
+    others_move_until: float = 0.0
+    """The same between other devices. That cannot be seen from here, so [choice] they get as long
+    again as a transfer of this device has taken."""
+
+    @property
+    def others_may_move(self) -> bool:
+        """Whether an awaited device may still be fetching the model of a third one."""
+        return time.monotonic() < self.others_move_until
 
     @property
     def is_moving(self) -> bool:

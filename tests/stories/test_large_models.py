@@ -12,8 +12,10 @@ from collections import Counter
 import numpy as np
 import pytest
 
+from peer.base.condition import Condition
 from peer.base.files import shelf
 from peer.errors import StateError
+from peer.rounds.live.transfers import Transfers
 from peer.storage.checkpoint import CHECKPOINTS, newest_checkpoint, read_checkpoint
 from peer.storage.runs.rows import read_topology
 from tests.support.simulator.loop import PROCESS
@@ -127,6 +129,20 @@ async def test_a_transfer_that_moves_outlasts_the_time_out_of_its_round(tmp_path
             ] * ROUNDS
             assert not site.logged("WARNING training")
         assert not sites[0].logged("alone")
+
+
+@simulated
+async def test_the_transfers_of_others_get_as_long_again_as_ones_own_took():
+    transfers = Transfers(condition := Condition())
+    transfers.note("small", 1, 1)
+    assert not condition.others_may_move
+    for piece in range(1, 6):
+        await asyncio.sleep(10)
+        transfers.note("large", piece, 5)
+    await asyncio.sleep(39)
+    assert (condition.is_moving, condition.others_may_move) == (False, True)
+    await asyncio.sleep(2)
+    assert not condition.others_may_move
 
 
 @pytest.mark.parametrize("method", ["auto", "rounded fedavg", "rounded cfl"])

@@ -398,7 +398,8 @@ class SnapshotExchange:
 
     def _is_moving(self, _overdue: float = 0.0) -> bool:
         """Tell whether a model is under way, so that no time limit ends a wait."""
-        return self._transfers.has_moved(SILENCE * self._plan.network.request_timeout)
+        silence = SILENCE * self._plan.network.request_timeout
+        return self._transfers.has_moved(silence) or self._transfers.others_may_move
 
     @property
     def _wait(self) -> float:

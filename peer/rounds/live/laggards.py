@@ -109,7 +109,8 @@ class Laggards:
             self.take_back()  # one may catch up while the round waits for another
             if self._swarm.own.status != status or self._present() != company:
                 break
-            if not (self._lateness.is_busy or self._context.state.condition.is_moving):
+            condition = self._context.state.condition
+            if not (self._lateness.is_busy or condition.is_moving or condition.others_may_move):
                 waited += TICK
             if self._plan.pace and waited == TICK:
                 await self._pass_over_as_others_do(status.published)

@@ -103,19 +103,27 @@ class Transfers:
     def __init__(self, condition: Condition) -> None:
         self._condition = condition
         self._moved: dict[Hashable, tuple[int, float]] = {}  # how far each is, and since when
+        self._seconds: dict[Hashable, float] = {}  # for how long each has moved
         self._rates: dict[int, int] = {}
 
     def note(self, transfer: Hashable, done: int, total: int) -> None:
         """Note that a transfer has so many of its `total` bytes done. A repetition is no move."""
+        now = time.monotonic()
+        before, since = self._moved.get(transfer, (0, now))
+        seconds = self._seconds.get(transfer, 0.0) + min(now - since, STALL)
         if done >= total:
+            condition = self._condition
+            condition.others_move_until = max(condition.others_move_until, now + seconds)
             self.end(transfer)
-        elif done > self._moved.get(transfer, (0, 0.0))[0]:
-            self._moved[transfer] = done, time.monotonic()
+        elif done > before:
+            self._moved[transfer] = done, now
+            self._seconds[transfer] = seconds
             self._tell()
 
     def end(self, transfer: Hashable) -> None:
         """Note that a transfer is over, finished or not."""
         if self._moved.pop(transfer, None):
+            del self._seconds[transfer]
             self._tell()
 
     def end_all(self, *, silent_for: float) -> None:
@@ -129,6 +137,11 @@ class Transfers:
         since = time.monotonic() - seconds
         asked = self._moved.keys() if transfer is None else self._moved.keys() & {transfer}
         return any(self._moved[own][1] > since for own in asked)
+
+    @property
+    def others_may_move(self) -> bool:
+        """Whether a transfer between two other devices may still be under way."""
+        return self._condition.others_may_move
 
     def _tell(self) -> None:
         times = [at + STALL for _, at in self._moved.values()]
