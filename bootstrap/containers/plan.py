@@ -66,7 +66,7 @@ def stated_keys(settings: PeerSettings) -> dict[str, Any]:
 def _default_keys(implied: Mapping[str, Any]) -> dict[str, Any]:
     keys = written_keys()
     if implied.get("model") == FLOWER:
-        # The demo's method, as in `simulate run`: auto would choose by the app's evaluation data.
+        # [choice] The demo's method, as in `simulate run`: auto would choose by evaluation data.
         of_fleet = parse_toml(plan_text(Wishes("compose", model=FLOWER)))
         keys = {key: keys[key] for key in ("method", "matching")}
         keys |= {key: of_fleet[key] for key in ("name", "network")}

@@ -118,7 +118,7 @@ class Barrier:
 
     async def wait_for_stragglers(self, t: int) -> None:
         """Wait until all have finished round t: for one `round_timeout`, and then for as long as a
-        model of this peer is under way."""
+        model may be under way."""
         with suppress(TimeoutError):
             async with time_limit(self._plan.network.round_timeout, self._is_moving):
                 await self._wait_for_all(t)

@@ -397,7 +397,7 @@ class SnapshotExchange:
             self._transfers.end(index)
 
     def _is_moving(self, _overdue: float = 0.0) -> bool:
-        """Tell whether a model is under way, so that no time limit ends a wait."""
+        """Tell whether a model may be under way, so that no time limit ends a wait."""
         silence = SILENCE * self._plan.network.request_timeout
         return self._transfers.has_moved(silence) or self._transfers.others_may_move
 
