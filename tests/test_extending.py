@@ -64,7 +64,7 @@ def test_the_manual_shows_the_program_as_it_is():
     assert inspect.getsource(round_of) in PAGE
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.parametrize("command", COMMANDS)
 def test_every_command_of_the_page_runs(command: str, folder: Path) -> None:
     done = subprocess.run(
@@ -84,7 +84,7 @@ def test_every_command_of_the_page_runs(command: str, folder: Path) -> None:
     assert all(float(row["accuracy_mean"]) > 0.2 for row in rows.values())
 
 
-@pytest.mark.in_ci("one-process")
+@pytest.mark.ci("one-process")
 @pytest.mark.parametrize("backend", ["laboratory", "one-process", "processes"])
 def test_a_metric_is_in_every_row_and_its_mean_in_the_summary(backend: str, folder: Path) -> None:
     (command,) = (

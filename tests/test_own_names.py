@@ -72,7 +72,7 @@ def test_a_package_runs_beside_the_other_names(folder: Path, package: str) -> No
     assert run(folder, sys.executable, "-m", package, "--version").startswith("panmesh ")
 
 
-@pytest.mark.in_ci("processes")
+@pytest.mark.ci("processes")
 @pytest.mark.parametrize("backend", ["laboratory", "processes"])
 def test_processes_of_a_run_import_the_users_module_and_no_script(
     folder: Path, backend: str
@@ -81,14 +81,14 @@ def test_processes_of_a_run_import_the_users_module_and_no_script(
     assert (folder / "r" / "summary.json").exists()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_sweep_runs_no_script(folder: Path) -> None:
     (folder / "one.toml").write_text("[plan]\nn = 4\nrounds = 1\n")
     run(folder, SIMULATE, "sweep", "one.toml", "--grid=plan.seed=0", "--out=out")
     assert any((folder / "out").rglob("summary.json"))
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_workers_of_sites_import_the_users_module_and_no_script(folder: Path) -> None:
     program = (
         "import sys; sys.path.remove('')\n"

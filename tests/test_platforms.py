@@ -59,7 +59,7 @@ def on_macos(folder: Path, *words: str) -> str:
     return done.stdout
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_the_laboratory_runs_and_measures_its_memory_on_macos(tmp_path: Path) -> None:
     program = (
         "from peer.plan import Plan; from simulations.engine.pool import Engine\n"
@@ -70,7 +70,7 @@ def test_the_laboratory_runs_and_measures_its_memory_on_macos(tmp_path: Path) ->
     assert on_macos(tmp_path, "-c", program) == "2 True True\n"
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_sweep_runs_on_macos(tmp_path: Path) -> None:
     (tmp_path / "one.toml").write_text("[plan]\nn = 4\nrounds = 1\n")
     on_macos(tmp_path, "-m", "simulations", "sweep", "one.toml", "--grid=plan.seed=0", "--out=out")

@@ -34,21 +34,21 @@ def summary_in(folder):
     return json.loads(summary.read_bytes())
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.parametrize("room", ["tables", "masking"])
 def test_the_copy_cannot_import_the_room(product, tmp_path, room):
     printed = run_beside_examples(f"! python -c 'import peer.{room}'", tmp_path, product)
     assert f"No module named 'peer.{room}'" in printed
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_the_demo_finds_its_groups_and_writes_its_report(product, tmp_path):
     run_beside_examples("simulate demo --out runs/demo --no-open", tmp_path, product)
     assert summary_in(tmp_path)["precision"] > 0.9
     assert (tmp_path / "runs/demo/report.html").is_file()
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_the_fleet_finishes_and_a_device_exports_its_model(product, tmp_path):
     printed = run_example("a fleet", tmp_path, product)
     assert "4 of 4 peers have finished 15 rounds" in printed
@@ -59,13 +59,13 @@ def test_the_fleet_finishes_and_a_device_exports_its_model(product, tmp_path):
     assert [*tmp_path.glob("runs/fleet-*/north.safetensors")]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_flower_app_learns(product, tmp_path):
     run_example("a Flower app", tmp_path, product)
     assert summary_in(tmp_path)["score_mean"] > 0.8
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_cfl_splits_its_peers(product, tmp_path):
     command = "simulate run demo --method cfl --backend processes --out runs/cfl"
     run_beside_examples(command, tmp_path, product)
@@ -74,6 +74,6 @@ def test_cfl_splits_its_peers(product, tmp_path):
     assert summary["clusters_found"] == 2
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_simulation_of_a_module_gives_its_verdict(product, tmp_path):
     assert "Verdict of the federation: gain" in run_example("a simulation", tmp_path, product)

@@ -34,7 +34,7 @@ def test_an_example_equals_its_rule_in_numpy(method, backend):
     check_against_numpy(method, backend)
 
 
-@pytest.mark.in_ci("push-sum")
+@pytest.mark.ci("push-sum")
 @pytest.mark.parametrize("method", CASES)
 def test_real_processes_give_the_same_bits(method):
     real = check_against_numpy(method, "processes")

@@ -70,7 +70,7 @@ def test_the_state_counts_exactly_the_finished_rounds_of_a_drawn_story(seed):
     assert result.summary[0]["rounds_missed"] > 0
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_state_survives_the_kill_of_a_real_process():
     method("counting")(Counting)
     events = [{"round": 4, "do": "kill", "peers": [2]}, {"round": 6, "do": "restart", "peers": [2]}]
@@ -148,7 +148,7 @@ def test_every_kind_of_method_misses_the_same_rounds_in_the_laboratory(name):
     assert all((row["round"], j) in present for row in laboratory for j in row["neighbours"])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_message_may_take_longer_than_a_request():
     @method("padded")
     class Padded(Algorithm):

@@ -18,7 +18,7 @@ def test_the_first_algorithm_sends_half_the_bytes_and_has_variants(capsys):
     assert is_algorithm("momentum-0.9")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_command_takes_the_file_by_its_name(tmp_path):
     (tmp_path / "momentum.py").write_text(FIRST)
     (tmp_path / "plan.toml").write_text("n = 4\nrounds = 2\n")

@@ -97,7 +97,7 @@ def test_a_step_that_fails_or_hangs_fails_the_run(script: str, verdict: str) -> 
     ("hang", "workers"),
     [
         *((hang, 0) for hang in HANGS),
-        *(pytest.param(hang, 1, marks=pytest.mark.system) for hang in ("asleep", "in C")),
+        *(pytest.param(hang, 1, marks=pytest.mark.ci) for hang in ("asleep", "in C")),
     ],
 )
 def test_a_test_that_hangs_ends_and_fails(tmp_path: Path, hang: str, workers: int) -> None:
@@ -123,7 +123,7 @@ def test_a_skip_for_what_can_be_installed_fails(tmp_path: Path, source: str, pas
     assert ("SKIPPED" if passes else "--no-skips: ") in done.stdout
 
 
-@pytest.mark.long
+@pytest.mark.ci
 def test_a_known_fault_passes_only_while_its_test_runs_and_fails(tmp_path: Path) -> None:
     source = """
 @pytest.mark.xfail(reason="known")

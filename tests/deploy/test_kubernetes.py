@@ -149,7 +149,7 @@ def test_the_kubelet_adds_no_settings_and_opens_no_keys(name: str) -> None:
     assert pod["securityContext"]["fsGroupChangePolicy"] == "OnRootMismatch"
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_a_federation_runs_with_the_arguments_and_probes_of_the_manifests(tmp_path: Path) -> None:
     """Two peers of real processes; a finished one stays, and its probes still succeed."""
     manifests, port = read(BASE), free_port()

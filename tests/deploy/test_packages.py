@@ -14,7 +14,7 @@ import pytest
 pytest.importorskip("build")
 pytest.importorskip("twine")
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.release, pytest.mark.timeout(900)]
 
 
 def wheel(folder: Path) -> Path:

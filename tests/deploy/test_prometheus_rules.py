@@ -73,7 +73,7 @@ def eventually(port: int, query: str) -> list[dict[str, Any]]:
     raise AssertionError(f"no value of {query}")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(300)
 @pytest.mark.skipif(PROMETHEUS is None, reason="there is no prometheus")
 def test_a_real_prometheus_scrapes_peers_and_records(federation: Start, tmp_path: Path) -> None:

@@ -63,7 +63,7 @@ def squid(made, terminal):
 
 
 @needs_root
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.skipif(not shutil.which("squid"), reason="there is no squid")
 def test_sites_join_learn_and_leave_through_squid(tmp_path):
     plan = table_plan(method="random", until="open", pace=0.5, min_peers=2)

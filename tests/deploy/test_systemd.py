@@ -68,7 +68,7 @@ def test_a_command_by_hand_has_the_variables_of_the_service(tmp_path):
     assert {f"{name}={value}" for name, value in wanted.items()} <= {*shown.splitlines()}
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_the_commands_of_the_units_join_by_the_settings_of_the_guide(tmp_path):
     def here(text):
         return re.sub("/(var/lib|etc|srv)/panmesh", str(tmp_path), text)

@@ -27,7 +27,7 @@ WAITS = {
 """What the reader waits for before a command, and in whose log."""
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.timeout(1200)
 def test_every_command_of_the_guide_runs(tmp_path: Path) -> None:
     (tmp_path / "hospitals.py").write_text(SCRIPT, encoding="utf-8")

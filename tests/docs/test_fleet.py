@@ -18,7 +18,7 @@ from tests.support.shell import Shell
 PAGE = (Path(__file__).parents[2] / "docs/guides/fleet.md").read_text(encoding="utf-8")
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.timeout(900)
 def test_the_guide_takes_a_fleet_from_its_first_device_to_a_rollback(tmp_path):
     copy_examples(tmp_path)

@@ -58,7 +58,7 @@ def run(text):
     return printed.splitlines(), shown
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_texts():
     Path("offices").mkdir()
     for office, endings in (("north", ("today", "again", "please")), ("south", ("now", "help"))):
@@ -77,7 +77,7 @@ def test_texts():
     assert predicted == [team for team in REQUESTS for _ in range(12)]
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_photographs():
     """Parts of scikit-learn's two photographs stand for the two classes."""
     rng = np.random.default_rng(0)
@@ -97,7 +97,7 @@ def test_photographs():
     assert printed == shown
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_three_live_peers_train_a_language_model_that_loads_without_panmesh():
     plan = block("LoRA", "toml").replace("rounds = 4", "rounds = 2")
     Path("notes.toml").write_text(plan)

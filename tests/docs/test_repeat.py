@@ -15,7 +15,7 @@ import torch
 
 SCRIPTS = Path(__file__).parents[2] / "docs" / "research" / "repeat"
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.ci
 
 
 @pytest.fixture

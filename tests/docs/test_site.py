@@ -73,7 +73,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return out
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_every_page_is_built(site: Path) -> None:
     for page in DOCS.rglob("*.md"):
         built = site / page.relative_to(DOCS).with_suffix(".html")
@@ -82,7 +82,7 @@ def test_every_page_is_built(site: Path) -> None:
     assert not list(site.rglob("*.py"))
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_pages_fetch_nothing_from_other_hosts(site: Path) -> None:
     for page in site.rglob("*.html"):
         text = page.read_text(encoding="utf-8")
@@ -98,7 +98,7 @@ def test_pages_fetch_nothing_from_other_hosts(site: Path) -> None:
         assert "url(http" not in text and "url(//" not in text and "@import" not in text, sheet
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.parametrize("wrong", ["[gone](gone.md)", "[no such heading](plans.md#gone)"])
 def test_what_leads_nowhere_fails_the_build(wrong: str, tmp_path: Path) -> None:
     (tmp_path / "docs").mkdir()

@@ -64,8 +64,8 @@ def without_shell(command: str, folder: Path) -> list[str]:
 @pytest.mark.parametrize(
     "whole",
     [
-        pytest.param(True, id="as written", marks=pytest.mark.slow),
-        pytest.param(False, id="two rounds, no demo", marks=pytest.mark.system),
+        pytest.param(True, id="as written", marks=pytest.mark.release),
+        pytest.param(False, id="two rounds, no demo", marks=pytest.mark.ci),
     ],
 )
 def test_every_command_of_the_tutorial_runs(tmp_path: Path, whole: bool) -> None:

@@ -15,7 +15,7 @@ def groups_in(printed):
     return sorted(sorted(group.split(", ")) for group in groups)
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_the_simulation_gains_and_finds_the_groups_without_a_warning(tmp_path):
     printed = run_example("a simulation", tmp_path)
     assert "Verdict of the federation: gain" in printed
@@ -24,7 +24,7 @@ def test_the_simulation_gains_and_finds_the_groups_without_a_warning(tmp_path):
     assert "Warning" not in printed
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_the_fleet_finishes_and_finds_the_groups(tmp_path):
     printed = run_example("a fleet", tmp_path)
     assert "4 of 4 peers have finished 15 rounds" in printed
@@ -32,7 +32,7 @@ def test_the_fleet_finishes_and_finds_the_groups(tmp_path):
     assert groups_in(printed) == [["east", "north"], ["south", "west"]]
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_matching_pays_only_on_the_graph_that_has_like_peers(tmp_path):
     printed = run_example("a topology study", tmp_path)
     rows = re.findall(r"^(ring|complete) +(\S+) +([\d.]+) ", printed, flags=re.M)
@@ -42,7 +42,7 @@ def test_matching_pays_only_on_the_graph_that_has_like_peers(tmp_path):
     assert max(accuracies.values()) < 50
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_only_gradient_tracking_reaches_the_optimum_without_a_warning(tmp_path):
     printed = run_example("your own algorithm", tmp_path)
     errors = {
@@ -54,21 +54,21 @@ def test_only_gradient_tracking_reaches_the_optimum_without_a_warning(tmp_path):
     assert "Warning" not in printed
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_the_flower_app_learns(tmp_path):
     run_example("a Flower app", tmp_path)
     (summary,) = tmp_path.glob("runs/*/summary.json")
     assert json.loads(summary.read_bytes())["score_mean"] > 0.8
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_dice_decides_the_segmentation_without_a_warning(tmp_path):
     printed = run_example("your own measure", tmp_path)
     assert float(re.search(r"reached a mean dice of ([\d.]+\d)", printed)[1]) > 0.7
     assert "Warning" not in printed
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_a_trainer_of_transformers_learns_without_a_warning_or_a_file(tmp_path, monkeypatch):
     monkeypatch.setenv("HF_HUB_OFFLINE", "1")
     monkeypatch.setenv("HF_HUB_DISABLE_TELEMETRY", "1")
@@ -78,7 +78,7 @@ def test_a_trainer_of_transformers_learns_without_a_warning_or_a_file(tmp_path, 
     assert not any(path.is_file() for path in (tmp_path / "runs").rglob("*"))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(1200)
 @pytest.mark.usefixtures("model_hub")
 def test_the_lora_of_three_devices_writes_their_way_under_peft_alone(tmp_path):

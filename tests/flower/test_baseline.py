@@ -209,7 +209,7 @@ def test_without_scores_nobody_is_counted_below_local(tmp_path):
     assert "< local" not in printed
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_alone_it_runs_secure_aggregation_which_peers_cannot(tmp_path, caplog):
     plain, _ = run(write_app(tmp_path / "plain", "numpy-client"))
     main = """
@@ -226,7 +226,7 @@ def test_alone_it_runs_secure_aggregation_which_peers_cannot(tmp_path, caplog):
     assert "peers cannot run this app" in printed + caplog.text
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_it_is_a_default_that_gives_way_when_it_fails(tmp_path, caplog):
     _, lines = compare(write_app(tmp_path), "--rounds", 2)
     assert [*lines][:2] == ["flower", "local"]
@@ -236,7 +236,7 @@ def test_it_is_a_default_that_gives_way_when_it_fails(tmp_path, caplog):
     assert "flower is left out: the app's ServerApp waits" in printed + caplog.text
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_an_attack_leaves_it_out(tmp_path, caplog):
     words = ["--methods", "flower,fedavg", "--attack", "sign-flip", "--attackers", 0.25]
     printed, lines = compare(write_app(tmp_path), *words)

@@ -12,7 +12,7 @@ from tests.flower.apps import calls, write_app
 from tests.support.simulator.seams import simulated
 from tests.support.simulator.world import World
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.ci
 
 
 def join(world, app, place):
@@ -23,7 +23,7 @@ def join(world, app, place):
     return site
 
 
-@pytest.mark.in_ci("flower-auto", "flower-cfl", "custom-panm-grad", "mlp-cfl")
+@pytest.mark.ci("flower-auto", "flower-cfl", "custom-panm-grad", "mlp-cfl")
 @pytest.mark.parametrize("method", ["auto", "panm-grad", "cfl"])
 @pytest.mark.parametrize("model", ["flower", "custom", "mlp"])
 @simulated

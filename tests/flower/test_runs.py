@@ -33,7 +33,7 @@ from tests.flower.apps import by_flower, calls, write_app
 from tests.support import hosted
 from tests.support.bootstrapped import federate, power_cut
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.ci
 DRAWN = {"groups": 2, "jitter": 0.01}
 
 
@@ -71,7 +71,7 @@ def test_the_mean_of_all_equals_flower_s_fedavg(app, driver, method):
     assert [call["server-round"] for call in calls(app, "train", 1)] == [1, 2, 3, 4]
 
 
-@pytest.mark.in_ci("auto", "cfl", "fedavg", "panm-grad", "panm-loss")
+@pytest.mark.ci("auto", "cfl", "fedavg", "panm-grad", "panm-loss")
 @pytest.mark.parametrize("method", sorted(METHODS.keys() - {"ditto"}))
 def test_all_drivers_agree(tmp_path, method):
     app = write_app(tmp_path)
@@ -190,7 +190,7 @@ def test_what_an_app_cannot_do_is_not_ignored(tmp_path, arguments):
         panmesh.simulate_topology(nx.cycle_graph(4), flower=write_app(tmp_path), **arguments)
 
 
-@pytest.mark.in_ci("plan")
+@pytest.mark.ci("plan")
 @pytest.mark.parametrize("kind", ["plan", "scenario"])
 @pytest.mark.cold("a warm start has imported torch")
 def test_real_processes_need_no_torch_and_no_telemetry(tmp_path, kind):
@@ -231,7 +231,7 @@ def test_a_scenario_is_compared_in_processes_of_its_own(tmp_path):
     assert "optimistic" in Path("all/sweep.csv").read_text(encoding="utf-8")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(400)
 def test_the_benchmark_ends_with_the_weights_of_flower_s_simulation():
     simulate("bench", "--flower", "--repeats", 1, "--json", "rows.json")

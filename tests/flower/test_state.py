@@ -31,7 +31,7 @@ from tests.support.simulator.seams import simulated
 from tests.support.simulator.story import OF_APP
 from tests.support.simulator.world import World
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.ci
 NODE_CONFIG = {"name": "node{index}", "rows": 200, "is-opposed": False}
 PLAN = Plan(n=3, rounds=4, method="fedavg", model="flower", task={"metric": "accuracy"})
 

@@ -171,7 +171,7 @@ def test_the_choice_between_equally_good_models_is_no_gain_of_the_federation(sit
     assert measured_federation(bare)["interval"] is None
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(900)
 def test_the_interval_covers_although_auto_has_matched_by_the_same_data(tmp_path):
     """The truth is that of a million further examples."""
@@ -197,8 +197,7 @@ def test_the_interval_covers_although_auto_has_matched_by_the_same_data(tmp_path
     assert np.mean(covered) >= 0.95
 
 
-@pytest.mark.long
-@pytest.mark.in_ci("fedavg")
+@pytest.mark.ci("fedavg")
 @pytest.mark.parametrize("method", ["fedavg", "random"])
 @simulated
 async def test_an_unlike_device_of_an_open_fleet_exports_its_model_alone(tmp_path, method):

@@ -58,7 +58,7 @@ def named_in(result):
     return [name for name, own in result.verdicts.items() if "at-chance" in own["warnings"]]
 
 
-@pytest.mark.in_ci("plain", "both")
+@pytest.mark.ci("plain", "both")
 @pytest.mark.parametrize("code", CODE)
 def test_the_result_and_the_report_name_the_site(code):
     sites = {"large": site(), "small": site(tests=12), "broken": site(torch.randn_like)}
@@ -70,7 +70,7 @@ def test_the_result_and_the_report_name_the_site(code):
         assert "sensor, inputs and labels" in text
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_pretrained_module_that_gains_nothing_is_not_at_chance():
     weights = pretrained(net(), *clouds(200), functional.cross_entropy, steps=50).state_dict()
 
@@ -85,7 +85,7 @@ def test_a_pretrained_module_that_gains_nothing_is_not_at_chance():
     assert named_in(result) == ["broken"]
 
 
-@pytest.mark.long
+@pytest.mark.ci
 @pytest.mark.parametrize("has_single_values", [False, True])
 def test_how_often_an_accuracy_is_called_at_chance(has_single_values):
     """Among three classes, the untrained network has a third right."""

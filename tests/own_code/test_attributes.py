@@ -25,7 +25,7 @@ from peer.storage.checkpoint import Checkpoint, newest_checkpoint
 from peer.storage.model_files import read_model_file
 from tests.own_code.made_up import clouds, loaders, network
 
-pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")]
+pytestmark = [pytest.mark.ci, pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")]
 
 STAMPS = itertools.count()
 

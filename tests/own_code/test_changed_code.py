@@ -22,7 +22,7 @@ from peer.storage.checkpoint import usable_checkpoint
 from tests.own_code.made_up import Calls, clouds, federated, loaders
 from tests.support import hosted
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.ci
 OTHER_CODE = "was trained with other code"
 
 

@@ -13,7 +13,7 @@ from peer.runtime.python.objects import sources_of
 from simulations.populations.reference import ReferencePopulation
 from tests.own_code.made_up import loaders
 
-pytestmark = pytest.mark.in_ci("0")
+pytestmark = pytest.mark.ci("0")
 
 
 def mean_weights(seed, inputs, samples, difference):

@@ -21,7 +21,7 @@ from peer.learning.measured.fall_back import guess_of, is_certain
 from simulations.running.maker import ComputeOptions, PopulationMaker
 from tests.own_code.made_up import Calls, clouds, federated, loaders, network, pretrained
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.ci
 
 
 def stepping(loss):

@@ -77,7 +77,7 @@ def test_a_convolution_gets_bytes_as_pixels(shape, as_images):
     assert (model.predict(arrays["north"][0]) == arrays["north"][1].numpy()).mean() > 0.95
 
 
-@pytest.mark.in_ci("plan0-7-right", "plan0-0-left")
+@pytest.mark.ci("plan0-7-right", "plan0-0-left")
 @pytest.mark.parametrize(("token", "side"), [(7, "right"), (0, "left")])
 @pytest.mark.parametrize(
     "plan", [{}, {"privacy": {"noise": 0.5, "epsilon": 1000.0, "repeatable": True}}]

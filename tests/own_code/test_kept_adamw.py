@@ -15,7 +15,7 @@ from peer.runtime.python.objects import sources_of
 from simulations.running.run import changed
 from tests.own_code.made_up import clouds, loaders, network
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.ci
 STEPS, SAMPLES = 4, 20
 """Each batch has all samples, so their order does not matter."""
 

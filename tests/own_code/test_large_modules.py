@@ -20,7 +20,7 @@ from peer.learning.blend.blend import shares_of
 from peer.network.security.identity import KEY_FILE, IdentityKey
 from tests.own_code.opaque.test_commands import doctor
 
-pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")]
+pytestmark = [pytest.mark.ci, pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")]
 
 CALLS = Counter()
 WORDS = 70_000
@@ -110,7 +110,7 @@ def test_a_module_whose_hook_has_captured_it_is_built_anew():
     assert torch.equal(second(x), before)
 
 
-@pytest.mark.in_ci("code2")
+@pytest.mark.ci("code2")
 @pytest.mark.parametrize("code", [{}, {"train": step}, {"train": step, "evaluate": evaluate}])
 def test_a_base_in_bfloat16_stays_so(code):
     network = simulated(narrow_net, **code).models["site-0"].network()

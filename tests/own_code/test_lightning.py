@@ -25,7 +25,7 @@ from peer.learning.training.own_step.kept_state import saved, state_dicts
 from peer.storage.runs.rows import read_metrics
 from tests.own_code.opaque.programs import hits, loader, network, plan_for, site
 
-pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")]
+pytestmark = [pytest.mark.ci, pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")]
 
 ROUNDS = 5
 QUIET = {
@@ -183,7 +183,7 @@ def by_trainer(pl, model, learner, *data, **options):
     return learner.manifest.flatten({n: own.numpy() for n, own in module.state_dict().items()})
 
 
-@pytest.mark.in_ci("cycle", "plateau", "gan", "thawing", "late layers")
+@pytest.mark.ci("cycle", "plateau", "gan", "thawing", "late layers")
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_rounds_equal_epochs_in_every_bit_also_after_a_restart(pl, program):
     model, data = PROGRAMS[program](pl), site(0, validates=True, size=12)

@@ -19,7 +19,7 @@ from simulations.running.launcher import ProcessInputs
 from simulations.running.run import run_processes
 from tests.own_code.opaque.programs import hits, last_scores, loader, network, plan_for, site
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.ci
 OF_SITES = {"kind": "sites", "names": ["0", "1"]}
 
 
@@ -138,7 +138,7 @@ def test_a_built_in_data_set_drifts_under_evaluate():
     assert steady[2] > drifting[2]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_state_of_a_live_peer_loads_and_exports(tmp_path):
     task = {"metric": "hits", "direction": "max"}
     plan = Plan.model_validate({"n": 2, "rounds": 3, "method": "auto", "task": task})

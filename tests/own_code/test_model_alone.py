@@ -14,7 +14,7 @@ from peer.metrics.verdict import Verdict
 from peer.storage.runs.rows import read_metrics
 from tests.own_code.test_tailored import fleet_plan, learner_of
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.ci
 SHAPE = (4, 5)
 TESTS = 300
 
@@ -77,7 +77,7 @@ def test_a_classifier_that_is_too_sure_is_softened_and_keeps_its_answers(count):
     assert error_of(learner, softened) < 0.9 * error_of(learner, as_trained)
 
 
-@pytest.mark.in_ci("cfl")
+@pytest.mark.ci("cfl")
 @pytest.mark.parametrize("method", ["auto", "cfl"])
 def test_a_training_stops_early_only_if_it_overfits(method):
     def alone(signal, **keys):

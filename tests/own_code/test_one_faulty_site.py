@@ -148,20 +148,20 @@ def points_lost(code, name, seeds=SEEDS, model=net):
     return fmean(accuracy(s, None, model) - accuracy(s, name, model) for s in seeds)
 
 
-@pytest.mark.in_ci("large and noisy")
+@pytest.mark.ci("large and noisy")
 @pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")
 @pytest.mark.parametrize("fault", ["inputs x 30", "large and noisy"])
 def test_the_others_lose_at_most_a_point_in_one_run_of_a_users_step(fault):
     assert points_lost("step", fault, SEEDS[:1]) <= MOST_LOST
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")
 def test_a_training_that_blows_up_costs_nothing_where_an_accuracy_cannot_show_it():
     assert points_lost("both", "inputs x 30", SEEDS[:1]) <= MOST_LOST
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(600)
 @pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")
 @pytest.mark.parametrize("code", CODES)
@@ -169,7 +169,7 @@ def test_huge_statistics_of_batchnorm_cost_the_others_at_most_a_point(code):
     assert points_lost(code, "inputs x 1000", model=normalised) <= MOST_LOST
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(600)
 @pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")
 @pytest.mark.parametrize("fault", FAULTS)

@@ -18,7 +18,7 @@ from tests.own_code.made_up import clouds, network
 from tests.own_code.test_own_loader import GOT, step
 from tests.support.hosted import run
 
-pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")]
+pytestmark = [pytest.mark.ci, pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")]
 
 OWN = {"n": 2, "rounds": 2, "data": "own", "model": "custom", "method": "dpsgd"}
 SAMPLES = [({}, 24), ({"lr": 0.1}, 24), ({"epochs": 2}, 48), ({"steps": 5, "batch": 8}, 40)]

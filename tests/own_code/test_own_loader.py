@@ -16,7 +16,7 @@ from peer.learning.blend.weighing.weights import Advice
 from peer.learning.build import prepare
 from tests.own_code.made_up import SITES, Calls, clouds, federated, loaders, network, reported
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.ci
 
 GOT = []
 """What each call of `step` has got: its loader, and the batches of one pass."""
@@ -317,7 +317,7 @@ def test_classes_that_are_numbered_anew_reach_the_step_so():
     assert reported(result, method="local") == 1
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_worker_init_fn_runs_where_the_dataset_needs_it_and_is_named_otherwise(caplog):
     how = {"batch_size": 8, "num_workers": 1, "worker_init_fn": open_in_worker}
     learner = learner_of((td.DataLoader(OpenedByWorker(*clouds(48)), **how), plain(24)))

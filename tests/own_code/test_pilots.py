@@ -19,7 +19,7 @@ from simulations.experiments.sites.pilots import DECAY, RATE, chosen_settings
 from simulations.experiments.sites.workers import Workers
 from tests.own_code.made_up import clouds, loaders
 
-pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")]
+pytestmark = [pytest.mark.ci, pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")]
 USUAL = module_training({})
 SHORT = {"rounds": 20, "training.steps": 4}
 
@@ -114,7 +114,7 @@ def test_no_test_sample_is_given_to_a_pilot(monkeypatch):
     assert not torch.isin(tests[:, 0, 0], values).any()
 
 
-@pytest.mark.in_ci("no validation samples", "findings")
+@pytest.mark.ci("no validation samples", "findings")
 @pytest.mark.parametrize(
     ("draw", "samples", "keys"),
     [
@@ -132,7 +132,7 @@ def test_a_usual_module_keeps_about_the_usual_rate(draw, samples, keys):
     assert chosen(trial_of(loaders(draw, samples), model, **keys)).get(RATE, 1) >= USUAL["lr"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_workers_make_the_same_choice(monkeypatch):
     monkeypatch.setattr(workers, "cores", lambda: 2)
     monkeypatch.setattr(workers, "MOST_WORKERS", 2)

@@ -8,7 +8,7 @@ import panmesh
 from tests.support.simulator import own_steps
 
 
-@pytest.mark.in_ci("one_cycle-guess")
+@pytest.mark.ci("one_cycle-guess")
 @pytest.mark.parametrize("measure", ["evaluate", "guess"])
 @pytest.mark.parametrize("schedule", ["one_cycle", "table"])
 def test_only_tuning_that_the_plan_asks_for_warns_past_the_last_round(schedule, measure):

@@ -51,7 +51,7 @@ def population(sites, model=plain, threat=None, **keys):
     return ReferencePopulation(plan, plan.method, learners=learners, threat=threat)
 
 
-@pytest.mark.in_ci("0", "1")
+@pytest.mark.ci("0", "1")
 @pytest.mark.parametrize("seed", range(4))
 def test_a_bag_has_exactly_those_whose_labels_agree(seed):
     torch.manual_seed(seed)
@@ -206,7 +206,7 @@ def test_the_file_of_local_fits_a_class_without_a_bias(tmp_path):
     assert [*load_file(tmp_path / "out/models/local/north.safetensors")] == ["1.weight"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_slow_network_finds_its_group_and_keeps_its_gain_in_open_rounds():
     torch.manual_seed(0)
 

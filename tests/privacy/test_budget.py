@@ -31,7 +31,7 @@ def ledger(state):
     return json.loads(Path(state, "privacy.json").read_bytes())["spent"]
 
 
-@pytest.mark.system
+@pytest.mark.ci
 async def test_the_same_rows_are_not_fitted_twice(tmp_path):
     """Two devices leave, and come back with their state and with a new one. One is revoked while
     it is off, and one is restored from before the fit."""

@@ -54,7 +54,7 @@ def test_every_key_can_be_drawn():
     assert [key for key in KEYS if not values_of(key)] == []
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.parametrize("seed", seeds(6))
 async def test_no_forbidden_canary_leaves(seed, tmp_path, monkeypatch):
     rng, tap, refused = random.Random(seed), Wiretap(monkeypatch), []

@@ -217,7 +217,7 @@ async def operator_sees_waiting(count):
     assert status.exit_code == 1
 
 
-@pytest.mark.system
+@pytest.mark.ci
 async def test_a_device_waits_for_its_owner_and_keeps_predicting(tmp_path, monkeypatch, caplog):
     tap = Wiretap(monkeypatch)
     async with federation(tmp_path, first_plan(2)) as made:

@@ -131,7 +131,7 @@ def test_a_state_that_has_only_its_plan_warns_unless_its_owner_omits_the_column(
 @pytest.mark.simulated
 @pytest.mark.usefixtures("small_forests")
 @pytest.mark.parametrize(
-    "seed", [pytest.param(s, marks=pytest.mark.slow if s else pytest.mark.system) for s in seeds(6)]
+    "seed", [pytest.param(s, marks=pytest.mark.release if s else pytest.mark.ci) for s in seeds(6)]
 )
 async def test_no_canary_leaves_after_a_new_label_by_the_hint(seed, tmp_path, monkeypatch):
     rng = random.Random(seed)

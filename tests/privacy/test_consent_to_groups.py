@@ -109,7 +109,7 @@ def test_the_doctor_tells_of_groups_and_foresees_the_question(level, is_earlier,
     assert not Path("state", CONSENT).exists()
 
 
-@pytest.mark.system
+@pytest.mark.ci
 async def test_running_devices_wait_for_their_owners(tmp_path, caplog):
     async with federation(tmp_path, first_plan(2)) as made:
         start(made, "abc", share="sums")

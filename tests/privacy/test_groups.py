@@ -53,13 +53,13 @@ def fits(monkeypatch):
     return found
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("level", "shrinks"),
     [
         (1, False),
-        pytest.param(2, False, marks=pytest.mark.system),
-        pytest.param(2, True, marks=pytest.mark.system),
+        pytest.param(2, False, marks=pytest.mark.ci),
+        pytest.param(2, True, marks=pytest.mark.ci),
     ],
 )
 async def test_no_forbidden_canary_leaves(level, shrinks, fits, tmp_path, monkeypatch):
@@ -85,10 +85,9 @@ async def test_no_forbidden_canary_leaves(level, shrinks, fits, tmp_path, monkey
         assert set().union(*map(tap.unstated, NAMES)) <= OF_THE_FIT
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
-    ("listed", "answer"),
-    [("bc", "groups"), pytest.param("bde", "declined", marks=pytest.mark.system)],
+    ("listed", "answer"), [("bc", "groups"), pytest.param("bde", "declined", marks=pytest.mark.ci)]
 )
 async def test_a_floor_declines_a_group_of_strangers(listed, answer, fits, tmp_path, monkeypatch):
     sums = GroupSums(monkeypatch)

@@ -52,8 +52,8 @@ def handed_on(state, suffixes):
 @pytest.mark.parametrize(
     "programs",
     [
-        pytest.param([], marks=pytest.mark.system),
-        pytest.param(["pt2", "onnx"], marks=pytest.mark.slow),
+        pytest.param([], marks=pytest.mark.ci),
+        pytest.param(["pt2", "onnx"], marks=pytest.mark.release),
     ],
 )
 async def test_sites_with_different_files_hand_on_the_same_card(programs, tmp_path):

@@ -113,7 +113,7 @@ def test_the_floor_is_checked_remembered_and_lifted():
     assert floors(members="any") == Floors()
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.parametrize("level", [2, 3])
 async def test_live_devices_count_only_listed_keys(level, tmp_path, capsys, monkeypatch):
     asked = set()

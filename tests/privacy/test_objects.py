@@ -21,7 +21,7 @@ from tests.support.invited import federation
 SPENT = [Spent(5.0, 1.0, 20)]
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.simulated
 @pytest.mark.usefixtures("small_forests")
 async def test_the_same_frames_are_not_fitted_twice(tmp_path):

@@ -18,7 +18,7 @@ from peer.base.sources import Sources
 from peer.data.loading.loading import read_data
 from tests.own_code.made_up import Calls, clouds, federated, loaders, network
 
-pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")]
+pytestmark = [pytest.mark.ci, pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")]
 
 
 @contextmanager

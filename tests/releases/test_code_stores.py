@@ -26,7 +26,7 @@ from tests.releases.write_sums import peer
 from tests.support.hosted import run
 
 pytestmark = [
-    pytest.mark.long,
+    pytest.mark.ci,
     pytest.mark.filterwarnings("ignore:the network alone answers otherwise"),
     pytest.mark.filterwarnings("ignore:the model cannot take bytes"),
 ]

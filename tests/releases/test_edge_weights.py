@@ -10,7 +10,7 @@ from peer.base.logs import collected_warnings
 from simulations.scenarios.spec.scenario import checked
 from tests.releases.test_changed_meanings import silence
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.ci
 
 
 def ring(weight=None):

@@ -102,7 +102,7 @@ def test_remembered_peers_are_read():
     ("case", "stage"),
     [*((case, "interrupted") for case in CASES), ("table", "finished"), ("cfl", "finished")],
 )
-@pytest.mark.system
+@pytest.mark.ci
 async def test_a_federation_resumes_to_the_same_models(case, stage, answers, tmp_path, caplog):
     plan, folder = plan_of(case), copy_of(stage, case, tmp_path)
     states, before = sorted(folder.glob("peer-*")), files_in(folder)
@@ -124,7 +124,7 @@ async def test_a_federation_resumes_to_the_same_models(case, stage, answers, tmp
 
 
 @pytest.mark.parametrize("lost", [MODEL_CARD, CARD_COPY])
-@pytest.mark.system
+@pytest.mark.ci
 async def test_an_upgraded_state_keeps_the_files_order_at_later_starts(lost, answers, tmp_path):
     folder = copy_of("interrupted", "table", tmp_path)
     (folder / "peer-1" / MODEL_CARD).unlink()
@@ -135,7 +135,7 @@ async def test_an_upgraded_state_keeps_the_files_order_at_later_starts(lost, ans
         assert predict_file(folder / name, NEW) == answers["labels"][f"finished/table/{name}"]
 
 
-@pytest.mark.system
+@pytest.mark.ci
 async def test_a_permuted_tree_serves_later_starts_and_a_new_device(tmp_path, caplog):
     folder = copy_of("interrupted", "cfl", tmp_path)
     await federate("cfl", folder)
@@ -203,7 +203,7 @@ def _start_coordinator(path):
 @pytest.mark.parametrize(
     ("node", "start"), [("peer-0", _start_peer), ("bootstrap", _start_coordinator)]
 )
-@pytest.mark.system
+@pytest.mark.ci
 def test_kill_9_at_any_step_of_an_upgrade_loses_nothing(node, start, tmp_path):
     source, state = Path("interrupted/cfl", node), tmp_path / node
     start(copied(source, state))  # the children then have nothing left to import
@@ -250,14 +250,14 @@ def assert_goes_on(out, whole, go_on):
     assert accuracies[0] == pytest.approx(accuracies[1])
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_a_comparison_goes_on_with_the_same_inputs(tmp_path):
     out = shutil.copytree("half-comparison", tmp_path / "comparison")
     assert_goes_on(out, Path("comparison"), compare)
     assert_same_table(out / "comparison.csv", Path("comparison/comparison.csv"))
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.parametrize("release", ["f270cb2", "5db6c07-sweep"])
 def test_a_sweep_goes_on(release, tmp_path):
     unpack(release, tmp_path)

@@ -35,7 +35,7 @@ from tests.releases.write_fleet import (
 from tests.releases.write_sums import peer
 from tests.releases.write_tickets import write_keys
 
-pytestmark = [pytest.mark.long, pytest.mark.simulated]
+pytestmark = [pytest.mark.ci, pytest.mark.simulated]
 
 
 @pytest.fixture(autouse=True)

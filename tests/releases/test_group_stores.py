@@ -11,7 +11,7 @@ from tests.releases.archives import assert_same_weights, files_in, unpack
 from tests.releases.write_groups import CASES, CUT, Net, answers_of, groups_of, learn
 from tests.support.hosted import run
 
-pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("ignore:every peer trains on all rows")]
+pytestmark = [pytest.mark.ci, pytest.mark.filterwarnings("ignore:every peer trains on all rows")]
 
 
 @pytest.fixture(autouse=True, params=["a03253c9", "44079994"])
@@ -63,7 +63,7 @@ def test_a_federation_resumes_to_the_same_models(store, answers):
         assert_same_answers(f"{store}/{name}", answers["models"][f"finished/{case}/{name}"])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_an_interrupted_federation_finds_the_same_groups(answers):
     ran = set()
     results = learn("groups", Path("interrupted/groups"), run, on_round=lambda _, r: ran.add(r.t))

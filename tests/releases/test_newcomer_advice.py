@@ -8,7 +8,7 @@ from tests.support.simulator.seams import simulated
 from tests.support.simulator.world import World
 
 
-@pytest.mark.long
+@pytest.mark.ci
 @pytest.mark.parametrize("rules", ["#version=4", ""])
 @simulated
 async def test_a_newcomer_gets_advice_on_bytes_only_by_its_fleets_rules(tmp_path, rules):

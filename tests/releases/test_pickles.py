@@ -39,7 +39,7 @@ def through_former_pickle(value, *names):
     return pickle.loads(stored)
 
 
-@pytest.mark.long
+@pytest.mark.ci
 def test_an_estimator_and_a_card_open(tmp_path):
     unpack("44079994-groups", tmp_path)
     model = load_model(tmp_path / "finished/groups/replica-0")

@@ -46,7 +46,7 @@ def facts():
     return surface()
 
 
-@pytest.mark.long
+@pytest.mark.ci
 @pytest.mark.parametrize("file", RECORDED, ids=lambda file: file.stem)
 def test_names_signatures_flags_keys_and_variables_stay(file, facts):
     recorded = set(file.read_text(encoding="utf-8").splitlines())
@@ -82,7 +82,7 @@ def assert_answers_hold(ours, theirs, place):
         assert ours == theirs, place
 
 
-@pytest.mark.long
+@pytest.mark.ci
 @pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")
 @pytest.mark.usefixtures("engine_in_this_process")
 @pytest.mark.parametrize("program", FROM_SCRATCH)
@@ -93,7 +93,7 @@ def test_a_program_gets_the_answers_of_each_release(program, tmp_path, monkeypat
         assert_answers_hold(ours, answers_of(release, program), release)
 
 
-@pytest.mark.long
+@pytest.mark.ci
 @pytest.mark.simulated
 @pytest.mark.filterwarnings("ignore:the array does not name")
 @pytest.mark.parametrize("release", RELEASES)

@@ -41,7 +41,7 @@ def begin(start, folder, node, has_tickets):
     return processes
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.timeout(600)
 def test_nobody_is_dead_or_lost_after_a_rest_in_any_mix(code_of, tmp_path):  # noqa: F811
     with ExitStack() as stack:

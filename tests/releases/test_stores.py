@@ -94,7 +94,7 @@ def test_remembered_peers_are_read() -> None:
 
 @pytest.mark.parametrize("stage", STAGES)
 @pytest.mark.parametrize("case", CASES)
-@pytest.mark.system
+@pytest.mark.ci
 async def test_a_federation_resumes_to_the_same_models(
     case: str, stage: str, answers: dict[str, Any], tmp_path: Path
 ) -> None:
@@ -176,7 +176,7 @@ def test_the_tree_of_a_coordinator_is_drawn(tmp_path: Path) -> None:
     assert "<svg" in out.read_text(encoding="utf-8")
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_a_run_is_reported_and_exported(tmp_path: Path) -> None:
     run = shutil.copytree("run", tmp_path / "run")
     (run / "rounds.csv").unlink()
@@ -189,7 +189,7 @@ def test_a_run_is_reported_and_exported(tmp_path: Path) -> None:
     np.testing.assert_allclose(pd.read_csv(tmp_path / "rows.csv")[columns], stored[columns])
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_states_are_merged_into_a_report(tmp_path: Path) -> None:
     states = ["finished/unit/peer-0", "finished/unit/peer-1"]
     simulate("report", *states, "--out", str(tmp_path / "run"))
@@ -198,7 +198,7 @@ def test_states_are_merged_into_a_report(tmp_path: Path) -> None:
     assert summary["accuracy_mean"] == pytest.approx(np.mean(stored))
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_the_command_of_a_run_gives_the_same_run(tmp_path: Path) -> None:
     run = tmp_path / "run"
     simulate("run", *DEALT, "--backend", "laboratory", "--out", str(run))
@@ -210,7 +210,7 @@ def test_the_command_of_a_run_gives_the_same_run(tmp_path: Path) -> None:
         assert_same_weights(run / model, Path("run", model), tolerance=1e-4)
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.parametrize("name", COMPARISONS)
 def test_a_comparison_resumes_and_keeps_its_finished_runs(name: str, tmp_path: Path) -> None:
     out = shutil.copytree(f"half-{name}", tmp_path / name)

@@ -21,7 +21,7 @@ from tests.releases.test_ticket_stores import assert_same_answers
 from tests.releases.write_sums import FLOORS, MEMBERS, ROUNDS, audit_of, peer
 from tests.releases.write_tickets import bootstrap, serving, take_part, write_keys
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.ci
 
 before_groups = pytest.mark.parametrize("release", ["e5623d9"])
 
@@ -56,7 +56,7 @@ def test_a_state_exports_the_same_common_model(name):
     assert_same_weights(Path("new.safetensors"), Path(f"exports/{name}-common.safetensors"))
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.parametrize(("name", "members"), [("changed", MEMBERS), ("noisy", MEMBERS[:2])])
 async def test_members_go_on_with_their_test_rows_and_their_spent_budget(name, members, release):
     folder = Path(name)
@@ -117,7 +117,7 @@ def test_a_stored_floor_without_a_model_asks_before_groups():
     agree_after_restarts(plan, "0.csv", "unused")
 
 
-@pytest.mark.system
+@pytest.mark.ci
 async def test_the_device_that_has_left_joins_again_with_its_spent_budget():
     folder = Path("noisy")
     write_keys(folder)

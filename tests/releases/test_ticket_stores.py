@@ -35,7 +35,7 @@ from tests.releases.write_tickets import (
 )
 from tests.support.bootstrapped import federate
 
-HEAD = pytest.param("head", marks=pytest.mark.system)
+HEAD = pytest.param("head", marks=pytest.mark.ci)
 """transformers takes seconds to import."""
 
 
@@ -89,7 +89,7 @@ def test_a_state_exports_the_same_tensors_and_card(store):
     assert load_model(new).card == load_model(old, model="hf:base").card
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_a_blend_exports_the_same_program(answers):
     state = "finished/peer-0"
     rows = torch.from_numpy(load_model(state).cells(pd.read_csv("new.csv")))
@@ -121,7 +121,7 @@ def resumed(stage):
     return states
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.parametrize("store", ["finished", "head"])
 def test_a_finished_federation_keeps_its_models_and_verdicts(store, answers):
     states = resumed(store)
@@ -156,7 +156,7 @@ def address():
         yield own
 
 
-@pytest.mark.system
+@pytest.mark.ci
 async def test_members_go_on_and_only_the_unused_ticket_admits_a_device(address, answers):
     folder = Path("invited")
     for name, ticket, refusal in (
@@ -187,7 +187,7 @@ def last_round(state):
     return json.loads((state / "metrics.jsonl").read_text().splitlines()[-1])["t"]
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_the_node_keeps_its_devices_and_invites_another():
     write_keys(Path("invited"))
     assert "revoked before" in bootstrap("revoke", "west", "--state", "invited/node")
@@ -196,7 +196,7 @@ def test_the_node_keeps_its_devices_and_invites_another():
     assert bootstrap("invite", "new", "--state", "invited/node").startswith("panmesh1")
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_a_folder_of_sites_is_reported_and_not_run_again():
     runs = files_in(Path("sites"))
     simulate("report", "sites")
@@ -207,7 +207,7 @@ def test_a_folder_of_sites_is_reported_and_not_run_again():
     assert files_in(Path("sites")).items() >= runs.items()
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_the_command_of_the_sites_gives_the_same_runs_on_the_same_split(monkeypatch):
     old, spec = shutil.copytree("sites", Path("old")), table_options.table_spec
     monkeypatch.setattr(table_options, "table_spec", lambda *given: f"{spec(*given)}#version=3")

@@ -145,7 +145,7 @@ def peer(index, flags):
     return f"peer --index {index} --state s{index} --data csv:{index}.csv#label=y {flags}"
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("node", "method"), [("5db6c07", "panm-grad"), (None, "panm-grad"), (None, "fedavg")]
 )
@@ -162,7 +162,7 @@ def test_a_peer_of_5db6c07_and_a_new_one_finish_an_old_plan(node, method, start,
         assert [(row.t, row.neighbours) for row in rows] == [(t, [1 - index]) for t in range(1, 5)]
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("node", "method"), [("4d309dc", "auto"), ("4d309dc", "fedavg"), (None, "fedavg")]
 )
@@ -181,7 +181,7 @@ def test_a_peer_with_a_seventh_candidate_learns_with_4d309dc(node, method, start
         assert read_metrics(tmp_path / f"s{index}")[-1].verdict.parts
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.parametrize("dials", ["the new peer", "the old peer"])
 def test_a_peer_among_those_of_f270cb2_says_what_to_upgrade_and_exits(dials, start):
     first = f"127.0.0.1:{free_port()}"
@@ -195,7 +195,7 @@ def test_a_peer_among_those_of_f270cb2_says_what_to_upgrade_and_exits(dials, sta
     assert "hint: upgrade panmesh there" in output
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.parametrize("release", ["f270cb2", "5db6c07"])
 def test_keys_and_federation_files_of_a_release_serve_after_the_upgrade(release, start, tmp_path):
     both = peer(0, "--plan plan.toml --replicas 2 --federation federation.toml")
@@ -215,7 +215,7 @@ def test_keys_and_federation_files_of_a_release_serve_after_the_upgrade(release,
     assert read_topology(tmp_path / "s0" / "replica-0")[-1].neighbours == [1]
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_a_new_peer_is_told_how_to_join_a_frozen_model_of_5db6c07(start, tmp_path):
     (tmp_path / "plan.toml").write_text(f'{PLAN}model = "custom"\n')
     (tmp_path / "base.py").write_text(
@@ -296,7 +296,7 @@ def released(code_of, tmp_path_factory):
     return states
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("method", "tickets", "node", "commits"),
     [
@@ -330,7 +330,7 @@ def test_a_peer_of_4d309dc_and_a_new_one_learn_what_two_of_4d309dc_learn(
         assert sum(ours[-1].verdict.parts.values()) == pytest.approx(1)
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.parametrize(("method", "node"), [("auto", None), ("fedavg", TICKETS)])
 def test_peers_of_both_releases_blend_images_as_two_of_4d309dc(method, node, code_of, tmp_path):
     runs = {"released": (TICKETS, [TICKETS] * 2), "mixed": (node, [TICKETS, None])}
@@ -351,7 +351,7 @@ def test_peers_of_both_releases_blend_images_as_two_of_4d309dc(method, node, cod
     assert any(len(verdict["parts"]) > 1 for verdict in ours.values())
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("commits", "keys"),
     [
@@ -407,7 +407,7 @@ def await_partners(folder, devices, one, other):
         time.sleep(0.5)
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.parametrize("node", ["a03253c9", None])
 def test_a_paced_fleet_of_a03253c9_takes_in_new_devices(node, start, tmp_path, monkeypatch):
     def join(commit, index):
@@ -431,7 +431,7 @@ def test_a_paced_fleet_of_a03253c9_takes_in_new_devices(node, start, tmp_path, m
     await_partners(tmp_path, devices, 0, 2)
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("node", "commits"),
     [("44079994", [None, "44079994", None]), (None, ["44079994", None, "44079994"])],
@@ -476,7 +476,7 @@ def test_devices_of_44079994_and_new_ones_share_a_ticket_a_module_and_a_step(
     assert "unknown kind" not in serving.communicate()[0]
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_a_peer_of_44079994_and_a_new_one_run_a_flower_app(start, tmp_path):
     write_code(tmp_path)
     (tmp_path / "plan.toml").write_text(f'{PLAN}model = "flower"\n')
@@ -491,7 +491,7 @@ def test_a_peer_of_44079994_and_a_new_one_run_a_flower_app(start, tmp_path):
         ] * 4
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.timeout(400)
 @pytest.mark.parametrize(
     ("node", "commits"),

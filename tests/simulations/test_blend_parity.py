@@ -30,7 +30,7 @@ def verdicts(folder):
     return {row.index: row.verdict for run in runs for row in read_metrics(run) if row.verdict}
 
 
-@pytest.mark.in_ci("auto", "cfl", "fedavg", "panm-grad", "panm-loss")
+@pytest.mark.ci("auto", "cfl", "fedavg", "panm-grad", "panm-loss")
 @pytest.mark.parametrize("method", METHODS)
 @pytest.mark.usefixtures("small_forests")
 def test_every_method_has_prior_blend_and_verdict(method, tmp_path):
@@ -42,7 +42,7 @@ def test_every_method_has_prior_blend_and_verdict(method, tmp_path):
     assert verdicts(tmp_path / "exact") == verdicts(tmp_path / "virtual") == expected
 
 
-@pytest.mark.in_ci("auto-changes0", "cfl-changes3")
+@pytest.mark.ci("auto-changes0", "cfl-changes3")
 @pytest.mark.parametrize(
     ("method", "changes"),
     [
@@ -59,7 +59,7 @@ def test_live_peers_do_the_same_with_and_without_a_restart(method, changes, tmp_
     assert verdicts(tmp_path / "live") == verdicts(tmp_path / "restarted") == expected
 
 
-@pytest.mark.in_ci("shared")
+@pytest.mark.ci("shared")
 @pytest.mark.parametrize("personal", [[], ["head"]], ids=["shared", "a personal head"])
 def test_all_drivers_follow_the_rules_for_a_users_module(personal, tmp_path, monkeypatch):
     training = module_training({}) | {"steps": 2, "personal": personal}
@@ -104,7 +104,7 @@ def test_stacks_agree_to_rounding(sharded, tmp_path):
     assert alone == {i: verdict.alone for i, verdict in verdicts(tmp_path).items()}
 
 
-@pytest.mark.in_ci("auto")
+@pytest.mark.ci("auto")
 @pytest.mark.parametrize("method", ["auto", "cfl"])
 def test_stacked_convolutions_finish_on_images_as_devices_have_them(method, tmp_path):
     plan = four(method, PLAIN | {"model": "cnn", "training.fine_tune": 1, "rounds": 2})

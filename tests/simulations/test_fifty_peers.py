@@ -5,7 +5,7 @@ import pytest
 from simulations.experiments.bench.crowd import run_crowd
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.timeout(700)
 def test_fifty_real_peers_equal_the_exact_laboratory(tmp_path):
     found = run_crowd(50, tmp_path, timeout=600)

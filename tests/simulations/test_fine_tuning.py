@@ -23,7 +23,7 @@ TUNED = {"training.fine_tune": 2}
 PLAIN = {"model": "mlp", "training.personal": []}
 
 
-@pytest.mark.in_ci("auto", "cfl", "fedavg", "panm-grad", "panm-loss")
+@pytest.mark.ci("auto", "cfl", "fedavg", "panm-grad", "panm-loss")
 @pytest.mark.parametrize("method", METHODS)
 def test_every_method_ends_with_it_in_every_driver(method, tmp_path):
     losses, _ = check_simulations(four(method, TUNED | {"rounds": 2}), tmp_path)
@@ -31,7 +31,7 @@ def test_every_method_ends_with_it_in_every_driver(method, tmp_path):
     assert {t for (t, i), loss in losses.items() if loss != before[t, i]} == {2}
 
 
-@pytest.mark.in_ci("panm-grad")
+@pytest.mark.ci("panm-grad")
 @pytest.mark.parametrize("method", ["panm-grad", "fedavg"])
 def test_live_peers_do_it_once(method, tmp_path):
     plan = four(method, TUNED)
@@ -58,7 +58,7 @@ def test_stacks_agree_to_rounding(method, tmp_path):
         np.testing.assert_allclose(found[name]["3.weight"], tensors["3.weight"], atol=1e-4)
 
 
-@pytest.mark.parametrize("where", ["shards", pytest.param("workers", marks=pytest.mark.system)])
+@pytest.mark.parametrize("where", ["shards", pytest.param("workers", marks=pytest.mark.ci)])
 def test_other_engines_do_it_too(where):
     plan = four("panm-grad", PLAIN | TUNED)
     reference = ReferencePopulation(plan, plan.method)

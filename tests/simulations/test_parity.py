@@ -161,7 +161,7 @@ def check_choices(state: Path, rows: list[Row]) -> None:
     assert received == list(accumulate(row["payload_received"] for row in rows))
 
 
-@pytest.mark.in_ci("panm-grad")
+@pytest.mark.ci("panm-grad")
 @pytest.mark.parametrize("method", ["panm-grad", "kith", "random"])
 def test_trainings_with_privacy_are_the_same_everywhere(tmp_path: Path, method: str) -> None:
     pytest.importorskip("opacus", reason="Opacus is not installed")
@@ -177,7 +177,7 @@ def test_trainings_with_privacy_are_the_same_everywhere(tmp_path: Path, method: 
     check_virtual(plan, results)
 
 
-@pytest.mark.in_ci("panm-grad")
+@pytest.mark.ci("panm-grad")
 @pytest.mark.parametrize("method", ["panm-grad", "panm-loss", "pens", "random"])
 def test_a_neighbour_that_is_not_there_is_nobodys_choice(tmp_path: Path, method: str) -> None:
     """The laboratory has no such peer; live and virtual peers choose among the same others."""
@@ -187,7 +187,7 @@ def test_a_neighbour_that_is_not_there_is_nobodys_choice(tmp_path: Path, method:
     check_virtual(plan, results, script=[{"round": 10, "do": "join", "peers": [7]}])
 
 
-@pytest.mark.in_ci("average")
+@pytest.mark.ci("average")
 @pytest.mark.parametrize("statistics", ["average", "local"])
 def test_running_statistics_are_averaged_or_stay_everywhere(
     tmp_path: Path, statistics: str
@@ -204,13 +204,13 @@ def test_running_statistics_are_averaged_or_stay_everywhere(
         assert alike.all() == (statistics == "local")
 
 
-@pytest.mark.in_ci("panm-grad", "panm-loss")
+@pytest.mark.ci("panm-grad", "panm-loss")
 @pytest.mark.parametrize("method", ["panm-grad", "panm-loss", "kith"])
 def test_live_peers_reach_what_the_laboratory_computes(tmp_path: Path, method: str) -> None:
     check(eight(method), tmp_path)
 
 
-@pytest.mark.in_ci("fedfomo-changes0", "panm-grad-changes2", "panm-loss-changes6")
+@pytest.mark.ci("fedfomo-changes0", "panm-grad-changes2", "panm-loss-changes6")
 @pytest.mark.parametrize(
     ("method", "changes"),
     [
@@ -229,7 +229,7 @@ def test_weighed_personal_and_quantised_models_are_the_same_everywhere(
     check(changed(eight(method), {"rounds": 4, **changes}), tmp_path)
 
 
-@pytest.mark.in_ci("bfloat16")
+@pytest.mark.ci("bfloat16")
 @pytest.mark.parametrize("precision", ["float32", "bfloat16"])
 def test_models_that_are_set_aside_and_decoded_in_threads_are_the_same(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, precision: str
@@ -245,13 +245,13 @@ def test_models_that_are_set_aside_and_decoded_in_threads_are_the_same(
     check(plan.model_copy(update={"network": network}), tmp_path)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("method", ["pens", "random", "fixed", "oracle", "oracle-mean", "local"])
 def test_every_other_method_does_too(tmp_path: Path, method: str) -> None:
     check(eight(method), tmp_path)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("precision", ["float16", "bfloat16"])
 @pytest.mark.parametrize("evidence", ["exact", "sketch"])
 def test_exact_evidence_and_half_precision_are_the_same_everywhere(
@@ -262,7 +262,7 @@ def test_exact_evidence_and_half_precision_are_the_same_everywhere(
     check(plan.model_copy(update={"network": network}), tmp_path)
 
 
-@pytest.mark.in_ci("gate, clip")
+@pytest.mark.ci("gate, clip")
 @pytest.mark.parametrize(
     "defence",
     [{"gate": True, "clip": 0.5}, {"gate": True, "rule": "centred-clipping", "steps": 2}],
@@ -276,7 +276,7 @@ def test_a_defence_is_the_same_everywhere(tmp_path: Path, defence: dict[str, Any
     assert any(row.notes.get("refused") for row in live)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("rule", ["median", "trimmed-mean", "krum", "multi-krum"])
 def test_every_rule_is_the_same_everywhere(tmp_path: Path, rule: str) -> None:
     plan = eight("panm-grad", k=4)
@@ -286,7 +286,7 @@ def test_every_rule_is_the_same_everywhere(tmp_path: Path, rule: str) -> None:
     )
 
 
-@pytest.mark.in_ci("panm-grad-changes1-0")
+@pytest.mark.ci("panm-grad-changes1-0")
 @pytest.mark.parametrize(
     ("method", "changes", "workers"),
     [

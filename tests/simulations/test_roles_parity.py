@@ -83,7 +83,7 @@ def check_live(plan, folder):
     return expected
 
 
-@pytest.mark.in_ci("auto", "cfl", "fedavg", "panm-grad", "panm-loss")
+@pytest.mark.ci("auto", "cfl", "fedavg", "panm-grad", "panm-loss")
 @pytest.mark.parametrize("method", METHODS)
 def test_every_method_has_personal_tensors(method, tmp_path):
     _, models = check_simulations(four(method, PLAIN_END), tmp_path)
@@ -96,7 +96,7 @@ def test_every_method_has_personal_tensors(method, tmp_path):
         np.testing.assert_array_equal(first["2.weight"], twin["2.weight"])
 
 
-@pytest.mark.in_ci("panm-loss-changes0", "panm-grad-changes2", "cfl-changes6")
+@pytest.mark.ci("panm-loss-changes0", "panm-grad-changes2", "cfl-changes6")
 @pytest.mark.parametrize(
     ("method", "changes"),
     [

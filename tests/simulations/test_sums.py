@@ -97,7 +97,7 @@ def test_simulate_sites_gives_them_to_methods_with_a_blend_unless_told():
     assert found == [True, False, True, True, False, False]
 
 
-@pytest.mark.in_ci("auto")
+@pytest.mark.ci("auto")
 @pytest.mark.parametrize("method", ["auto", "fedavg"])
 @pytest.mark.usefixtures("small_forests")
 def test_the_virtual_network_has_the_bits_of_the_laboratory_and_counts_the_bytes(method, tmp_path):
@@ -127,7 +127,7 @@ def test_a_virtual_member_that_dies_in_a_fit_costs_a_step_and_fetches_the_models
     assert min(from_sums(rows[i].verdict) for i in range(4)) > 0.3
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_a_fifth_of_liars_leaves_no_honest_site_worse_than_alone(tmp_path):
     plan, spec = sites(tmp_path, 5, 400)
     threat = Threat("sign-flip", share=0.2)
@@ -137,7 +137,7 @@ def test_a_fifth_of_liars_leaves_no_honest_site_worse_than_alone(tmp_path):
     assert max(row["verdict"].federated / row["verdict"].alone for row in honest) <= 1.02
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_two_groups_that_label_oppositely_lose_nothing_to_the_sums(tmp_path):
     def opposed(i, table):
         return table.assign(y=table.y * (-1) ** i)
@@ -166,7 +166,7 @@ def test_two_sites_do_without(tmp_path):
     assert [from_sums(row["verdict"]) for row in last_rows(*sites(tmp_path, 2))] == [0, 0]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_benchmark_gives_lightgbm_the_same_error_to_reach():
     pytest.importorskip("lightgbm")
     (row,) = run_trees([500])

@@ -95,7 +95,7 @@ def check(plan: Plan, data: str, out: Path) -> dict[Any, Any]:
     return expected
 
 
-@pytest.mark.long
+@pytest.mark.ci
 @pytest.mark.parametrize("method", EVERY)
 def test_every_method_runs_regression(method: str, data: str, tmp_path: Path) -> None:
     found = check(sites(method, kind="regression"), data, tmp_path)
@@ -114,7 +114,7 @@ def test_stacks_and_learners_give_the_same_class_metrics(
     assert ((3, 0, "auc") in found) == bool(task)
 
 
-@pytest.mark.in_ci("auto", "cfl", "fedavg", "panm-grad", "panm-loss")
+@pytest.mark.ci("auto", "cfl", "fedavg", "panm-grad", "panm-loss")
 @pytest.mark.parametrize("method", EVERY)
 def test_live_regression_equals_the_laboratory(method: str, data: str, tmp_path: Path) -> None:
     plan = changed(sites(method, kind="regression"), {"training.optimiser": "adamw"})
@@ -141,7 +141,7 @@ def test_the_laboratory_warns_once_that_nobody_chooses(caplog: pytest.LogCapture
     assert caplog.text.count("chooses none") == 1
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_documented_task_with_several_labels(tmp_path: Path) -> None:
     page = (Path(__file__).parents[2] / "docs" / "reference/data/tasks.md").read_text(
         encoding="utf-8"

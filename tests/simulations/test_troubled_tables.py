@@ -71,7 +71,7 @@ def often_zero(rng, rows, site):
     return table.assign(y=(rng.logistic(size=rows) < 1.5 * z - 2.5) * rng.gamma(4, 200, rows))
 
 
-@pytest.mark.in_ci("mostly_zero-models", "many_orders-sums", "far_offset-sums")
+@pytest.mark.ci("mostly_zero-models", "many_orders-sums", "far_offset-sums")
 @pytest.mark.parametrize("share", ["models", "sums"])
 @pytest.mark.parametrize("make", [mostly_zero, many_orders, far_offset])
 def test_a_troubled_column_loses_no_signal_and_gets_no_note(make, share, tmp_path):
@@ -177,7 +177,7 @@ def test_a_site_that_has_only_yes_and_no_takes_the_federations_third_answer(tmp_
     assert model.columns.count("paved") == 2 and rmse(model, x, y) < 1.15
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_few_columns_that_matter_are_found(tmp_path):
     models, _, x, y = learn(few_matter, tmp_path, rows=80)
     assert max(rmse(model, x, y) for model in models) < 1.15
@@ -206,7 +206,7 @@ def test_a_site_of_one_class_ranks_rows_and_is_told_the_remedy(tmp_path):
     assert roc_auc_score(y == "ill", models[2].estimator().predict_proba(x)[:, 0]) > 0.9
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_24_classes_get_trees(tmp_path):
     def grouped(rng, rows, site):
         x = rng.random((rows, 5))
@@ -217,7 +217,7 @@ def test_24_classes_get_trees(tmp_path):
     assert model.estimator().score(x, y) > 0.9
 
 
-@pytest.mark.in_ci("long_tailed")
+@pytest.mark.ci("long_tailed")
 @pytest.mark.parametrize("make", [many_orders, far_offset, long_tailed])
 def test_an_onnx_file_has_the_adaptive_encoding_and_models(make, tmp_path):
     from onnx.reference import ReferenceEvaluator
@@ -235,7 +235,7 @@ def test_an_onnx_file_has_the_adaptive_encoding_and_models(make, tmp_path):
     np.testing.assert_allclose(found[:, 0], model.predict(x[:50]), rtol=0, atol=1e-3 * y.std())
 
 
-@pytest.mark.in_ci("5", "116")
+@pytest.mark.ci("5", "116")
 @pytest.mark.parametrize("seed", [1, 2, 5, 8, 116])
 def test_a_drawn_table_is_learned_nearly_as_well_as_by_pooling_or_told_why(seed, tmp_path):
     outcome = outcome_of(Troubles.of(seed), tmp_path)

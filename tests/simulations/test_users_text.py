@@ -22,7 +22,7 @@ FORMULA = "=1+1"
 HOSTILE = "[/red] $x^$ <i>\x1b[2J\u202e"
 SHOWN = "[/red] $x^$ <i>?[2J?"
 CONTROL = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\u202e]")
-pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("ignore::peer.errors.PanmeshWarning")]
+pytestmark = [pytest.mark.ci, pytest.mark.filterwarnings("ignore::peer.errors.PanmeshWarning")]
 
 
 def rows_of(file):

@@ -52,7 +52,7 @@ def test_a_peer_unlike_all_loses_nothing(seed):
     assert sorted(gains(last))[0] == 0 < sorted(gains(last))[1]
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.parametrize("method", ["auto", "fedavg", "cfl"])
 def test_sign_flips_and_false_summaries_cost_no_honest_peer_a_point(method):
     plan, threat = (
@@ -65,7 +65,7 @@ def test_sign_flips_and_false_summaries_cost_no_honest_peer_a_point(method):
     assert gains(honest).min() >= -1
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_with_label_skew_it_finds_the_clusters():
     skewed = {"n": 12, "partition.skew": "dirichlet", "partition.train_per_peer": 80}
     last = last_rows(skewed | {"partition.kind": "rotation"})
@@ -87,7 +87,7 @@ def test_late_and_dead_peers_leave_the_others_their_gain(staleness, tmp_path):
     assert min(own.difference for own in verdicts.values()) > 0
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_live_processes_gain_after_kill_9(tmp_path):
     plan = changed(PLAN, {"rounds": 30, "training.epochs": 10, "network.history": 8})
     # With 50 rows and so many epochs, one peer is as good alone, to one test row, even without a

@@ -57,7 +57,7 @@ async def live_a_day(world, day):
     c.start()
 
 
-@pytest.mark.soak
+@pytest.mark.release
 @pytest.mark.timeout(3 * HOUR)
 @simulated
 async def test_a_month_leaves_nothing_behind(tmp_path):

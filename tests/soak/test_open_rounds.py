@@ -20,7 +20,7 @@ def size_of(folder):
     return total
 
 
-@pytest.mark.soak
+@pytest.mark.release
 def test_memory_and_disk_level_off(tmp_path):
     with Terminal(tmp_path) as terminal:
         listen = f"127.0.0.1:{free_port()}"

@@ -19,7 +19,7 @@ from peer.storage.checkpoint import USABLE
 from tests.releases.write_tickets import write_table
 
 pytestmark = [
-    pytest.mark.soak,
+    pytest.mark.release,
     pytest.mark.skipif(os.geteuid() or not shutil.which("ip"), reason="needs root and iproute2"),
 ]
 NAMES = "abcd"

@@ -15,7 +15,7 @@ from tests.soak.criteria import PATIENCE
 from tests.soak.soak_federation import SoakFederation, partition
 from tests.support.live_federation import wait_for
 
-pytestmark = pytest.mark.system
+pytestmark = pytest.mark.ci
 
 
 def unite(federation: SoakFederation, *groups: Collection[int]) -> None:

@@ -14,7 +14,7 @@ from tests.soak.soak import table
 MINUTES = {"healthy": 1.5, "split": 0.75, "churn": 2.0}
 
 
-@pytest.mark.soak
+@pytest.mark.release
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("name", BARS)
 def test_bar(name: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -20,7 +20,7 @@ def start(world, name, *, is_broken=False):
     return device
 
 
-@pytest.mark.in_ci("{}")
+@pytest.mark.ci("{}")
 @pytest.mark.parametrize("wishes", [{}, {"share": "sums"}], ids=str)
 @simulated
 async def test_status_names_the_device(tmp_path, wishes):

@@ -8,7 +8,7 @@ from tests.support.simulator.seams import simulated
 from tests.support.simulator.status import COPIED, LAG, member_status
 from tests.support.simulator.world import World
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.ci
 
 QUICK = {"method": "panm-loss", "pace": 20, "final": {"verdict": False, "sums": False}}
 

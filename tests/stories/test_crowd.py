@@ -18,7 +18,7 @@ from tests.support.simulator.seams import simulate, simulated
 
 OPEN = {"rounds": 2, "until": "open"}
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.ci, pytest.mark.timeout(400)]
 
 
 def by_index(sites):
@@ -62,13 +62,13 @@ def costs_among(size, folder):
 
 
 @pytest.mark.timeout(1800)
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_peer_among_300_costs_about_as_much_as_among_20(tmp_path):
     few, many = (costs_among(own, tmp_path / str(own)) for own in (20, 300))
     assert [name for name in few if many[name] > 1.5 * few[name]] == []
 
 
-@pytest.mark.in_ci("True-16")
+@pytest.mark.ci("True-16")
 @pytest.mark.parametrize(("is_working", "seconds"), [(False, 50), (True, 16)])
 @simulated
 async def test_all_notice_a_silent_death_as_soon_as_a_few_do(tmp_path, is_working, seconds):
@@ -86,7 +86,7 @@ async def test_all_notice_a_silent_death_as_soon_as_a_few_do(tmp_path, is_workin
         await world.until(lambda: all_count(sites, 39), 60)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @simulated
 async def test_a_frozen_loop_is_noticed_although_its_zeromq_greets(tmp_path):
     async with crowd(tmp_path, 20) as (world, (frozen, *others)):
@@ -100,7 +100,7 @@ async def test_a_frozen_loop_is_noticed_although_its_zeromq_greets(tmp_path):
             held._step_after(0)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @simulated
 async def test_all_hear_of_a_departure_and_of_the_return(tmp_path):
     async with crowd(tmp_path, 30, pace=3600, **OPEN) as (world, sites):
@@ -131,7 +131,7 @@ async def test_a_peer_of_an_earlier_release_gets_its_own_farewell(tmp_path):
         assert all_count([far], 18)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @simulated
 async def test_the_halves_of_a_crowd_go_on_and_meet_again(tmp_path):
     async with crowd(tmp_path, 36, pace=20, **OPEN) as (world, sites):
@@ -144,7 +144,7 @@ async def test_the_halves_of_a_crowd_go_on_and_meet_again(tmp_path):
         await world.until(lambda: all_count(sites, 35), 60)
 
 
-@pytest.mark.in_ci("branch")
+@pytest.mark.ci("branch")
 @pytest.mark.parametrize("slow", [0, 2, 23], ids=["root", "branch", "leaf"])
 @simulated
 async def test_nobody_drops_a_snapshot_that_a_straggler_needs(tmp_path, slow):
@@ -159,7 +159,7 @@ async def test_nobody_drops_a_snapshot_that_a_straggler_needs(tmp_path, slow):
         check_lockstep(world, sites)
 
 
-@pytest.mark.in_ci("0")
+@pytest.mark.ci("0")
 @pytest.mark.parametrize("late", [0, 1, 5, 23])
 @simulated
 async def test_all_leave_at_once_when_the_last_has_written_its_model(tmp_path, late):
@@ -171,7 +171,7 @@ async def test_all_leave_at_once_when_the_last_has_written_its_model(tmp_path, l
         check_lockstep(world, sites)
 
 
-@pytest.mark.in_ci("1")
+@pytest.mark.ci("1")
 @pytest.mark.parametrize("seed", range(3))
 @simulated
 async def test_a_farewell_may_overtake_the_last_answer(tmp_path, seed):
@@ -184,7 +184,7 @@ async def test_a_farewell_may_overtake_the_last_answer(tmp_path, seed):
         check_lockstep(world, sites)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @simulated
 async def test_peers_that_stop_together_are_not_taken_for_dead(tmp_path):
     async with crowd(tmp_path, 24, pace=3600, **OPEN) as (world, sites):
@@ -194,7 +194,7 @@ async def test_peers_that_stop_together_are_not_taken_for_dead(tmp_path):
         assert alarms(world) == []
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("hanging", [0, 19], ids=["root", "leaf"])
 @simulated
 async def test_without_a_pace_the_others_give_up_a_hanging_peer(tmp_path, hanging):
@@ -212,7 +212,7 @@ async def test_without_a_pace_the_others_give_up_a_hanging_peer(tmp_path, hangin
             site.recover()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @simulated
 async def test_a_crowd_does_not_wait_anew_for_each_that_meets_a_laggard(tmp_path):
     async with crowd(tmp_path, 30, rounds=12, until="open", pace=600) as (world, sites):
@@ -227,7 +227,7 @@ async def test_a_crowd_does_not_wait_anew_for_each_that_meets_a_laggard(tmp_path
         laggard.recover()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @simulated
 async def test_newcomers_that_come_together_begin_in_the_round_of_the_others(tmp_path):
     async with crowd(tmp_path, 14, n=None, min_peers=14, rounds=20) as (world, sites):
@@ -239,7 +239,7 @@ async def test_newcomers_that_come_together_begin_in_the_round_of_the_others(tmp
         assert min(read_metrics(site.state)[0].t for site in newcomers) >= 7
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(("seconds", "cause"), [(30, "too-slow"), (math.inf, "hangs")])
 @simulated
 async def test_a_paced_crowd_goes_on_without_a_slow_device(tmp_path, seconds, cause):
@@ -256,7 +256,7 @@ async def test_a_paced_crowd_goes_on_without_a_slow_device(tmp_path, seconds, ca
         )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("seed", range(3))
 @simulated
 async def test_the_survivors_finish_whoever_goes_or_restarts(tmp_path, seed):

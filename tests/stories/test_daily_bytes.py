@@ -22,7 +22,7 @@ QUICK = {"method": "panm-loss", "pace": 20, "final": {"verdict": False, "sums": 
 NOW = 1.9e9
 
 
-@pytest.mark.in_ci("False-panm-loss", "True-fedavg")
+@pytest.mark.ci("False-panm-loss", "True-fedavg")
 @pytest.mark.parametrize(
     ("tickets", "method"), [(True, "panm-loss"), (False, "panm-loss"), (True, "fedavg")]
 )
@@ -61,7 +61,7 @@ async def test_nobody_waits_for_a_device_at_its_cap(tmp_path, monkeypatch, ticke
         assert "bytes" not in (await world.status()).text
 
 
-@pytest.mark.long
+@pytest.mark.ci
 @simulated
 async def test_a_restart_keeps_the_cap_until_it_is_lifted(tmp_path):
     async with World(tmp_path, keys=QUICK) as world:

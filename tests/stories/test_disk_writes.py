@@ -76,7 +76,7 @@ async def written_during(world, seconds):
     return written
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("method", "shape"),
     [("auto", (3, 64)), ("panm-grad", (3, 64)), ("cfl", (3, 64)), ("auto", (192,))],
@@ -115,7 +115,7 @@ async def final_models(folder, rounds, *, kill_after=None):
     return [newest_checkpoint(site.state).model for site in sites]
 
 
-@pytest.mark.in_ci("after the first model")
+@pytest.mark.ci("after the first model")
 @pytest.mark.parametrize(
     ("rounds", "t"),
     [({"until": 8, "rolling": True}, 6), ({"rounds": 8, "until": 8, "rolling": False}, 3)],
@@ -127,7 +127,7 @@ def test_a_run_that_resumes_at_rest_repeats_in_every_bit(tmp_path, rounds, t):
     np.testing.assert_array_equal(resumed, whole)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("damaged", [None, HELD, USABLE])
 @simulated
 async def test_common_models_are_not_written_in_each_round(tmp_path, damaged):

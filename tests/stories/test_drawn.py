@@ -28,7 +28,7 @@ SYSTEM_SEEDS = (
 def tier_of(seed):
     if seed == QUICK_SEED:
         return pytest.mark.quick
-    return pytest.mark.system if seed in SYSTEM_SEEDS else pytest.mark.slow
+    return pytest.mark.ci if seed in SYSTEM_SEEDS else pytest.mark.release
 
 
 @pytest.mark.parametrize("seed", [pytest.param(seed, marks=tier_of(seed)) for seed in SEEDS])
@@ -60,7 +60,7 @@ def test_the_seeds_of_ci_have_every_kind_of_story():
     assert {device["has_other_bits"] for device in devices} == {False, True}
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_a_seed_repeats_every_byte_in_another_process(tmp_path):
     replayed = subprocess.run(
         [sys.executable, "-m", "tests.support.simulator", "6"], capture_output=True, text=True,

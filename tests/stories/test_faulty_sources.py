@@ -121,7 +121,7 @@ async def first_adoption(world, begin):
     return device, adoptions[0]
 
 
-@pytest.mark.in_ci("diverged-all equal")
+@pytest.mark.ci("diverged-all equal")
 @pytest.mark.parametrize("measure", MEASURES)
 @pytest.mark.parametrize("fault", ["diverged", "noisy", "mislabelled"])
 @simulated
@@ -135,7 +135,7 @@ async def test_a_newcomer_passes_over_a_faulty_device(tmp_path, fault, measure):
         assert adopted.accuracy > 0.85
 
 
-@pytest.mark.in_ci("statistics")
+@pytest.mark.ci("statistics")
 @pytest.mark.parametrize("fault", ["sound", "statistics", "diverged"])
 @simulated
 async def test_the_only_model_is_adopted_as_far_as_it_is_sound(tmp_path, fault):
@@ -149,7 +149,7 @@ async def test_the_only_model_is_adopted_as_far_as_it_is_sound(tmp_path, fault):
         assert adopted.is_initial or adopted.accuracy > 0.85
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @simulated
 async def test_a_device_returns_to_a_bag_whose_only_member_has_gone_wrong(tmp_path):
     async with fleet(tmp_path) as world:
@@ -165,7 +165,7 @@ async def test_a_device_returns_to_a_bag_whose_only_member_has_gone_wrong(tmp_pa
         assert adopted.accuracy > 0.85
 
 
-@pytest.mark.long
+@pytest.mark.ci
 @simulated
 async def test_a_newcomer_that_cannot_train_sends_no_untrained_model(tmp_path):
     async with fleet(tmp_path, min_peers=3) as world:

@@ -68,7 +68,7 @@ async def status(world):
     return await world.node.run(bootstrap_status(world.node.state))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @simulated
 async def test_the_largest_site_is_off_for_a_night(tmp_path):
     async with World(tmp_path, keys=OFTEN, light=False) as world:
@@ -89,7 +89,7 @@ async def test_the_largest_site_is_off_for_a_night(tmp_path):
         await agreed(world, [*small, large], 4)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @simulated
 async def test_only_more_rows_make_up_for_an_absent_member(tmp_path):
     async with World(tmp_path, keys=OFTEN) as world:
@@ -107,7 +107,7 @@ async def test_only_more_rows_make_up_for_an_absent_member(tmp_path):
         await agreed(world, [a, b, c, d], 4)
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @simulated
 async def test_a_fit_from_which_the_largest_site_drops_out_replaces_nothing(tmp_path):
     async with World(tmp_path, keys=OFTEN) as world:
@@ -121,7 +121,7 @@ async def test_a_fit_from_which_the_largest_site_drops_out_replaces_nothing(tmp_
         assert {site.common.serial for site in small} == {1}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @simulated
 async def test_a_living_federation_fits_again_only_for_new_rows_or_members(tmp_path):
     def fits():
@@ -146,7 +146,7 @@ async def test_a_living_federation_fits_again_only_for_new_rows_or_members(tmp_p
         await world.until(lambda: len(d.logged(GOT)) == 2)
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @simulated
 async def test_the_others_finish_when_a_member_and_then_the_collector_end(tmp_path):
     async with World(tmp_path, min_peers=5, light=False) as world:
@@ -163,7 +163,7 @@ async def test_the_others_finish_when_a_member_and_then_the_collector_end(tmp_pa
         assert "d, e took part in only some of the fit's sums" in (await status(world)).text
 
 
-@pytest.mark.in_ci("kill-25")
+@pytest.mark.ci("kill-25")
 @pytest.mark.parametrize(("fault", "number"), [("sleep", 39), ("sleep", 3), ("kill", 25)])
 @simulated
 async def test_a_private_fit_goes_on_from_the_sums_that_were_paid_for(tmp_path, fault, number):
@@ -187,7 +187,7 @@ async def test_a_private_fit_goes_on_from_the_sums_that_were_paid_for(tmp_path, 
         assert (await status(world)).code == 0
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @simulated
 async def test_the_two_that_remain_of_a_private_fit_use_what_they_have(tmp_path):
     async with World(tmp_path, epsilon=4.0) as world:
@@ -204,7 +204,7 @@ async def test_the_two_that_remain_of_a_private_fit_use_what_they_have(tmp_path)
         assert (await status(world)).fits[0] == (0, 1, 2, 3)
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @simulated
 async def test_a_restart_in_the_first_fit_costs_no_model(tmp_path):
     async with World(tmp_path, share="sums") as world:
@@ -218,7 +218,7 @@ async def test_a_restart_in_the_first_fit_costs_no_model(tmp_path):
         await agreed(world, [a, b, c], 3, seconds=10)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @simulated
 async def test_a_slow_member_stays_in_the_fit_and_is_spared_the_collecting(tmp_path):
     async with World(tmp_path, min_peers=4, light=False) as world:
@@ -241,7 +241,7 @@ async def test_a_slow_member_stays_in_the_fit_and_is_spared_the_collecting(tmp_p
         assert {host.name for host, step in asked if step == "part"} == {"a", "c", "d"}
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @simulated
 async def test_a_sleeper_causes_no_fit_without_it(tmp_path):
     async with World(tmp_path, min_peers=4) as world:
@@ -253,7 +253,7 @@ async def test_a_sleeper_causes_no_fit_without_it(tmp_path):
         assert (len(b.logged(f"{FITTED} 3")), len(b.logged("meeting the other"))) == (1, 2)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("seed", range(2))
 @simulated
 async def test_a_leader_that_keeps_dozing_holds_nobody_up_for_long(tmp_path, seed):
@@ -269,7 +269,7 @@ async def test_a_leader_that_keeps_dozing_holds_nobody_up_for_long(tmp_path, see
         await agreed(world, sites, 4, seconds=30)
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @simulated
 async def test_a_device_whose_file_of_models_is_damaged_goes_on(tmp_path):
     async with World(tmp_path) as world:
@@ -283,7 +283,7 @@ async def test_a_device_whose_file_of_models_is_damaged_goes_on(tmp_path):
         assert (a.common.serial, a.rounds.service.phase) == (1, Phase.RESTING)
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @simulated
 async def test_without_keys_a_member_is_given_up_in_the_end(tmp_path):
     async with World(tmp_path, tickets=False, min_peers=4, keys=OFTEN) as world:

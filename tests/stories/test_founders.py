@@ -8,7 +8,7 @@ from tests.stories.test_slow_devices import every_way, named, world_of
 from tests.support.simulator.seams import simulated
 
 
-@pytest.mark.in_ci("auto", "cfl")
+@pytest.mark.ci("auto", "cfl")
 @every_way
 @simulated
 async def test_the_others_agree_without_a_leader_that_hangs(tmp_path, way):

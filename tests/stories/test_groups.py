@@ -10,10 +10,8 @@ from tests.support.simulator import tables
 from tests.support.simulator.seams import simulated
 from tests.support.simulator.world import World
 
-pytestmark = pytest.mark.slow
-LEVELS = pytest.mark.parametrize(
-    "share", ["models", pytest.param("sums", marks=pytest.mark.system)]
-)
+pytestmark = pytest.mark.release
+LEVELS = pytest.mark.parametrize("share", ["models", pytest.param("sums", marks=pytest.mark.ci)])
 GROUPS = [(0, 1, 2), (3, 4, 5)]
 
 
@@ -77,7 +75,7 @@ async def test_a_crash_in_the_fit_leaves_a_group_of_two_without_totals(tmp_path)
         assert sums.too_few == []
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @LEVELS
 @simulated
 async def test_a_revocation_leaves_a_group_of_two_without_totals(tmp_path, share):

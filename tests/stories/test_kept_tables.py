@@ -35,7 +35,7 @@ async def renewal(site):
     return KEPT_MODEL in site.verdict.warnings
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @simulated
 async def test_a_blend_outlasts_new_rows_and_a_restart_but_no_deletion(tmp_path):
     async with World(tmp_path, keys=KEYS) as world:
@@ -64,7 +64,7 @@ async def test_a_blend_outlasts_new_rows_and_a_restart_but_no_deletion(tmp_path)
             assert b.round <= (LONGEST_STAY + 1) * world.plan.rounds
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("rows", [40, 120, 600])
 @pytest.mark.parametrize("sums", [False, True])
 @simulated
@@ -75,7 +75,7 @@ async def test_ordinary_renewals_are_all_taken(tmp_path, sums, rows):
         assert not any(site.logged("clearly worse") for site in sites)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @simulated
 async def test_a_site_that_hides_its_scores_tells_nobody_of_a_kept_model(tmp_path):
     async with World(tmp_path, share="sums", keys={"pace": 30, "renew": 2}) as world:

@@ -15,7 +15,7 @@ from tests.support.simulator.crowd import alarms, count_messages, crowd
 from tests.support.simulator.followers import bytes_during, resting_fleet
 from tests.support.simulator.seams import simulate, simulated
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.ci, pytest.mark.timeout(400)]
 
 
 def costs_among(size, story, folder):
@@ -52,7 +52,7 @@ async def follow_the_list(folder, size):
         return found
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("size", [140, 300])
 def test_following_the_list_costs_as_much_among_many_as_among_20(tmp_path, size):
     few, many = (costs_among(own, follow_the_list, tmp_path) for own in (20, size))
@@ -69,7 +69,7 @@ async def learn_and_rest(folder, size):
         return found
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(3000)
 def test_300_devices_with_tickets_rest_as_cheaply_as_20(tmp_path):
     few, many = (costs_among(size, learn_and_rest, tmp_path) for size in (20, 300))

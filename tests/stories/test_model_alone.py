@@ -39,7 +39,7 @@ async def made_alone(world, site):
     return model
 
 
-@pytest.mark.in_ci("models", "epsilon", "coordinator")
+@pytest.mark.ci("models", "epsilon", "coordinator")
 @pytest.mark.parametrize("kind", WISHES)
 @simulated
 async def test_the_first_site_has_its_own_model_until_the_others_come(tmp_path, kind):
@@ -95,7 +95,7 @@ async def test_a_newcomer_keeps_its_own_model_through_its_first_rounds(tmp_path)
         await world.until(lambda: not models_alone(late.state))
 
 
-@pytest.mark.in_ci("fedavg")
+@pytest.mark.ci("fedavg")
 @pytest.mark.parametrize("method", ["fedavg", "cfl"])
 @simulated
 async def test_a_newcomer_of_an_earlier_release_is_hurried_to_its_first_renewal(tmp_path, method):

@@ -41,7 +41,7 @@ def assert_is_in_group(site, group):
     assert site.row.accuracy > 0.7
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("method", PLANS)
 @simulated
 async def test_a_join_costs_a_bystander_at_most_three_rounds(tmp_path, method):
@@ -68,7 +68,7 @@ async def test_a_join_costs_a_bystander_at_most_three_rounds(tmp_path, method):
         assert_is_in_group(usual[0], usual)
 
 
-@pytest.mark.in_ci("cfl")
+@pytest.mark.ci("cfl")
 @pytest.mark.parametrize("method", ["auto", "cfl"])
 @simulated
 async def test_a_slow_newcomer_finds_its_group_and_holds_nobody_up(tmp_path, method):
@@ -84,7 +84,7 @@ async def test_a_slow_newcomer_finds_its_group_and_holds_nobody_up(tmp_path, met
         assert_is_in_group(late, opposed)
 
 
-@pytest.mark.in_ci("{}")
+@pytest.mark.ci("{}")
 @pytest.mark.parametrize("keys", [{}, {"share": "sums"}, {"method": "cfl"}], ids=str)
 @simulated
 async def test_the_rows_of_a_newcomer_are_fitted_without_a_hurry(tmp_path, keys):
@@ -98,7 +98,7 @@ async def test_the_rows_of_a_newcomer_are_fitted_without_a_hurry(tmp_path, keys)
         assert founders[0].round == world.plan.rounds + world.plan.traits.is_central
 
 
-@pytest.mark.in_ci("True")
+@pytest.mark.ci("True")
 @pytest.mark.parametrize("blend", [False, True])
 @simulated
 async def test_a_blend_protects_a_device_whose_group_is_absent(tmp_path, blend):

@@ -9,7 +9,7 @@ from tests.support.simulator.crowd import alarms, crowd, have_finished
 from tests.support.simulator.processor import Processor
 from tests.support.simulator.seams import simulated
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.ci, pytest.mark.timeout(400)]
 
 
 def slow_processor(slowdown):
@@ -24,7 +24,7 @@ def check_lockstep(world, sites):
         assert rounds == [(t, 0) for t in range(1, world.plan.rounds + 1)]
 
 
-@pytest.mark.in_ci("8-100-False")
+@pytest.mark.ci("8-100-False")
 @pytest.mark.parametrize(
     ("size", "slowdown", "tickets"), [(30, 20, False), (8, 100, False), (20, 20, True)]
 )
@@ -36,7 +36,7 @@ async def test_peers_that_share_a_slow_processor_finish(tmp_path, size, slowdown
         check_lockstep(world, sites)
 
 
-@pytest.mark.parametrize("size", [4, pytest.param(20, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("size", [4, pytest.param(20, marks=pytest.mark.release)])
 @simulated
 async def test_a_starved_peer_blames_nobody_and_is_waited_for(tmp_path, size):
     async with crowd(tmp_path, size, network={"linger": 600}) as (world, sites):
@@ -46,7 +46,7 @@ async def test_a_starved_peer_blames_nobody_and_is_waited_for(tmp_path, size):
         check_lockstep(world, sites)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @simulated
 async def test_only_the_dead_are_declared_dead_under_overload(tmp_path):
     async with crowd(tmp_path, 24, processor=slow_processor(20)) as (world, sites):
@@ -61,7 +61,7 @@ async def test_only_the_dead_are_declared_dead_under_overload(tmp_path):
         assert blamed == {"0", "1", "2"}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @simulated
 async def test_a_starved_peer_finishes_when_all_others_are_gone(tmp_path):
     async with crowd(tmp_path, 20) as (world, (starved, *others)):

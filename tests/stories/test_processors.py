@@ -11,7 +11,7 @@ def digests(*sites):
     return {site.rounds.swarm.own.record.model for site in sites}
 
 
-@pytest.mark.in_ci("auto-True")
+@pytest.mark.ci("auto-True")
 @pytest.mark.parametrize(("method", "tickets"), [("auto", True), ("cfl", True), ("auto", False)])
 @simulated
 async def test_any_processor_joins_and_another_module_does_not(tmp_path, method, tickets):

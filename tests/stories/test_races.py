@@ -144,7 +144,7 @@ async def test_a_restored_coordinator_catches_up_with_its_peers(tmp_path, age):
         await world.until(lambda: min(a.round, b.round) > 9, 120)
 
 
-@pytest.mark.in_ci("True")
+@pytest.mark.ci("True")
 @pytest.mark.parametrize("tickets", [True, False])
 @simulated
 async def test_halves_that_were_parted_as_they_agreed_come_together(tmp_path, tickets):

@@ -41,7 +41,7 @@ async def check_costs(world, sites, seconds=600):
         assert ((site.state / AUDIT).stat().st_size - audited) * HOUR / seconds < 1e5
 
 
-@pytest.mark.in_ci("relayed")
+@pytest.mark.ci("relayed")
 @pytest.mark.parametrize("way", WAYS)
 @simulated
 async def test_rest_is_cheap_also_while_a_member_is_off(tmp_path, way):
@@ -64,7 +64,7 @@ async def test_rest_is_cheap_under_a_coordinator(tmp_path):
         await check_costs(world, sites)
 
 
-@pytest.mark.in_ci("direct")
+@pytest.mark.ci("direct")
 @pytest.mark.parametrize("way", ["direct", "relayed"])
 @simulated
 async def test_rest_is_cheap_while_the_node_is_off(tmp_path, way):
@@ -79,7 +79,7 @@ async def test_rest_is_cheap_while_the_node_is_off(tmp_path, way):
         await world.until(lambda: all_count([*sites, *newcomers], 4), 10)
 
 
-@pytest.mark.in_ci("direct")
+@pytest.mark.ci("direct")
 @pytest.mark.parametrize("way", WAYS)
 @simulated
 async def test_a_silent_death_is_noticed_in_50_seconds_at_rest_and_in_16_at_work(tmp_path, way):
@@ -101,7 +101,7 @@ async def test_a_silent_death_is_noticed_in_50_seconds_at_rest_and_in_16_at_work
             await world.until(lambda: all_count(others, 1), 16)
 
 
-@pytest.mark.in_ci("relayed-100")
+@pytest.mark.ci("relayed-100")
 @pytest.mark.parametrize(("way", "seconds"), [("relayed", 100), ("by address", HOUR + 100)])
 @simulated
 async def test_a_partition_at_rest_heals_within_a_minute(tmp_path, way, seconds):
@@ -115,7 +115,7 @@ async def test_a_partition_at_rest_heals_within_a_minute(tmp_path, way, seconds)
         await world.until(lambda: all_count(sites, 3), 60)
 
 
-@pytest.mark.in_ci("by address")
+@pytest.mark.ci("by address")
 @pytest.mark.parametrize("way", ["relayed", "by address"])
 @simulated
 async def test_a_sleeper_declares_nobody_dead(tmp_path, way):

@@ -20,7 +20,7 @@ from tests.peer.export.asking import peer
 from tests.support.simulator.seams import simulated
 from tests.support.simulator.world import World
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.ci
 KEYS = {"pace": 60, "renew": 2}
 OTHER_CODE = "was trained with other code"
 
@@ -50,7 +50,7 @@ async def with_other_code(world):
     return [index for one in found for index in one["peers"]]
 
 
-@pytest.mark.in_ci("auto")
+@pytest.mark.ci("auto")
 @pytest.mark.parametrize("method", ["auto", "panm-grad", "cfl"])
 @simulated
 async def test_a_restart_a_server_and_a_pin_keep_code_and_weights_together(tmp_path, method):

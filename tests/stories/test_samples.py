@@ -32,7 +32,7 @@ def classes(device):
     return stored_card(device.state).schema.classes
 
 
-@pytest.mark.in_ci("dataset")
+@pytest.mark.ci("dataset")
 @pytest.mark.parametrize("form", FORMS)
 @simulated
 async def test_new_samples_are_used_and_a_new_class_is_left_out(tmp_path, form):
@@ -86,7 +86,7 @@ async def test_a_lone_device_has_a_model_of_its_own(tmp_path, form):
         assert len(model.predict(a.samples.x)) == 120
 
 
-@pytest.mark.in_ci("npz-0")
+@pytest.mark.ci("npz-0")
 @pytest.mark.parametrize(("form", "first"), [("npz", 0), ("function", 2), ("dataset", 1)])
 @simulated
 async def test_a_change_brings_the_new_class_of_one_device_to_all(tmp_path, form, first):
@@ -113,7 +113,7 @@ def names(device):
     return stored_card(device.state).schema.class_names
 
 
-@pytest.mark.in_ci("-wishes1")
+@pytest.mark.ci("-wishes1")
 @pytest.mark.parametrize(
     ("options", "wishes"),
     [("", {}), ("", {"tickets": False}), ("", {"share": "sums"}), ("#standardise=yes", {})],

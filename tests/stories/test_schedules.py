@@ -47,7 +47,7 @@ async def restart(device):
     device.start()
 
 
-@pytest.mark.in_ci("one_cycle-evaluate")
+@pytest.mark.ci("one_cycle-evaluate")
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("measure", MEASURES)
 @pytest.mark.parametrize("schedule", ["falling", "one_cycle", "table", "rising_again", "cycling"])
@@ -78,7 +78,7 @@ async def test_a_schedule_ends_no_device_and_ruins_no_model(tmp_path, schedule, 
         assert devices[1].row.accuracy > 0.8
 
 
-@pytest.mark.in_ci("guess-auto")
+@pytest.mark.ci("guess-auto")
 @pytest.mark.parametrize("method", ["auto", "fedavg"])
 @pytest.mark.parametrize("measure", MEASURES)
 @simulated
@@ -101,7 +101,7 @@ async def test_a_ruined_renewal_is_not_taken_and_all_views_say_so(tmp_path, meas
             assert "clearly worse" in said.text
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("measure", MEASURES)
 @simulated
 async def test_finite_rounds_that_are_raised_keep_their_model(tmp_path, measure):
@@ -120,7 +120,7 @@ async def test_finite_rounds_that_are_raised_keep_their_model(tmp_path, measure)
             assert KEPT_MODEL in devices[0].verdict.warnings
 
 
-@pytest.mark.in_ci("guess")
+@pytest.mark.ci("guess")
 @pytest.mark.parametrize("measure", MEASURES)
 @simulated
 async def test_a_passing_fault_is_told_once_and_is_over_when_it_has_passed(tmp_path, measure):

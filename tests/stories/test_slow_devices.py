@@ -47,7 +47,7 @@ def is_averaged(site, others):
     return any(site.rounds.index in read_topology(other.state)[-1].neighbours for other in others)
 
 
-@pytest.mark.in_ci("30-too-slow-auto", "inf-hangs-cfl")
+@pytest.mark.ci("30-too-slow-auto", "inf-hangs-cfl")
 @every_way
 @pytest.mark.parametrize(("seconds", "cause"), [(30, "too-slow"), (math.inf, "hangs")])
 @simulated
@@ -73,7 +73,7 @@ async def test_a_slow_device_costs_at_most_a_tenth_of_the_rounds(tmp_path, way, 
         assert is_averaged(slow, others)
 
 
-@pytest.mark.in_ci("30-auto")
+@pytest.mark.ci("30-auto")
 @pytest.mark.parametrize("way", ["auto", "sums"])
 @pytest.mark.parametrize("seconds", [30, math.inf])
 @simulated
@@ -96,7 +96,7 @@ async def test_a_device_that_does_not_step_aside_is_passed_over(tmp_path, way, s
         assert is_averaged(slow, others)
 
 
-@pytest.mark.in_ci("sums")
+@pytest.mark.ci("sums")
 @every_way
 @simulated
 async def test_the_first_rounds_go_on_without_a_hanging_device(tmp_path, way):
@@ -117,7 +117,7 @@ async def test_the_first_rounds_go_on_without_a_hanging_device(tmp_path, way):
         assert is_averaged(slow, others)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @every_way
 @simulated
 async def test_a_fleet_that_is_slower_than_its_pace_stays_together(tmp_path, way):
@@ -133,7 +133,7 @@ async def test_a_fleet_that_is_slower_than_its_pace_stays_together(tmp_path, way
         assert not any(site.logged("go on without") for site in sites)
 
 
-@pytest.mark.in_ci("cfl")
+@pytest.mark.ci("cfl")
 @every_way
 @simulated
 async def test_a_first_step_that_hangs_everywhere_is_told(tmp_path, way):
@@ -145,7 +145,7 @@ async def test_a_first_step_that_hangs_everywhere_is_told(tmp_path, way):
         assert await named(world) == (1, dict.fromkeys("abcd", "hangs"))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @every_way
 @simulated
 async def test_a_fleet_whose_first_step_is_very_slow_comes_together(tmp_path, way):
@@ -158,7 +158,7 @@ async def test_a_fleet_whose_first_step_is_very_slow_comes_together(tmp_path, wa
         assert is_averaged(sites[-1], sites[:-1])
 
 
-@pytest.mark.in_ci("auto")
+@pytest.mark.ci("auto")
 @every_way
 @simulated
 async def test_a_device_that_keeps_a_long_pace_is_waited_for(tmp_path, way):
@@ -180,7 +180,7 @@ async def test_status_names_the_device_that_a_round_must_wait_for(tmp_path, way,
         assert await named(world) == (1, {"c": "hangs"})
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @every_way
 @simulated
 async def test_a_device_that_hangs_through_an_edit_is_named_as_hanging(tmp_path, way):

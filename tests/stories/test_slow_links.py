@@ -30,7 +30,7 @@ def fetch(asker, asked):
     return asker.run(ask(), asker.process)
 
 
-@pytest.mark.in_ci("both")
+@pytest.mark.ci("both")
 @pytest.mark.parametrize("direction", ["down", "up", "both"])
 @simulated
 async def test_large_messages_arrive_and_nobody_is_dead(tmp_path, direction):

@@ -25,7 +25,7 @@ def rows_of(name):
     return [row | {tables.LABEL: OPPOSITE[row[tables.LABEL]]} for row in rows]
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @simulated
 async def test_under_sums_only_the_odd_site_hears_that_it_is_like_nobody(tmp_path):
     async with World(tmp_path, share="sums", min_peers=4) as world:
@@ -40,7 +40,7 @@ async def test_under_sums_only_the_odd_site_hears_that_it_is_like_nobody(tmp_pat
         assert at_node.summary["grouping"]["like_nobody"] == []
 
 
-@pytest.mark.in_ci("models")
+@pytest.mark.ci("models")
 @pytest.mark.parametrize("share", ["models", "sums"])
 @simulated
 async def test_everybody_sees_the_groups(tmp_path, share):
@@ -70,7 +70,7 @@ async def test_everybody_sees_the_groups(tmp_path, share):
     assert groups_among([merged]).sites_of(1) == [3, 4, 5]
 
 
-@pytest.mark.long
+@pytest.mark.ci
 @simulated
 async def test_a_device_that_stops_within_a_renewal_makes_no_groups(tmp_path):
     async with World(tmp_path, model="custom", keys={"pace": 10, "renew": 2}) as world:

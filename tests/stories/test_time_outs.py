@@ -27,7 +27,7 @@ from tests.support.simulated_adversary import make_hostile
 from tests.support.simulator.seams import simulated
 from tests.support.simulator.world import World
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.ci
 
 ONE_STEP = {"batch": 60, "epochs": 1}
 
@@ -101,7 +101,7 @@ async def test_one_that_lives_but_never_delivers_costs_one_round_timeout(wire, t
         ("kill", 3, 1),
         ("standstill", 3, 1),
         ("kill with the node", 3, 2),
-        pytest.param("kill", 12, 5, marks=pytest.mark.slow),
+        pytest.param("kill", 12, 5, marks=pytest.mark.release),
     ],
 )
 @simulated

@@ -7,7 +7,7 @@ import pytest
 from tests.support.simulator.seams import simulated
 from tests.support.simulator.world import World
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.ci
 
 
 @pytest.mark.parametrize("jump", [-3 * 86_400, 3 * 86_400])

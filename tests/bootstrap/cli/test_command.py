@@ -122,7 +122,7 @@ def test_environment_sets_what_flags_do_not(plan: Path) -> None:
         assert address(process).startswith("tcp://127.0.0.1:")
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("flags", "message"),
     [

@@ -20,7 +20,7 @@ ip address show lan | grep -q 'global temporary'
 
 
 @needs_root
-@pytest.mark.system
+@pytest.mark.ci
 def test_a_ticket_names_no_temporary_or_deprecated_address():
     told = subprocess.check_output(
         ["unshare", "--net", "sh", "-ec", LAN, sys.executable], text=True

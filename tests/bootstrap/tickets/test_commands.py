@@ -47,7 +47,7 @@ def reached(terminal, name):
         return 0
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_init_writes_what_the_flags_say_and_invite_prints_one_word(terminal):
     flags = [
         "--label",
@@ -84,7 +84,7 @@ def test_state_alone_founds_and_serves(terminal):
     assert terminal.stop("node") == 0
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_bad_tickets_and_a_revoked_device_are_each_refused_in_one_line(terminal):
     directory = serve(terminal, table_plan(until="open", pace=0.5))
     data = ["--data", write_site(terminal.folder / "site.csv", 0)]
@@ -123,7 +123,7 @@ def test_bad_tickets_and_a_revoked_device_are_each_refused_in_one_line(terminal)
     assert not [t for t in (*tickets.values(), spare) if t.text()[34:60].encode() in everything]
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_doctor_says_what_is_wrong_and_leaves_the_ticket_unused(terminal):
     directory = serve(terminal, table_plan())
     ticket, data = directory.invite("north", 600).text(), write_site(terminal.folder / "a.csv", 0)
@@ -157,7 +157,7 @@ def test_doctor_says_what_is_wrong_and_leaves_the_ticket_unused(terminal):
     assert "failed no bootstrap node answers" in findings(code=1)["reachability"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("sleep", [25, 120])
 def test_a_federation_lives_through_a_newcomer_new_rows_a_sleep_and_a_restart(terminal, sleep):

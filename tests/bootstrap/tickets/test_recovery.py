@@ -218,7 +218,7 @@ async def test_the_node_takes_back_only_what_it_has_signed(tmp_path):
             await calls.ask(key, *node, Verb.OPEN, "1")
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_real_sites_outlive_a_backup_from_before_they_joined(tmp_path):
     plan = table_plan(until="open", pace=0.5).to_toml()
     listen = Addresses(listen=f"127.0.0.1:{free_port()}")

@@ -12,10 +12,10 @@ from peer.learning.measured.measure import Measure
 from peer.plan import Plan
 from tests.own_code.opaque.programs import federation, hits, last_scores, site, step
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.ci
 
 
-@pytest.mark.in_ci("-1000-5-True")
+@pytest.mark.ci("-1000-5-True")
 @pytest.mark.parametrize(
     ("factor", "offset", "validates"), [(1, 0, False), (-1000, 5, True), (1e-4, -3, False)]
 )
@@ -31,7 +31,7 @@ def test_groups_are_found_whatever_the_scale_and_the_sign_of_the_measure(factor,
         assert peer.matcher.bag == {j for j in range(6) if j % 2 == index % 2 and j != index}
 
 
-@pytest.mark.in_ci("False")
+@pytest.mark.ci("False")
 @pytest.mark.parametrize("validates", [False, True])
 def test_sites_that_are_alike_stay_together(validates):
     population = federation([site(i, validates=validates) for i in range(6)])

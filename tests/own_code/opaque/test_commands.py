@@ -20,7 +20,7 @@ from tests.own_code.opaque.devices import CODE, HERE, validated
 from tests.own_code.opaque.programs import hits, network, plan_for
 from tests.support.hosted import run
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.ci
 
 
 def flags(**given):
@@ -95,7 +95,7 @@ def test_the_doctor_asks_a_step_for_its_measure(tmp_path):
     assert "give --evaluate MODULE:FUNCTION" in said
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_real_replicas_log_the_metric_with_its_direction(tmp_path):
     plan = plan_for(2, rounds=2, task={"metric": "surprise", "direction": "min"})
     (tmp_path / "plan.toml").write_text(plan.to_toml())

@@ -52,7 +52,7 @@ def make():
     return nn.Linear(1, 1, bias=False)
 
 
-@pytest.mark.in_ci("over_the_dataset", "of_samples")
+@pytest.mark.ci("over_the_dataset", "of_samples")
 @pytest.mark.parametrize("evaluate", [mean_of_batches, over_the_dataset, of_samples])
 def test_the_intervals_cover_the_truth_and_are_of_use(evaluate):
     judge = Judge(make, manifest_of(make()), Measure(evaluate, plan_for(SITES)))

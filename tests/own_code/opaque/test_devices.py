@@ -12,7 +12,7 @@ from tests.own_code.opaque.devices import CODE, HERE
 from tests.own_code.opaque.programs import hits, site
 from tests.support.simulator.world import World
 
-pytestmark = [pytest.mark.simulated, pytest.mark.long]
+pytestmark = [pytest.mark.simulated, pytest.mark.ci]
 
 BY_HITS = {"model": "custom", "metric": "hits", "direction": "max", "light": False}
 

@@ -33,7 +33,7 @@ from peer.storage.start import Start
 from tests.own_code.opaque import programs
 from tests.own_code.opaque.programs import federation, last_scores, site
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.ci
 
 
 class Awkward(nn.Module):

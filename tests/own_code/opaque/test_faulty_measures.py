@@ -25,7 +25,7 @@ from tests.own_code.opaque.programs import (
     site,
 )
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.ci
 
 
 class Stream:

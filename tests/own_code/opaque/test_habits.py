@@ -23,7 +23,7 @@ from tests.own_code.opaque.programs import (
     step,
 )
 
-pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")]
+pytestmark = [pytest.mark.ci, pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")]
 
 
 def test_the_epochs_of_the_tuning_are_no_gain_of_the_federation():

@@ -20,7 +20,7 @@ from simulations.scenarios.run_scenario import check_virtual, run_scenario
 from simulations.scenarios.spec.scenario import checked
 from tests.own_code.opaque.programs import hits, network, plan_for, site, step
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.ci
 
 
 def compute_for(sites, **options):
@@ -160,12 +160,16 @@ PLAN = 'n = 2\nrounds = 2\nmethod = "random"\nmodel = "custom"\n[partition]\nkin
 @pytest.mark.parametrize(
     "command",
     [
-        pytest.param("run plan.toml", id="run", marks=pytest.mark.system),
-        pytest.param("run plan.toml --backend processes", id="processes", marks=pytest.mark.slow),
-        pytest.param("compare plan.toml --methods random", id="compare", marks=pytest.mark.slow),
-        pytest.param("run scenario.toml", id="virtual", marks=pytest.mark.slow),
-        pytest.param("run scenario.toml --backend processes", id="real", marks=pytest.mark.slow),
-        pytest.param("sweep scenario.toml --grid plan.seed=1", id="sweep", marks=pytest.mark.slow),
+        pytest.param("run plan.toml", id="run", marks=pytest.mark.ci),
+        pytest.param(
+            "run plan.toml --backend processes", id="processes", marks=pytest.mark.release
+        ),
+        pytest.param("compare plan.toml --methods random", id="compare", marks=pytest.mark.release),
+        pytest.param("run scenario.toml", id="virtual", marks=pytest.mark.release),
+        pytest.param("run scenario.toml --backend processes", id="real", marks=pytest.mark.release),
+        pytest.param(
+            "sweep scenario.toml --grid plan.seed=1", id="sweep", marks=pytest.mark.release
+        ),
     ],
 )
 def test_every_command_takes_evaluate(tmp_path, monkeypatch, command):
@@ -185,7 +189,7 @@ def test_every_command_takes_evaluate(tmp_path, monkeypatch, command):
         assert found == pytest.approx(reported.metrics["misses"])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_number_that_a_validation_step_logs_decides_a_topology():
     import lightning
 

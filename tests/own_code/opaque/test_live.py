@@ -19,7 +19,7 @@ from tests.own_code.opaque.devices import CODE, HERE, counting, named
 from tests.own_code.opaque.programs import federation, hits, last_scores, network, plan_for, site
 from tests.support.hosted import run
 
-pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")]
+pytestmark = [pytest.mark.ci, pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")]
 
 OBJECTS = {"model": network, "train": counting, "evaluate": named}
 

@@ -18,7 +18,7 @@ from simulations.experiments.sites import workers
 from simulations.experiments.sites.python import call
 from tests.own_code.opaque.programs import hits, loader, network, site, step
 
-pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")]
+pytestmark = [pytest.mark.ci, pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")]
 
 
 def three_sites(**options):
@@ -197,7 +197,7 @@ def test_ctrl_c_keeps_the_scores_of_the_finished_seeds(tmp_path):
     assert (tmp_path / "scores.csv").read_text().count("local,0,") == 3
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("method", ["auto", "fedavg"])
 def test_real_peers_with_the_plan_reach_the_same_scores(method):
     sites = three_sites(validates=True)
@@ -206,7 +206,7 @@ def test_real_peers_with_the_plan_reach_the_same_scores(method):
     assert [peer.score for peer in peers] == [own["federated"] for own in result.verdicts.values()]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_workers_give_the_same_scores(monkeypatch):
     here = simulate(three_sites(validates=True), methods=["auto", "cfl"])
     monkeypatch.setattr(workers, "cores", lambda: 2)

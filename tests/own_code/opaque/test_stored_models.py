@@ -15,7 +15,7 @@ from peer.storage.kept_models import keep_model, kept_models, pin_model
 from peer.storage.model_files import read_model_file
 from tests.own_code.opaque.test_exports import SITES, Awkward, X, fit, step
 
-pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")]
+pytestmark = [pytest.mark.ci, pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")]
 
 
 def first_peer(state, **keys):

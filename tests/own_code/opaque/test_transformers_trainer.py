@@ -10,7 +10,7 @@ from peer.base.sources import Sources
 from peer.learning.build import prepare
 from tests.own_code.opaque.programs import plan_for
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.ci
 
 
 def network():
@@ -38,7 +38,7 @@ def in_bfloat16(model, texts, t):
     trainer_of(model, texts, bf16=True).train()
 
 
-@pytest.mark.in_ci("kept_on_the_model")
+@pytest.mark.ci("kept_on_the_model")
 @pytest.mark.parametrize("step", [kept_on_the_model, in_bfloat16])
 def test_a_restart_changes_no_bit_and_nothing_is_reported_as_lost(step, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)

@@ -78,7 +78,7 @@ def test_a_file_is_no_other_peer_and_no_node_to_observe():
         PeerSettings(peer="notes.txt").check_addresses()
 
 
-@pytest.mark.long
+@pytest.mark.ci
 @pytest.mark.parametrize("command", [[], ["doctor"], ["status"], ["watch"]], ids=str)
 def test_every_command_refuses_it(command):
     error = CliRunner().invoke(app, [*command, "--bootstrap", "notes.txt"]).exception
@@ -86,7 +86,7 @@ def test_every_command_refuses_it(command):
     assert error.message == "the file notes.txt holds no ticket"
 
 
-@pytest.mark.long
+@pytest.mark.ci
 def test_a_program_is_refused():
     with pytest.raises(UserError, match="holds no ticket"):
         run(bootstrap="notes.txt", state="state")

@@ -54,7 +54,7 @@ async def finds_every_fault(folder, **settings):
 
 
 @pytest.mark.parametrize("keys", [{"until": "open"}, {"n": 3, "min_peers": 2, "rounds": 1000}])
-@pytest.mark.system
+@pytest.mark.ci
 async def test_an_unused_ticket_is_checked_against_the_encoding(tmp_path, monkeypatch, keys):
     async with federation(tmp_path, table_plan(pace=0.3, **keys)) as made:
         ticket = made.directory.invite("late", 600)
@@ -81,7 +81,7 @@ async def test_an_unused_ticket_is_checked_against_the_encoding(tmp_path, monkey
         await finds_every_fault(tmp_path, state=tmp_path / "north")
 
 
-@pytest.mark.system
+@pytest.mark.ci
 async def test_a_device_that_its_table_has_ended_starts_again_with_a_mending_option(tmp_path):
     async with federation(tmp_path, table_plan(until="open", pace=0.3)) as made:
         for seed, name in enumerate(("north", "south")):
@@ -137,7 +137,7 @@ async def test_without_a_ticket_the_node_or_a_peer_shows_the_encoding(tmp_path):
 
 
 @needs_mosquitto
-@pytest.mark.system
+@pytest.mark.ci
 async def test_at_a_broker_a_present_peer_shows_the_encoding(tmp_path):
     plan, rows = table_plan(name="town", n=3, min_peers=2, rounds=1000, pace=0.3), []
     (tmp_path / "plan.toml").write_text(plan.to_toml())
@@ -170,7 +170,7 @@ def test_arrays_are_compared_with_the_members_schema(tmp_path):
     assert (found[0].level, "shape (5,)" in found[0].text) == ("failed", True), found
 
 
-@pytest.mark.system
+@pytest.mark.ci
 async def test_notes_are_warnings_and_a_peer_keeps_them(tmp_path):
     data = changed(tmp_path, lambda table: table.assign(state=[None, *table.state[1:]]))
     settings = PeerSettings(state=tmp_path / "new", data=data)

@@ -58,7 +58,7 @@ def mistake(*arguments: str) -> str:
 PLAN_FLAGS = ("--plan", "PLAN", "--index", "1", "--state", "STATE")
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("flags", "message"),
     [
@@ -110,7 +110,7 @@ def test_files_that_are_not_there_are_mistakes(tmp_path: Path, flags: list[str])
     assert "Traceback" not in ended.stderr
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_a_state_directory_serves_one_process_and_one_plan(
     waiting: ManagedProcess, done: Path, tmp_path: Path
 ) -> None:
@@ -125,7 +125,7 @@ def test_a_state_directory_serves_one_process_and_one_plan(
     assert "belongs to peer 0" in mistake("--plan", plan, "--index", "1", "--state", str(done))
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_a_damaged_state_directory_is_no_fresh_start(done: Path, tmp_path: Path) -> None:
     plan = tmp_path / "plan.toml"
     plan.write_text(PLAN.to_toml())
@@ -139,7 +139,7 @@ def test_a_damaged_state_directory_is_no_fresh_start(done: Path, tmp_path: Path)
     assert "identity.json is damaged" in mistake(*flags)
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_a_service_tells_that_it_trains_and_that_it_has_finished(tmp_path: Path) -> None:
     plan = tmp_path / "plan.toml"
     quick = small(n=2, rounds=2, method="random", matching={}, partition={})
@@ -165,13 +165,13 @@ def joining(
     return ("--plan", str(file), "--index", str(index), *state, *where, *flags)
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_an_index_that_another_holds_is_refused(waiting: ManagedProcess, tmp_path: Path) -> None:
     # The words of a refusal at once; after `CLASH_PATIENCE` they are others.
     assert "has this peer's index itself" in mistake(*joining(waiting, PLAN, tmp_path, 0))
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_another_plan_or_model_is_refused(waiting: ManagedProcess, tmp_path: Path) -> None:
     other = PLAN.model_copy(update={"seed": 7})
     assert "another plan" in mistake(*joining(waiting, other, tmp_path, 1))
@@ -212,7 +212,7 @@ def test_a_flag_beats_the_environment_which_beats_the_file(tmp_path: Path) -> No
     assert shown(PANMESH_CONFIG=str(file))["bootstrap"] == ["a:1", "b:2"]
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_health_is_that_of_the_event_loop(waiting: ManagedProcess, tmp_path: Path) -> None:
     # The first report comes before the peer has started its other tasks.
     wait_for(lambda: read_json(waiting.directory / "health.json", STATE).get("tasks", 0) > 5, 60)

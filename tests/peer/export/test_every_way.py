@@ -152,7 +152,7 @@ with joblib.parallel_config("loky", max_nbytes=1):
 """
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_workers_of_joblib(source, tmp_path):
     estimators = [load_model(source(kind)).estimator() for kind in KINDS]
     rows = drawn(0)[0]
@@ -205,7 +205,7 @@ def run_torch(file, cells):
     return outputs.detach().numpy(), described, content
 
 
-@pytest.mark.in_ci("personal-classes-onnx", "sums-classes-pt2")
+@pytest.mark.ci("personal-classes-onnx", "sums-classes-pt2")
 @pytest.mark.parametrize(
     ("kind", "suffix"),
     [("personal-classes", "onnx"), ("common-numbers", "onnx"), ("sums-classes", "pt2")],

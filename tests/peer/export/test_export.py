@@ -118,7 +118,7 @@ def test_an_estimator_is_exported_as_weights_only(tmp_path: Path) -> None:
         result.export(tmp_path / "model.pt2")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_command_exports_and_predicts_files_of_all_kinds(
     learned: Result, digits: tuple[Images, npt.NDArray[np.int64]], tmp_path: Path
 ) -> None:
@@ -197,7 +197,7 @@ def test_a_folder_and_an_export_are_loaded_by_a_text(of_table, tmp_path: Path) -
     assert "torch.export.load" in refused.value.hint
 
 
-@pytest.mark.parametrize("ending", ["pt2", pytest.param("onnx", marks=pytest.mark.system)])
+@pytest.mark.parametrize("ending", ["pt2", pytest.param("onnx", marks=pytest.mark.ci)])
 def test_a_module_says_the_order_of_its_columns(of_table, tmp_path: Path, ending: str) -> None:
     import torch
 

@@ -21,7 +21,7 @@ def export(state, out, *flags):
     return CliRunner().invoke(app, arguments, catch_exceptions=False).stdout
 
 
-@pytest.mark.in_ci("True")
+@pytest.mark.ci("True")
 @pytest.mark.parametrize("noise", [False, True])
 def test_the_common_model_is_the_same_file_at_every_site(noise, tmp_path):
     data = write(tmp_path, 3)
@@ -49,7 +49,7 @@ def test_the_common_model_is_the_same_file_at_every_site(noise, tmp_path):
         assert not path.stat().st_mode & 0o077, path
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_the_common_model_of_a_logarithm_answers_in_the_labels_unit(tmp_path):
     data = str(tmp_path / "{}.csv")
     out = tmp_path / "common.safetensors"
@@ -69,7 +69,7 @@ def test_two_sites_get_their_own_models_and_no_common_one(tmp_path):
         export(result.state, tmp_path / "common.safetensors", "--common")
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.parametrize("keys", [{"method": "panm-grad"}, {"method": "fedavg"}, {"share": "sums"}])
 def test_a_blend_under_dp_sgd_changes_nothing_that_leaves(keys, tmp_path):
     quick = {"data": "digits", "table": {}, "task": {}, "privacy": {"noise": 2, "repeatable": True}}

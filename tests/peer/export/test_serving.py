@@ -152,7 +152,7 @@ def test_a_conversion_is_named_at_the_start_and_in_the_description_only(tmp_path
         }
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_the_command_answers_the_request_that_is_under_way_at_sigterm(source):
     command = [sys.executable, "-m", "peer", "serve", "--state", str(source("fedavg-classes"))]
     command += ["--listen", "127.0.0.1:0", "--allow-host", "a.example", "--threshold", "0.25"]

@@ -91,7 +91,7 @@ MODULES = {
 }
 
 
-@pytest.mark.in_ci("BatchNorm", "one logit", "regression", "own step")
+@pytest.mark.ci("BatchNorm", "one logit", "regression", "own step")
 @pytest.mark.parametrize("kind", MODULES)
 def test_the_told_score_is_that_of_the_network(kind):
     make, classes, prior = MODULES[kind]
@@ -111,7 +111,7 @@ def test_the_told_score_is_that_of_the_network(kind):
         assert str(cost) in said or cost.network == pytest.approx(cost.blend, rel=1e-4)
 
 
-@pytest.mark.in_ci("shape0")
+@pytest.mark.ci("shape0")
 @pytest.mark.parametrize("shape", [(2, 3), (6,)])
 def test_the_plan_key_gives_the_same_network(shape, tmp_path):
     sites = sites_of(shape=shape, names=("north", "south", "west"))
@@ -190,7 +190,7 @@ def test_a_site_without_test_samples_is_told_validation_errors(kind, monkeypatch
     assert least < cost.blend < most
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.parametrize("method", ["auto", "fedavg"])
 def test_a_device_exports_its_network_and_a_common_one(method, tmp_path):
     sites = sites_of(agree=True)  # auto parts sites whose labels conflict

@@ -64,7 +64,7 @@ def test_tensors_of_the_loaders_shape_get_the_answers_of_the_network(shape, lear
     torch.testing.assert_close(model.module()(x), network(x))
 
 
-@pytest.mark.long
+@pytest.mark.ci
 @pytest.mark.xfail(reason="loading sets torch to one thread", raises=AssertionError)
 def test_loading_leaves_the_threads_of_torch_as_they_were(learn, tmp_path):
     learn(Net, x := drawn(5)).export(tmp_path / "model.safetensors")

@@ -215,7 +215,7 @@ def test_the_guide_runs(source):
     assert re.sub(r"\d[\d.e-]*", "", found) == re.sub(r"\d[\d.]*", "", shown)
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_the_commands_serve_and_export_quietly(tmp_path):
     import onnx
 

@@ -232,7 +232,7 @@ async def test_a_peer_among_other_versions_says_what_to_upgrade(
     assert f"upgrade panmesh {older}" in caught.value.hint
 
 
-@pytest.mark.system
+@pytest.mark.ci
 async def test_another_plan_is_not_taken_for_another_version(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -249,7 +249,7 @@ async def test_another_plan_is_not_taken_for_another_version(
             assert sorted((await members.indices()).values()) == [0, 1, 2, 3]
 
 
-@pytest.mark.system
+@pytest.mark.ci
 async def test_peers_that_have_partners_finish_beside_another_version(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

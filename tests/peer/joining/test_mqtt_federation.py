@@ -193,7 +193,7 @@ class Held(Softmax):
         return super().fit(model, t)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_members_take_the_plan_that_their_root_has_signed(
     server: Mosquitto,
     tmp_path: Path,
@@ -230,7 +230,7 @@ async def test_members_take_the_plan_that_their_root_has_signed(
             await publish(server.login, other, root)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(900)
 async def test_the_broker_dies_in_mid_run_and_a_peer_comes_when_it_is_back(
     server: Mosquitto, tmp_path: Path
@@ -304,7 +304,7 @@ class Screen:
         os.close(self._reader)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(900)
 async def test_two_processes_meet_one_is_killed_and_all_of_it_is_watched(
     server: Mosquitto, tmp_path: Path
@@ -349,7 +349,7 @@ async def test_two_processes_meet_one_is_killed_and_all_of_it_is_watched(
         screen.close()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_peer_comes_back_to_its_index(server: Mosquitto, tmp_path: Path) -> None:
     async with mqtt_federation(server, tmp_path) as members:
         members.join("a", plan=PLAN)
@@ -480,7 +480,7 @@ async def overwrite(members: MqttFederation, topic: str) -> None:
         await members.until(lambda: len(members.heard[topic]) > 100)
 
 
-@pytest.mark.system
+@pytest.mark.ci
 async def test_peers_meet_and_agree_whatever_strangers_publish(
     server: Mosquitto, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

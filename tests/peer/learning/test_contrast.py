@@ -9,7 +9,7 @@ from scipy.stats import ttest_rel
 from peer.base.contrast import Contrast
 
 
-@pytest.mark.long
+@pytest.mark.ci
 @pytest.mark.parametrize("samples", [4, 20, 100, 2000])
 @pytest.mark.parametrize("kind", ["normal", "lognormal", "right or wrong"])
 def test_two_equally_good_models_differ_at_most_as_often_as_the_level_says(kind, samples):

@@ -183,7 +183,7 @@ def make_plan(method: str, **matching: Any) -> Plan:
     )  # fmt: skip
 
 
-@pytest.mark.in_ci("pfedgraph", "panm-grad-merge-outer_momentum", "dpsgd", "random-ema")
+@pytest.mark.ci("pfedgraph", "panm-grad-merge-outer_momentum", "dpsgd", "random-ema")
 @pytest.mark.parametrize(
     "plan",
     [

@@ -331,7 +331,7 @@ GARBAGE: dict[str, tuple[Callable[[str], None], float]] = {
 }
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.parametrize("name", GARBAGE)
 def test_garbage(siege: Siege, name: str) -> None:
     attack, bound = GARBAGE[name]
@@ -366,7 +366,7 @@ def refusal(answer: Message | None) -> Reason:
     return answer.reason
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_what_no_peer_answers(siege: Siege) -> None:
     victim, other, _ = siege.records
     own = forged(other)
@@ -397,7 +397,7 @@ def test_what_no_peer_answers(siege: Siege) -> None:
     siege.check_calm()
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_rumours_about_honest_peers_change_nothing(siege: Siege) -> None:
     victim, other, third = siege.records
     elsewhere = {"control": "tcp://127.0.0.1:9", "data": "tcp://127.0.0.1:9"}
@@ -444,7 +444,7 @@ def test_rumours_about_honest_peers_change_nothing(siege: Siege) -> None:
         time.sleep(0.2)
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_replayed_and_reordered_messages_change_nothing(siege: Siege) -> None:
     """What an honest peer said in the past, by whoever recorded it, any number of times."""
     _, other, third = siege.records
@@ -484,7 +484,7 @@ def test_replayed_and_reordered_messages_change_nothing(siege: Siege) -> None:
         time.sleep(0.2)
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_floods_leave_room_for_others(siege: Siege) -> None:
     with siege.watched("floods of requests", bound=80), ExitStack() as stack:
         for number in range(20):
@@ -582,12 +582,12 @@ def try_sequences(siege: Siege, examples: int) -> None:
         survives()
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_any_sequence_of_messages_is_survived(siege: Siege) -> None:
     try_sequences(siege, 200)
 
 
-@pytest.mark.soak
+@pytest.mark.release
 @pytest.mark.timeout(1200)
 def test_after_ten_thousand_sequences_training_goes_on_under_garbage(tmp_path: Path) -> None:
     """Fourteen rounds are run while garbage arrives, and then the rest."""
@@ -628,7 +628,7 @@ def aftermath(siege: Siege) -> Battle:
     return siege.fight
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_no_reply_stops_a_peer_or_enters_a_model(aftermath: Battle) -> None:
     for enemy, rows in aftermath.rows_against(0):
         for number, (kind, name, _) in enumerate(LIES, start=FIRST_LIE - 1):
@@ -641,7 +641,7 @@ def test_no_reply_stops_a_peer_or_enters_a_model(aftermath: Battle) -> None:
     aftermath.check_models()
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_all_of_it_was_counted_and_logged_once_a_sender(aftermath: Battle) -> None:
     besieged = max(aftermath.faults(), key=len)
     assert besieged["undecodable"] > 2000
@@ -716,7 +716,7 @@ async def forging(request: Request, reply: Reply, chunks: list[bytes]) -> Messag
     return await honest(request, reply, chunks)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("staleness", [1, "async"])
 def test_a_forger_is_noticed_outside_lockstep(tmp_path: Path, staleness: int | str) -> None:
     """As long as it does not say that it has trained on since it was probed."""
@@ -754,7 +754,7 @@ NEVER_DELIVER = [
 """The misdeed and the wire of each hostile peer."""
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_those_that_live_but_never_deliver_stop_nobody(tmp_path: Path) -> None:
     """`tests/stories/test_time_outs.py` counts the seconds and the time-outs that they cost."""
     misdeeds, wires = zip(*NEVER_DELIVER, strict=True)

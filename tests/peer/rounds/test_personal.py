@@ -62,7 +62,7 @@ def test_ditto_says_what_it_cannot_train(changes: dict[str, Any]) -> None:
         check_plan(changed(PLAN, {"method": "ditto", **changes}))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_kith_with_a_moving_average_goes_on_after_kill_9(tmp_path: Path) -> None:
     keys = {"method": "kith", "rounds": 12, "matching.ema": 0.999, "network.linger": 5}
     plan, file, state = changed(PLAN, keys), tmp_path / "plan.toml", tmp_path / "state"

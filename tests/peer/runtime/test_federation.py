@@ -49,7 +49,7 @@ def accuracy(row: MetricRow) -> float:
     return row.accuracy
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_killed_peer_goes_on_where_it_was(federation: Start) -> None:
     # However long a busy machine takes to start it again, the others wait for it.
     plan = small(n=3, network={**NETWORK, "request_timeout": 60.0, "suspicion": 60.0})
@@ -73,7 +73,7 @@ def test_a_killed_peer_goes_on_where_it_was(federation: Start) -> None:
     assert all(finished(other) == plan.rounds for other in others)
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_killed_at_any_moment_it_resumes(federation: Start) -> None:
     plan = small(n=3, rounds=60)
     run = federation(plan)
@@ -86,7 +86,7 @@ def test_killed_at_any_moment_it_resumes(federation: Start) -> None:
     assert not list(victim.directory.rglob("*.new"))
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_sigterm_ends_a_peer_that_trains_and_the_others_are_told(tmp_path: Path) -> None:
     # Neither a round nor a time-out ends within this test, however busy the machine is.
     patient = NETWORK | {"probe_timeout": 60.0, "suspicion": 60.0}
@@ -117,7 +117,7 @@ def test_sigterm_ends_a_peer_that_trains_and_the_others_are_told(tmp_path: Path)
         goes.kill()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_bootstrap_node_is_needed_to_meet_only(federation: Start) -> None:
     """It dies; two peers that die too meet again all the same; it returns; a late one joins."""
     # Rounds enough for the late one to be there before the others are done.
@@ -153,7 +153,7 @@ def test_the_bootstrap_node_is_needed_to_meet_only(federation: Start) -> None:
         assert any(f"peer {other} {word}" in life for word in words)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_all_killed_at_once_go_on_together(federation: Start) -> None:
     """As after a power cut; not even the bootstrap node comes back to tell where the others are."""
     plan = small(n=3, rounds=30)
@@ -171,7 +171,7 @@ def test_all_killed_at_once_go_on_together(federation: Start) -> None:
         assert all(choices(worker)[later].neighbours for later in range(max(last) + 1, 31))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_peer_that_stood_still_catches_up(federation: Start) -> None:
     """As a laptop that was closed: taken for dead, it wakes up far behind."""
     plan = small(n=3, rounds=60)
@@ -186,7 +186,7 @@ def test_a_peer_that_stood_still_catches_up(federation: Start) -> None:
     assert all(finished(worker) == plan.rounds for worker in run.peers)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_peer_that_comes_back_when_all_have_left_finishes_alone(federation: Start) -> None:
     plan = small(n=2, rounds=20, network=NETWORK | {"request_timeout": 1.0})
     run = federation(plan)
@@ -200,7 +200,7 @@ def test_a_peer_that_comes_back_when_all_have_left_finishes_alone(federation: St
     assert [row.t for row in rows(victim)] == list(range(1, 21))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_lockstep_federation_repeats_exactly(federation: Start) -> None:
     plan = small(n=3, rounds=10, matching={"l": 1, "k": 1, "t1": 5, "tau": 2})
 
@@ -218,7 +218,7 @@ def test_a_lockstep_federation_repeats_exactly(federation: Start) -> None:
     assert len(first) == plan.n * plan.rounds
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_replicas_log_json_and_settings_come_from_everywhere(
     federation: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -264,7 +264,7 @@ def other(shape, classes):
 """
 
 
-@pytest.mark.in_ci("custom")
+@pytest.mark.ci("custom")
 @pytest.mark.parametrize("model", ["custom", "sklearn-sgd"])
 def test_own_data_and_own_models(
     federation: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, model: str
@@ -293,7 +293,7 @@ def test_own_data_and_own_models(
         assert accuracy(last) > 0.8
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_two_processes_with_one_id_harm_nobody(federation: Start) -> None:
     """A copied state directory: the others stay with the one that they knew, and the second ends
     with one line."""

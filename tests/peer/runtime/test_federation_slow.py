@@ -27,7 +27,7 @@ from tests.support.live_federation import (
     small,
 )
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.release, pytest.mark.timeout(900)]
 
 FASHION = Plan.model_validate(
     {
@@ -41,7 +41,7 @@ FASHION = Plan.model_validate(
 )
 
 
-@pytest.mark.soak
+@pytest.mark.release
 def test_killed_at_fifty_moments_it_resumes(federation: Start) -> None:
     plan = small(n=3, rounds=1000)
     run = federation(plan)
@@ -63,7 +63,7 @@ def noticed(worker: ManagedProcess, index: int, since: float) -> float:
     raise AssertionError(f"{worker.name} never noticed that peer {index} died")
 
 
-@pytest.mark.soak
+@pytest.mark.release
 def test_a_quarter_of_twenty_and_the_bootstrap_node_die(
     federation: Start, capsys: pytest.CaptureFixture[str]
 ) -> None:

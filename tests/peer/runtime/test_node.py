@@ -61,7 +61,7 @@ def test_a_lockstep_run_repeats_bit_by_bit(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "method", ["panm-loss", "pens", "random", "fixed", "oracle", "local", "panm-grad"]
 )
-@pytest.mark.system
+@pytest.mark.ci
 def test_every_method_runs_to_the_last_round(tmp_path: Path, method: str) -> None:
     results = run(small(method=method, rounds=4), state=tmp_path)
     for result in results:
@@ -72,7 +72,7 @@ def test_every_method_runs_to_the_last_round(tmp_path: Path, method: str) -> Non
             assert all(j % 2 == row.index % 2 for row in rows for j in row.neighbours)
 
 
-@pytest.mark.in_ci("async")
+@pytest.mark.ci("async")
 @pytest.mark.parametrize("staleness", [1, "async"])
 def test_bounded_and_asynchronous_runs_finish(tmp_path: Path, staleness: int | str) -> None:
     # Rounds enough that it hardly counts by how many one begins before another.
@@ -84,7 +84,7 @@ def test_bounded_and_asynchronous_runs_finish(tmp_path: Path, staleness: int | s
 
 
 @pytest.mark.parametrize("precision", ["float16", "bfloat16"])
-@pytest.mark.system
+@pytest.mark.ci
 def test_half_precision_halves_the_models_on_the_wire(tmp_path: Path, precision: str) -> None:
     def model_bytes(name: str, **network: Any) -> int:
         plan = small(method="random", rounds=3, network={"linger": 10.0, **network})

@@ -109,7 +109,7 @@ def life(directory: Path) -> None:
             rows.write_summary(wall_s=1.0)
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_killed_before_any_file_operation_a_peer_goes_on(tmp_path: Path) -> None:
     lives = 0
     for operation in count():
@@ -208,14 +208,14 @@ calm = settings(deadline=None, suppress_health_check=[HealthCheck.function_scope
 
 @settings(calm, max_examples=40)
 @given(harms=one_file)
-@pytest.mark.system
+@pytest.mark.ci
 def test_a_damaged_file_is_no_fresh_start(
     finished: Path, tmp_path: Path, harms: list[tuple[str, tuple[str, int, bytes]]]
 ) -> None:
     check_damages(finished, tmp_path / "state", harms)
 
 
-@pytest.mark.soak
+@pytest.mark.release
 @pytest.mark.timeout(900)
 @settings(calm, max_examples=1500)
 @given(harms=st.one_of(one_file, two_files))
@@ -314,7 +314,7 @@ def says_one_line(ended: subprocess.CompletedProcess[str], reason: str) -> None:
     assert not [line for line in lines if "ignored" in line]
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_a_disk_that_takes_no_more_ends_a_peer_and_loses_nothing(tmp_path: Path) -> None:
     plan = tmp_path / "plan.toml"
 
@@ -341,7 +341,7 @@ cp -r {state}/. {state}.kept
 """
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.skipif(sys.platform != "linux", reason="needs mount namespaces")
 def test_a_full_and_a_read_only_disk(tmp_path: Path) -> None:
     state, plan = tmp_path / "state", tmp_path / "plan.toml"
@@ -383,7 +383,7 @@ def life_until(plan: Path, state: Path, **moment: Any) -> int:
     return ended.returncode
 
 
-@pytest.mark.soak
+@pytest.mark.release
 @pytest.mark.timeout(1800)
 def test_a_process_killed_fifty_times_over_its_whole_run_ends_the_same(tmp_path: Path) -> None:
     plan, state, rng = tmp_path / "plan.toml", tmp_path / "ill", random.Random(7)
@@ -409,7 +409,7 @@ def test_a_process_killed_fifty_times_over_its_whole_run_ends_the_same(tmp_path:
 # Clocks.
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_a_clock_that_jumps_changes_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -583,7 +583,7 @@ def opened(plan: Plan, directory: Path) -> tuple[Registry, Saved | None]:
     return registry, saved
 
 
-@pytest.mark.in_ci("cfl")
+@pytest.mark.ci("cfl")
 @pytest.mark.parametrize("method", ["cfl", "ifca", "fedavg"])
 def test_killed_before_any_file_operation_a_coordinator_goes_on(
     tmp_path: Path, method: str

@@ -49,7 +49,7 @@ def test_the_fields_and_the_traceback_of_a_log():
     assert terminal.LogFormatter("%(site)s").format(record) == f"{SHOWN}\n{SHOWN}"
 
 
-@pytest.mark.long
+@pytest.mark.ci
 def test_the_log_of_a_program_without_handlers():
     program = (
         "import logging, panmesh\n"
@@ -85,7 +85,7 @@ def test_pages():
     assert pages.get_template("page").render(name=HOSTILE) == escape(HOSTILE) == expected
 
 
-@pytest.mark.long
+@pytest.mark.ci
 def test_every_label_of_a_figure():
     import matplotlib as mpl
 

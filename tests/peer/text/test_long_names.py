@@ -9,7 +9,7 @@ from peer.errors import UserError
 from simulations.scenarios.spec.toml_location import line_of
 
 LONG = 500_000
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.ci
 
 
 def test_a_signed_cell_of_digits_and_a_letter_is_no_number():

@@ -153,7 +153,7 @@ def test_a_round_of_mixed_precision_is_one_of_float32_within_rounding(model: str
     assert (error < 0.1).all()
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_mixed_precision_learns_as_much(pair: Engine) -> None:
     plan = pair.plan
     (full,) = deque(StackedPopulation(plan, "panm-grad", engine=pair).run(), maxlen=1)
@@ -320,7 +320,7 @@ def test_other_plans_in_this_process(method: str, changes: dict[str, Any]) -> No
         check_against_population(laboratory, plan, method)
 
 
-@pytest.mark.in_ci("panm-grad-changes0-stacked", "panm-loss-changes2-one peer at a time")
+@pytest.mark.ci("panm-grad-changes0-stacked", "panm-loss-changes2-one peer at a time")
 @GPU
 @pytest.mark.parametrize("exact", [False, True], ids=["stacked", "one peer at a time"])
 @pytest.mark.parametrize(
@@ -339,7 +339,7 @@ def test_the_laboratory_on_a_gpu_is_the_population(
         check_against_population(laboratory, plan, method)
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("method", "changes"), [("panm-grad", {}), ("panm-loss", {"network": {"precision": "float16"}})]
 )
@@ -398,7 +398,7 @@ def test_models_that_are_not_finite_reach_nobody(
     assert np.isfinite(laboratory.models[others]).all()
 
 
-@pytest.mark.study
+@pytest.mark.release
 def test_a_thousand_peers_of_the_cnn_fit_in_eight_gigabytes() -> None:
     """Of a round all but the training of the others, which takes no more memory than that of two.
 
@@ -437,7 +437,7 @@ def test_mistakes() -> None:
         Engine(make_plan(model="sklearn-sgd"), precision="bfloat16")
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_an_exception_in_a_worker_is_one_error() -> None:
     before = psutil.Process().children()
     engine = Engine(make_plan(n=4), workers=2)
@@ -455,7 +455,7 @@ def test_a_model_that_cannot_be_trained_is_refused_before_there_are_workers() ->
     assert psutil.Process().children() == before
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_a_worker_that_dies_is_one_error() -> None:
     before = psutil.Process().children()
     with Engine(make_plan(n=4), workers=2) as engine:
@@ -466,7 +466,7 @@ def test_a_worker_that_dies_is_one_error() -> None:
         assert not any(worker.is_running() for worker in workers)
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_ctrl_c_ends_everything(tmp_path: Path) -> None:
     script = textwrap.dedent(
         """
@@ -497,7 +497,7 @@ def test_ctrl_c_ends_everything(tmp_path: Path) -> None:
     assert not alive
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_ctrl_c_passes_by_workers_that_are_starting(monkeypatch: pytest.MonkeyPatch) -> None:
     class Interrupted(subprocess.Popen[bytes]):
         def __init__(self, *arguments: Any, **options: Any) -> None:

@@ -84,7 +84,7 @@ PLANS = {
 }
 
 
-@pytest.mark.in_ci(
+@pytest.mark.ci(
     "sketch-stacked",
     "vectors-exact",
     "loss-stacked",

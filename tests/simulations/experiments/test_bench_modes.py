@@ -24,7 +24,7 @@ def bench(folder: Path, *words: str) -> tuple[dict, str]:
     return json.loads(file.read_text()), result.output
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_live_peers_beside_the_exact_laboratory(tmp_path: Path) -> None:
     (tmp_path / "plan.toml").write_text(Plan(n=4, rounds=3).to_toml())
     found, said = bench(tmp_path, "--live", str(tmp_path / "plan.toml"))
@@ -35,7 +35,7 @@ def test_live_peers_beside_the_exact_laboratory(tmp_path: Path) -> None:
     assert f"| {found['live']['run_s'] / found['exact']['run_s']:.2f} |" in said
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_small_crowd(tmp_path: Path) -> None:
     (found,), said = bench(tmp_path, "--crowd", "--sizes", "8")
     assert (found["rounds"], found["rounds_due"], found["false_deaths"]) == (80, 80, 0)
@@ -54,7 +54,7 @@ def test_an_alarm_is_false_until_its_peer_is_killed(tmp_path: Path) -> None:
     assert watch.false_alarms() == {"false_deaths": 3, "false_unreachable": 1, "node_lost": 1}
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_sites_beside_a_loop(tmp_path: Path) -> None:
     rows = [f"{i % 7},{i % 7 / 3 + i / 100},{'a' if i < 20 else 'b'}" for i in range(70)]
     (tmp_path / "t.csv").write_text("\n".join(["x,y,place", *rows]))
@@ -81,7 +81,7 @@ def test_mistakes_are_told_before_anything_is_measured(
         bench(tmp_path, *words.split())
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_the_profile_tells_convolutions_from_products(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -39,7 +39,7 @@ TINY = Plan.model_validate(
 )
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_a_whole_run_beside_a_whole_loop() -> None:
     plan = TINY.model_copy(update={"rounds": 1, "method": "random", "n": 3})
     row = run_end_to_end(plan, repeats=1)
@@ -111,7 +111,7 @@ def stubbed(monkeypatch: pytest.MonkeyPatch) -> list[dict[str, Any]]:
     return rows
 
 
-@pytest.mark.study
+@pytest.mark.release
 def test_the_command_writes_a_list_of_rows_and_the_rules_elsewhere(
     tmp_path: Path, stubbed: list[dict[str, Any]]
 ) -> None:

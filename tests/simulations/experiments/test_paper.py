@@ -170,7 +170,7 @@ def write_mnist(folder: Path, train: int = 200, test: int = 40) -> None:
         (folder / f"{part}-labels-idx1-ubyte").write_bytes(head + labels.tobytes())
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_data_that_are_not_there_leave_out_their_rows(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -193,7 +193,7 @@ def test_data_that_are_not_there_leave_out_their_rows(
     assert all(line in printed for line in text.splitlines())
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_without_any_data_a_table_runs_on_the_digits(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -224,7 +224,7 @@ def test_theory_beside_runs(tmp_path: Path) -> None:
     assert row.split(",")[2:4] == ["0.371", "0.371"]
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_a_table_by_the_engine(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -297,7 +297,7 @@ def test_pure_are_those_whose_whole_list_is_true() -> None:
     assert purity_rows([]) == []
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_a_part_of_a_table_has_files_of_its_own_that_name_the_options(tmp_path: Path) -> None:
     compute, only = ComputeOptions(reference=True), ["kith", "oracle +", "digits mlp", "rotation"]
     with pytest.raises(UserError, match="has no kit"):

@@ -55,7 +55,7 @@ def test_the_command_prints_a_table(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     assert wrong.exit_code != 0
 
 
-@pytest.mark.study
+@pytest.mark.release
 def test_a_peer_needs_six_models_and_k_and_nobody_is_called_dead() -> None:
     """The model of 100 MB beside one of 1 MB, whose peer shows what the libraries take."""
     small, large = (list(run_peers(size, [1], timeout=600)) for size in (1, 100))

@@ -24,7 +24,7 @@ with workers.Workers([]) as pool:
 """
 
 
-@pytest.mark.in_ci("os._exit(1)-a worker process died")
+@pytest.mark.ci("os._exit(1)-a worker process died")
 @pytest.mark.parametrize(
     ("ending", "told"),
     [("os.kill(top, 2)", "KeyboardInterrupt"), ("os._exit(1)", "a worker process died")],
@@ -70,7 +70,7 @@ with workers.Workers([]) as pool:
 """
 
 
-@pytest.mark.in_ci("lock")
+@pytest.mark.ci("lock")
 @pytest.mark.parametrize(
     ("held", "temporary"), [("lock", "t"), ("no_file", "t" * 110)], ids=["lock", "long TMPDIR"]
 )

@@ -258,7 +258,7 @@ def test_class_names_stay_text(tmp_path):
     np.testing.assert_allclose(full.iloc[:, 2:].sum(axis=1), 1, rtol=1e-6)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("method", "flags"),
     [
@@ -350,7 +350,7 @@ def test_a_site_keeps_its_leading_zeros(tmp_path):
     assert [(site.name, len(site.train) + len(site.test)) for site in sites][1] == ("7", 40)
 
 
-@pytest.mark.in_ci("flags0")
+@pytest.mark.ci("flags0")
 @pytest.mark.parametrize(
     "flags",
     [

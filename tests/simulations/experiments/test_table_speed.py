@@ -12,7 +12,7 @@ from simulations.cli.main import app
 from simulations.experiments.bench import table_speed
 
 
-@pytest.mark.study
+@pytest.mark.release
 def test_readers_are_compared_with_pandas(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(table_speed, "SHAPES", ((100, 3), (1000, 3)))
     file = tmp_path / "rows.json"

@@ -56,7 +56,7 @@ def test_graphs_are_compared_under_the_same_churn_in_a_running_loop(scratch: Pat
     assert not [file for file in scratch.rglob("*") if file.is_file()]
 
 
-@pytest.mark.parametrize("is_large", [False, pytest.param(True, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("is_large", [False, pytest.param(True, marks=pytest.mark.release)])
 def test_a_stored_scenario_repeats_the_call(
     scratch: Path, monkeypatch: pytest.MonkeyPatch, is_large: bool
 ) -> None:
@@ -195,7 +195,7 @@ def test_a_wrong_argument_is_named(arguments: dict[str, Any], message: str) -> N
     assert "--" not in str(raised.value)
 
 
-@pytest.mark.long
+@pytest.mark.ci
 def test_data_may_be_a_function_of_the_peer():
     def arrays(index):
         x = np.random.default_rng(index).normal(size=(40, 3)).astype("float32")

@@ -17,7 +17,7 @@ from simulations.scenarios.spec.scenario import checked, load
 from simulations.scenarios.virtual import deferred_training
 from simulations.scenarios.virtual.deferred_training import EngineLearning, Judgement
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.ci
 SKEW = {"skew": "dirichlet", "concentration": 0.1}
 PLAN = {"method": "dpsgd", "rounds": 4, "partition": SKEW}
 
@@ -136,7 +136,7 @@ def test_a_run_goes_on_without_a_common_test(monkeypatch):
     assert [axes.get_ylabel() for axes in result.figures["common"].axes] == ["consensus distance"]
 
 
-@pytest.mark.in_ci("True")
+@pytest.mark.ci("True")
 @pytest.mark.parametrize("is_large", [False, True])
 def test_a_list_a_function_and_the_stored_scenario_agree(tmp_path, monkeypatch, is_large):
     if is_large:

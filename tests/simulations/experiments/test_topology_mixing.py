@@ -22,7 +22,7 @@ from simulations.scenarios.backends import run_on
 from simulations.scenarios.spectral_gap import gap_of
 from tests.simulations.scenarios.virtual.test_mixing import scenario_of
 
-pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")]
+pytestmark = [pytest.mark.ci, pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")]
 ROUNDS = 6
 SMALL = {"partition": {"train_per_peer": 10, "test_per_peer": 10}}
 UNBALANCED = nx.DiGraph([(0, 1), (1, 2), (2, 3), (3, 0), (0, 2), (1, 3), (0, 3)])
@@ -107,7 +107,8 @@ METHODS = ["dpsgd", "epidemic", "random", "fixed", "panm-grad", "local", "oversh
 
 
 @pytest.mark.parametrize(
-    "seed", [*range(28), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(28, 140))]
+    "seed",
+    [*range(28), *(pytest.param(seed, marks=pytest.mark.release) for seed in range(28, 140))],
 )
 def test_the_reported_matrices_are_the_weights_that_the_peers_get(seed):
     rng = np.random.default_rng(seed)

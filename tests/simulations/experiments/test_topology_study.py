@@ -21,14 +21,14 @@ from simulations.engine.children import environment
 from simulations.experiments.topology import runs, spreading
 from simulations.running.fingerprints import fingerprint
 
-pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")]
+pytestmark = [pytest.mark.ci, pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")]
 PLAN = {"rounds": 5, "method": "dpsgd", "partition": {"train_per_peer": 20, "test_per_peer": 20}}
 RING = nx.cycle_graph("abcd")
 
 
 @pytest.mark.parametrize(
     ("backend", "clock"),
-    [("laboratory", None), pytest.param("processes", "real_s", marks=pytest.mark.slow)],
+    [("laboratory", None), pytest.param("processes", "real_s", marks=pytest.mark.release)],
 )
 def test_every_backend_gives_the_same_models_and_its_own_time(backend, clock, tmp_path):
     study = partial(simulate_topology, RING, PLAN, evaluate_every=2, keep_models=True)
@@ -394,7 +394,7 @@ def run_program(folder, rate):
     )
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_workers_compute_what_one_core_does_for_a_script_without_a_guard(tmp_path):
     done = run_program(tmp_path, 0.5)
     assert done.returncode == 0, done.stderr
@@ -403,7 +403,7 @@ def test_workers_compute_what_one_core_does_for_a_script_without_a_guard(tmp_pat
     assert "train has changed its variables in a worker" in done.stdout
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_another_process_resumes_unless_the_algorithm_has_changed(tmp_path):
     assert run_program(tmp_path, 0.5).returncode == 0
     again = run_program(tmp_path, 0.5)
@@ -412,7 +412,7 @@ def test_another_process_resumes_unless_the_algorithm_has_changed(tmp_path):
     assert "differs in the method lazy" in run_program(tmp_path, 0.25).stderr
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_what_cannot_be_sent_to_workers_runs_here():
     lock = threading.Lock()
 

@@ -168,7 +168,7 @@ def small_plan(**central: Any) -> Plan:
     )
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.parametrize(("method", "fraction"), [("fedavg", 1.0), ("fedavg", 0.4), ("ifca", 1.0)])
 def test_the_engine_and_learners_agree(method: str, fraction: float) -> None:
     plan = small_plan(fraction=fraction)

@@ -138,7 +138,7 @@ def test_a_permutation_changes_nothing_but_what_the_server_sees() -> None:
 
 
 @pytest.mark.parametrize("precision", ["float32", "bfloat16"])
-@pytest.mark.system
+@pytest.mark.ci
 def test_learners_and_the_engine_agree(precision: str) -> None:
     real = Plan.model_validate(
         {
@@ -164,7 +164,7 @@ def test_learners_and_the_engine_agree(precision: str) -> None:
     assert len(leaves_of(reference.method.server.tree)) == 2
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_a_run_leaves_its_tree_its_attempts_and_a_picture_of_them(tmp_path: Path) -> None:
     small = Plan.model_validate(
         {

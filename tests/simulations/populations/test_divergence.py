@@ -247,7 +247,7 @@ def test_a_peer_that_never_learned_ends_with_a_hint_and_leaves_its_files(
 
 
 @pytest.mark.parametrize(
-    "backend", ["one-process", pytest.param("laboratory", marks=pytest.mark.system)]
+    "backend", ["one-process", pytest.param("laboratory", marks=pytest.mark.ci)]
 )
 def test_a_simulated_run_of_which_all_diverges_fails(
     tmp_path: Path,

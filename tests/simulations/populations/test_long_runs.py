@@ -23,7 +23,7 @@ def least_precision(fade: float) -> float:
     return min(fmean(row["precision"] for row in rows) for rows in rounds)
 
 
-@pytest.mark.study
+@pytest.mark.release
 def test_updates_that_have_become_noise_do_not_mislead() -> None:
     assert least_precision(Plan.load(DEMO).matching.fade) == 1.0
     assert least_precision(0.0) < 0.9  # the paper's sum

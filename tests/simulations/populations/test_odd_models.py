@@ -171,7 +171,7 @@ def test_what_a_process_says_it_ended_by_is_said_by_the_federation(tmp_path: Pat
     assert worker.mistake() is None
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_real_processes_refuse_with_the_same_words(tmp_path: Path) -> None:
     plan = make_plan(model="mlp", defence={"gate": True}, partition={"train_per_peer": 3})
     with pytest.raises(UserError) as live:

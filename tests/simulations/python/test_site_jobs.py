@@ -142,7 +142,7 @@ print(found(1e6) == found(0))
 """
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.cold("multiprocessing's own start of a script is what is tested")
 def test_a_programs_own_code_gives_the_same_scores_and_its_notes_in_workers(tmp_path):
     command = [sys.executable, "-c", SCRIPT]  # like a notebook, it has no file and no main guard
@@ -152,7 +152,7 @@ def test_a_programs_own_code_gives_the_same_scores_and_its_notes_in_workers(tmp_
     assert done.stdout == "0 1 True\n0 1 True\n0 0 True\n", done.stderr
 
 
-@pytest.mark.long
+@pytest.mark.ci
 def test_a_trial_and_its_workers_start_without_the_libraries_of_tables():
     code = (
         "import sys, simulations.experiments.sites.python.call;"

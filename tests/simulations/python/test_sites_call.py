@@ -33,7 +33,7 @@ def by_city(frame):
     return {city: rows.drop(columns="city") for city, rows in frame.groupby("city")}
 
 
-@pytest.mark.in_ci("0-pandas")
+@pytest.mark.ci("0-pandas")
 @pytest.mark.parametrize(("seed", "form"), [(0, "pandas"), (1, "polars"), (2, "by name")])
 @pytest.mark.usefixtures("small_forests")
 def test_the_call_and_the_command_predict_the_same(tmp_path, seed, form):
@@ -102,7 +102,7 @@ def test_the_result_comes_first_and_prints_briefly(learned):
     assert len(lines) < 25
 
 
-@pytest.mark.long
+@pytest.mark.ci
 @pytest.mark.parametrize("changes", [{}, {"matching.k": 3}])
 def test_only_a_k_that_the_user_has_set_is_warned_of(changes):
     sources = sources_of(sites(), {}, model=Net)

@@ -11,7 +11,7 @@ from tests.simulations.reports.test_collection import add_run
 from tests.support.site_runs import site_plan, site_run
 from tests.support.softmax_scenarios import make_scenario
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.ci
 
 
 @pytest.fixture

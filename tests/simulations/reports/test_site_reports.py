@@ -91,7 +91,7 @@ def test_no_two_methods_share_a_colour() -> None:
     assert len({to_hex(method_colour(name, [*METHODS])) for name in METHODS}) == len(METHODS)
 
 
-@pytest.mark.in_ci("panm-grad")
+@pytest.mark.ci("panm-grad")
 @pytest.mark.parametrize("method", ["panm-grad", "cfl"])
 def test_partners_that_nothing_has_tested_are_not_shown_as_kin(tmp_path: Path, method: str) -> None:
     page = write_report(site_run(tmp_path, site_plan(method=method)))[0].read_text("utf-8")

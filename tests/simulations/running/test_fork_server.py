@@ -132,7 +132,7 @@ def test_a_fork_does_not_outlive_a_killed_server_unseen(forks: Forks) -> None:
     assert forks.run("3")[0] == 3
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.parametrize(("model", "method"), [("mlp", "auto"), ("sklearn-sgd", "panm-grad")])
 def test_the_peers_of_a_plan_are_forks(tmp_path: Path, model: str, method: str) -> None:
     plan = Plan(n=4, rounds=2, model=model, method=method)

@@ -165,7 +165,7 @@ def test_containers_do_not_see_this_machine_s_files(tmp_path: Path) -> None:
     assert not (tmp_path / "run").exists()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_peers_of_a_scenario_take_the_shares_that_the_laboratory_deals(tmp_path: Path) -> None:
     data = images(tmp_path / "a.npz")
     with PopulationMaker(ComputeOptions(reference=True, data=data)) as maker:

@@ -60,7 +60,7 @@ def rows(run: Path) -> list[dict[str, Any]]:
     return [{k: v for k, v in row.items() if k not in ("time", "seconds")} for row in found]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_node_dies_and_all_24_runs_have_the_rows_of_this_machine(
     cluster: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -85,7 +85,7 @@ def test_a_node_dies_and_all_24_runs_have_the_rows_of_this_machine(
             assert rows(run) == rows(same)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_nodes_get_data_that_this_machine_alone_has(
     cluster: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -98,7 +98,7 @@ def test_nodes_get_data_that_this_machine_alone_has(
     assert line.accuracy_mean is not None
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_sweep_of_a_scenario_has_the_rows_of_this_machine(cluster: Any, tmp_path: Path) -> None:
     scenario, grid = Scenario(plan=PLAN), [("plan.seed", ["0", "1"])]
     there = run_sweep(scenario, grid, tmp_path / "ray", ray=RayOptions(cluster.address))
@@ -106,7 +106,7 @@ def test_a_sweep_of_a_scenario_has_the_rows_of_this_machine(cluster: Any, tmp_pa
     assert [rows(cell.folder) for cell, _ in there] == [rows(cell.folder) for cell, _ in here]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_nodes_make_the_loaders_of_an_own_step_and_measure(cluster: Any, tmp_path: Path) -> None:
     code = "tests.own_code.opaque.programs"
     compute = ComputeOptions(
@@ -129,7 +129,7 @@ def crash(_folder: Path, _told: object) -> None:
     raise ZeroDivisionError("a fault of ours")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_mistake_is_told_as_on_this_machine_and_a_fault_names_the_run(
     cluster: Any, tmp_path: Path
 ) -> None:
@@ -144,7 +144,7 @@ def test_a_mistake_is_told_as_on_this_machine_and_a_fault_names_the_run(
     assert not (tmp_path / "a-run").exists()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_modules_of_this_folder_are_sent_to_the_nodes(cluster: Any, tmp_path: Path) -> None:
     (tmp_path / "patient.py").write_text(
         "from peer.matching.registry import method\n"
@@ -164,7 +164,7 @@ def test_modules_of_this_folder_are_sent_to_the_nodes(cluster: Any, tmp_path: Pa
     assert "patient" in done.stdout
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_scaling_table_has_a_row_for_every_node(
     cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -175,7 +175,7 @@ def test_the_scaling_table_has_a_row_for_every_node(
     assert ray_scaling.scaling_table(rows).count("\n") == 3
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_more_cores_than_any_node_has_are_a_persons_mistake(cluster: Any, tmp_path: Path) -> None:
     with (
         RayCluster(RayOptions(cluster.address, cores=999)) as ray,
@@ -185,7 +185,7 @@ def test_more_cores_than_any_node_has_are_a_persons_mistake(cluster: Any, tmp_pa
     assert "--ray-cores" in raised.value.hint
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_ctrl_c_keeps_what_is_finished_and_the_same_command_goes_on(
     cluster: Any, tmp_path: Path
 ) -> None:
@@ -212,7 +212,7 @@ def test_ctrl_c_keeps_what_is_finished_and_the_same_command_goes_on(
     assert sum(file.stat().st_mtime < began for file in summaries) == finished
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_one_population_on_two_nodes_has_the_rows_of_this_machine(
     cluster: Any, tmp_path: Path
 ) -> None:
@@ -241,7 +241,7 @@ def test_one_population_on_two_nodes_has_the_rows_of_this_machine(
             time.sleep(0.2)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_two_shards_fit_the_models_from_sums_of_this_machine(cluster: Any, tmp_path: Path) -> None:
     cluster.add_node(num_cpus=1, object_store_memory=100_000_000)
     plan, spec = sites(tmp_path, 3)

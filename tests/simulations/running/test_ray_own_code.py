@@ -51,7 +51,7 @@ def project(tmp_path: Path) -> Path:
     return folder
 
 
-@pytest.mark.in_ci("step")
+@pytest.mark.ci("step")
 @pytest.mark.parametrize("command", COMMANDS.values(), ids=COMMANDS)
 def test_two_nodes_have_the_results_of_one_machine(
     address: str, project: Path, command: str
@@ -66,7 +66,7 @@ def test_two_nodes_have_the_results_of_one_machine(
     assert min(scores) > (0.8 if "own:step" in command else 0.1)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("step", "variables", "problem", "hint"),
     [
@@ -91,7 +91,7 @@ def test_what_cannot_work_is_refused_in_a_line_with_a_hint(
     assert results(project) == {}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_an_object_that_cannot_travel_is_refused(address: str, tmp_path: Path) -> None:
     run = RemoteRun("0", tmp_path, partial(print, threading.Lock()), Plan(n=2))
     with (

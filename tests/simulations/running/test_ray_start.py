@@ -76,7 +76,7 @@ def test_a_head_of_our_own_finds_the_file_and_the_users_home_gets_none(
     assert {path.name for path in tmp_path.rglob("*")} == {".cache", "model"}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(900)
 @needs_namespaces
 def test_the_manuals_head_runs_a_project_that_it_cannot_see(
@@ -98,7 +98,7 @@ def test_the_manuals_head_runs_a_project_that_it_cannot_see(
     assert there == results(project / "here")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(600)
 @needs_namespaces
 @pytest.mark.parametrize("before", ["mkdir ~/.ray", HEAD_COMMANDS[1]], ids=["no token", "token"])

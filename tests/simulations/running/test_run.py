@@ -55,7 +55,7 @@ def simulate(*arguments: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_the_reference_leaves_a_run_directory(tmp_path: Path) -> None:
     told: list[tuple[str, int]] = []
     summary = run_population(
@@ -72,7 +72,7 @@ def test_the_reference_leaves_a_run_directory(tmp_path: Path) -> None:
     assert all(len(row.neighbours) == 1 for row in read_topology(tmp_path / "run"))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("number", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, 128 + signal.SIGTERM)]
 )
@@ -101,7 +101,7 @@ def test_what_ends_the_command_ends_all_that_it_started(
     assert not is_finished(out)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("kind", ["plan", "scenario"])
 def test_ctrl_c_keeps_the_rounds_until_then(tmp_path: Path, kind: str) -> None:
     plan, out = tmp_path / "plan.toml", tmp_path / "run"
@@ -169,7 +169,7 @@ def test_only_runs_are_cleared_away(tmp_path: Path) -> None:
             clear_run(wrong)
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_a_table_that_cannot_be_written_is_told_before_the_measuring(tmp_path: Path) -> None:
     file = tmp_path / "nowhere" / "rows.json"
     done = simulate("bench", "--json", str(file))
@@ -187,7 +187,7 @@ def test_every_shipped_plan_is_valid() -> None:
     assert demo_plan() == plans["demo.toml"]
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_the_command_runs_a_plan_in_one_process_and_draws_it(tmp_path: Path) -> None:
     (tmp_path / "plan.toml").write_text(PLAN.to_toml())
     out = tmp_path / "run"
@@ -202,7 +202,7 @@ def test_the_command_runs_a_plan_in_one_process_and_draws_it(tmp_path: Path) -> 
     assert str(out / "plots" / "topology.png") in again.stdout.splitlines()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_processes_run_a_central_method(tmp_path: Path) -> None:
     out = tmp_path / "run"
     summary = run_processes(changed(PLAN, {"method": "cfl"}), out)
@@ -212,7 +212,7 @@ def test_processes_run_a_central_method(tmp_path: Path) -> None:
     assert out / "plots" / "clustering.png" in write_report(out)
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.parametrize("command", [["run"], ["compare"], ["run", "--backend", "laboratory"]])
 def test_nothing_starts_for_a_name_that_there_is_not(command: list[str], tmp_path: Path) -> None:
     plan, out = tmp_path / "plan.toml", tmp_path / "run"
@@ -251,7 +251,7 @@ def test_the_summary_tells_the_precision_of_products(tmp_path: Path) -> None:
     assert read_plan(tmp_path) == changed(PLAN, {"rounds": 1})
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_live_peers_have_one_precision(tmp_path: Path) -> None:
     (tmp_path / "plan.toml").write_text(PLAN.to_toml())
     done = simulate(
@@ -301,7 +301,7 @@ def test_plans_that_differ_in_their_method_alone_share_an_engine(tmp_path: Path)
     assert len(set(map(id, engines))) == 3
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_a_mistake_is_one_line_and_a_hint(tmp_path: Path) -> None:
     done = simulate("report", str(tmp_path))
     assert done.returncode == 2
@@ -311,7 +311,7 @@ def test_a_mistake_is_one_line_and_a_hint(tmp_path: Path) -> None:
     assert hint.startswith("hint: ")
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.usefixtures("engine_in_this_process")
 def test_a_run_evaluates_every_few_rounds_and_learns_the_same(tmp_path: Path) -> None:
     (tmp_path / "plan.toml").write_text(changed(PLAN, {"rounds": 5}).to_toml())

@@ -66,7 +66,7 @@ def test_the_laboratory_counts_the_bytes_of_each_sender(tmp_path: Path) -> None:
     assert not (tmp_path / MODELS).exists()
 
 
-@pytest.mark.in_ci("rewired")
+@pytest.mark.ci("rewired")
 @pytest.mark.parametrize("tables", [ARROWS_IN_TURN, REWIRED_ARROWS], ids=["in-turn", "rewired"])
 def test_all_backends_agree_on_a_directed_graph_that_changes(
     tables: dict[str, Any], tmp_path: Path
@@ -81,7 +81,7 @@ def test_all_backends_agree_on_a_directed_graph_that_changes(
     assert not [*tmp_path.rglob("measured-*")]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("notice", [True, False])
 def test_real_peers_miss_the_rounds_that_churn_has_drawn(notice: bool, tmp_path: Path) -> None:
     churn = {"rate": 0.2, "downtime": 2, "notice": notice}
@@ -94,7 +94,7 @@ def test_real_peers_miss_the_rounds_that_churn_has_drawn(notice: bool, tmp_path:
         assert [(row.t, row.index) for row in read_metrics(tmp_path / backend)] == expected
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_real_peer_comes_first_in_the_round_of_its_trace(tmp_path: Path) -> None:
     run_on("processes", small_scenario(AWAY_AT_FIRST), tmp_path)
     assert [row.t for row in read_metrics(tmp_path) if row.index == 0] == [3, 4, 5]
@@ -136,7 +136,7 @@ def test_what_a_backend_cannot_do_is_refused_beforehand(
         check_backend(small_scenario({}, method=method), compute, backend)
 
 
-@pytest.mark.in_ci("laboratory")
+@pytest.mark.ci("laboratory")
 @pytest.mark.parametrize(
     ("backend", "tables", "clock"),
     [

@@ -65,7 +65,7 @@ def test_a_finished_run_counts_for_its_own_inputs_only(file: Path, tmp_path: Pat
     assert "did not use the directions and attributes" in notes[0]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_commands_take_own_things(file: Path, tmp_path: Path) -> None:
     def simulate(command: str) -> list[dict[str, str]]:
         flags = "study/s.toml --import mine --model mine:net --data rows.csv#label=y --out out"

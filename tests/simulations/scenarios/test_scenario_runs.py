@@ -82,7 +82,7 @@ def test_lockstep_is_the_laboratory(method: str, exact: bool) -> None:
             np.testing.assert_allclose(models, laboratory.models, rtol=0, atol=1e-4)
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_some_of_the_peers_train_as_all_do() -> None:
     """The engine trains, sketches and judges a few peers, of different rounds, as it would all."""
     scenario = make_scenario()
@@ -146,7 +146,7 @@ def test_a_run_directory_of_virtual_time(tmp_path: Path) -> None:
     assert len(read_topology(tmp_path / "run")) == 48
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_a_sweep_runs_what_is_not_finished(tmp_path: Path) -> None:
     scenario = make_scenario(rounds=2)
     grid = parse_grid(["plan.method=random", "links.latency=0.1,0.2"])
@@ -184,7 +184,7 @@ def test_what_cannot_be_swept(tmp_path: Path, grid: list[str], message: str) -> 
     assert not any(tmp_path.iterdir())
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_a_failing_run_ends_a_sweep(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(SweepCell, "rows", property(lambda self: 1))
     scenario = make_scenario()
@@ -196,7 +196,7 @@ def test_a_failing_run_ends_a_sweep(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     assert (cell.folder / "thesis.tex").exists()
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_the_command_lists_shows_and_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     assert [line.split()[0] for line in simulate("list").splitlines()] == [
@@ -239,7 +239,7 @@ def test_what_the_command_refuses(
     assert not (tmp_path / "runs").exists()
 
 
-@pytest.mark.study
+@pytest.mark.release
 def test_a_healed_partition_is_made_good_within_ten_rounds(tmp_path: Path) -> None:
     parted = load(find("partition-heals"))
     whole = Scenario.model_validate({**parted.model_dump(), "script": []})
@@ -258,7 +258,7 @@ def test_a_healed_partition_is_made_good_within_ten_rounds(tmp_path: Path) -> No
     assert gap[31] < 0.003
 
 
-@pytest.mark.study
+@pytest.mark.release
 def test_stragglers_hold_up_lockstep_alone(tmp_path: Path) -> None:
     scenario = load(find("stragglers"))
     free = scenario.changed({"plan.network.staleness": "async"})
@@ -271,7 +271,7 @@ def test_stragglers_hold_up_lockstep_alone(tmp_path: Path) -> None:
     assert ends[1] < ends[0] / 3
 
 
-@pytest.mark.study
+@pytest.mark.release
 def test_a_drifted_peer_changes_its_bag_by_panm_loss(tmp_path: Path) -> None:
     scenario = load(find("drift"))
     run_scenario(scenario, tmp_path / "run", evaluate_every=50)
@@ -281,7 +281,7 @@ def test_a_drifted_peer_changes_its_bag_by_panm_loss(tmp_path: Path) -> None:
     assert sum(j % 2 for j in own) >= 0.9 * len(own)
 
 
-@pytest.mark.study
+@pytest.mark.release
 def test_one_coordinator_for_all_sets_the_pace(tmp_path: Path) -> None:
     def seconds(method: str, **coordinator: float) -> float:
         changes: dict[str, Any] = {"plan.method": method, "plan.rounds": 4, "plan.matching.t1": 4}
@@ -297,8 +297,7 @@ def test_one_coordinator_for_all_sets_the_pace(tmp_path: Path) -> None:
     assert seconds("cfl", upload=50, download=50, latency=0) < 0.7 * led
 
 
-@pytest.mark.system
-@pytest.mark.study
+@pytest.mark.ci
 def test_peers_learn_as_well_as_if_they_knew_their_like(tmp_path: Path) -> None:
     small = {"plan.n": 16, "plan.rounds": 24, "plan.partition.clusters": 2}
     small |= {"plan.matching.l": 6, "plan.matching.k": 3}
@@ -313,7 +312,7 @@ def test_peers_learn_as_well_as_if_they_knew_their_like(tmp_path: Path) -> None:
     assert accuracy["random"] < accuracy["panm-grad"] - 0.02
 
 
-@pytest.mark.study
+@pytest.mark.release
 def test_a_peer_must_reach_k_of_its_own(tmp_path: Path) -> None:
     small = {"plan.n": 20, "plan.rounds": 20}
     scenario = load(find("sparse")).changed(small)
@@ -326,7 +325,7 @@ def test_a_peer_must_reach_k_of_its_own(tmp_path: Path) -> None:
     assert found[4] < 0.8
 
 
-@pytest.mark.study
+@pytest.mark.release
 def test_churn_costs_time_but_no_bag(tmp_path: Path) -> None:
     stirred = load(find("churn"))
     calm = Scenario.model_validate({**stirred.model_dump(), "script": []})
@@ -339,7 +338,7 @@ def test_churn_costs_time_but_no_bag(tmp_path: Path) -> None:
     assert ends[0]["accuracy_mean"] > ends[1]["accuracy_mean"] - 0.015
 
 
-@pytest.mark.study
+@pytest.mark.release
 def test_sketches_pay_where_links_are_slow(tmp_path: Path) -> None:
     scenario = load(find("slow-links")).changed({"plan.rounds": 16})
     ends = {}

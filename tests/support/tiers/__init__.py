@@ -1,5 +1,4 @@
-"""Which tests run when: the quick ones, the long ones, and the slow ones.
+"""The three tiers of tests: `quick` for `make test`, `ci` for every commit, and `release`.
 
-The choice goes by `durations.json`, which `pytest --record-durations` renews for the tests that it
-runs. A test that is not listed there counts as quick, unless it has a mark.
+A mark names a test's tier. A test without one is quick or in CI by its seconds in `durations.json`.
 """

@@ -9,7 +9,7 @@ SAMPLE_SECONDS = 0.3
 
 
 def long_tests(tests, seconds):
-    """Return the `tests` that `make test` leaves to `make rest`. Every folder keeps a test."""
+    """Return the `tests` that `make test` leaves to `make ci`. Every folder keeps a test."""
     tests_by_folder = defaultdict(list)
     cases_by_function = defaultdict(list)
     for test in tests:

@@ -4,34 +4,40 @@ import json
 from collections import defaultdict
 from contextlib import suppress
 from pathlib import Path
+from tempfile import gettempdir
 from time import perf_counter
 
 import pytest
+from filelock import FileLock
 
 from tests.support.tiers.choice import QUICK_SECONDS
 
-FILE = Path("tests/support/tiers/durations.json")
+RECORD = Path("tests/support/tiers/durations.json")
 
 
-def read_seconds(root):
-    """Return the recorded seconds by node id, for the project in the folder `root`."""
-    if not (root / FILE).exists():
+def read_seconds(file):
+    """Return the seconds that a record has, by node id. A missing file has none."""
+    if not file.exists():
         return {}
-    by_file = json.loads((root / FILE).read_text(encoding="utf-8"))
-    return {f"{file}::{name}": own for file in by_file for name, own in by_file[file].items()}
+    by_module = json.loads(file.read_text(encoding="utf-8"))
+    return {
+        f"{module}::{case}": seconds
+        for module, cases in by_module.items()
+        for case, seconds in cases.items()
+    }
 
 
-def write_seconds(root, seconds):
-    """Store the seconds of the tests that are not quick, and whose functions still exist."""
-    by_file = defaultdict(dict)
-    for test in sorted(seconds):
-        file, _, name = test.partition("::")
-        function = name.partition("[")[0].partition("::")[0]
-        rounded = float(f"{seconds[test]:.2g}")
-        with suppress(FileNotFoundError):
-            if rounded > QUICK_SECONDS and function in (root / file).read_text(encoding="utf-8"):
-                by_file[file][name] = rounded
-    (root / FILE).write_text(json.dumps(by_file, indent=1) + "\n", encoding="utf-8")
+def add_seconds(file, measured):
+    """Add seconds by node id to a record. Quick cases get 0, so that its diffs stay short."""
+    file.parent.mkdir(parents=True, exist_ok=True)
+    # Several steps of CI run at once, and add to one file.
+    with FileLock(Path(gettempdir()) / "panmesh-durations.lock"):
+        by_module = defaultdict(dict)
+        for test, seconds in sorted((read_seconds(file) | measured).items()):
+            module, _, case = test.partition("::")
+            rounded = float(f"{seconds:.2g}")
+            by_module[module][case] = rounded if rounded > QUICK_SECONDS else 0
+        file.write_text(json.dumps(by_module, indent=1) + "\n", encoding="utf-8")
 
 
 def _unloaded_time():
@@ -46,7 +52,8 @@ class Recorder:
     """The plugin of `--record-durations`. A shared fixture counts for each test that uses it, since
     any of them may be the only one that is chosen."""
 
-    def __init__(self):
+    def __init__(self, file):
+        self._file = file
         self._of_tests = {}
         self._of_fixtures = {}
         self._began = 0
@@ -70,7 +77,7 @@ class Recorder:
     @pytest.hookimpl(wrapper=True)
     def pytest_runtest_makereport(self, item):
         report = yield
-        if report.when == "call" and report.passed:
+        if report.when == "call" and (report.passed or hasattr(report, "wasxfail")):
             used = (own[-1] for own in item._fixtureinfo.name2fixturedefs.values())
             shared = sum(self._of_fixtures.get(fixture, 0) for fixture in used)
             # A worker's report takes this to the main process.
@@ -83,5 +90,4 @@ class Recorder:
 
     def pytest_sessionfinish(self, session):
         if not hasattr(session.config, "workerinput"):
-            root = session.config.rootpath
-            write_seconds(root, read_seconds(root) | self._of_tests)
+            add_seconds(self._file, self._of_tests)

@@ -28,7 +28,7 @@ def finish(terminal, names):
     terminal.wait(lambda: all(terminal.running[name].poll() == 0 for name in names))
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_sites_of_folders_give_the_models_of_live_peers(base, terminal, tmp_path):
     sites = {"north": ("red", "green"), "south": ("red", "green", "missing")}
     for seed, (name, classes) in enumerate(sites.items()):
@@ -56,7 +56,7 @@ def test_sites_of_folders_give_the_models_of_live_peers(base, terminal, tmp_path
         assert all(np.array_equal(own, lab.arrays[key]) for key, own in live.arrays.items())
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_invited_devices_agree_on_the_classes_of_their_texts(base, terminal, tmp_path, monkeypatch):
     put_into_hub_cache(base("bert"), tmp_path / "hub", "somebody/tiny")
     monkeypatch.setenv("HF_HUB_CACHE", str(tmp_path / "hub"))
@@ -79,7 +79,7 @@ def test_invited_devices_agree_on_the_classes_of_their_texts(base, terminal, tmp
     assert Plan.load(tmp_path / "next" / "plan.toml").model == "hf:somebody/tiny"
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_live_language_models_have_the_bits_of_the_laboratory(base, terminal, tmp_path):
     from safetensors.numpy import load_file
 

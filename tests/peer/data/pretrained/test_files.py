@@ -53,7 +53,7 @@ def hub():
         server.shutdown()
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_a_plan_alone_downloads_nothing_and_a_failed_download_is_one_line(tmp_path, data, hub):
     (tmp_path / "plan.toml").write_text(base_plan(model=NAME).to_toml())
     address, asked = hub

@@ -414,7 +414,7 @@ def test_any_folder_is_read_as_pillow_does_or_refused_in_a_line(
     read_or_refuse(tmp_path_factory.mktemp("fuzz"), spec, found)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @settings(max_examples=1000, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(FOLDERS, st.sampled_from(["", "#size=3", "#colour=grey", "#colour=rgb&size=2x4"]))
 def test_a_thousand_folders(

@@ -85,7 +85,7 @@ def test_a_safetensors_export_is_all_of_it_and_no_more(blended, tmp_path):
     assert not any(name.startswith("making/") for name in load_file(path))
 
 
-@pytest.mark.in_ci("classes-pt2", "numbers-onnx")
+@pytest.mark.ci("classes-pt2", "numbers-onnx")
 @pytest.mark.parametrize("ending", ["pt2", "onnx"])
 def test_other_programs_get_the_same_scores(blended, tmp_path, ending):
     result, new = blended

@@ -54,10 +54,10 @@ def seventh(monkeypatch):
         ("auto", "pt2", False),
         ("fedavg", "safetensors", False),
         ("auto", "safetensors", True),
-        pytest.param("auto", "onnx", True, marks=pytest.mark.system),
+        pytest.param("auto", "onnx", True, marks=pytest.mark.ci),
     ],
 )
-@pytest.mark.system
+@pytest.mark.ci
 def test_a_further_one_is_pooled_resumed_named_and_exported(
     method, ending, is_own, tmp_path, monkeypatch
 ):

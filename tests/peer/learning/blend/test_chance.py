@@ -52,14 +52,14 @@ def share_named(kind, rows, signal, sureness=1.0):
     return share
 
 
-@pytest.mark.long
+@pytest.mark.ci
 @pytest.mark.parametrize("kind", WEAK)
 def test_a_weak_but_sound_site_is_seldom_named_at_any_size(kind):
     for rows in (12, 25, 50, 100, 400):
         assert share_named(kind, rows, WEAK[kind]) <= 0.025
 
 
-@pytest.mark.long
+@pytest.mark.ci
 @pytest.mark.parametrize("kind", WEAK)
 def test_a_model_that_is_only_too_sure_of_itself_is_seldom_named(kind):
     """Its error may be above that of the constant answer, but its sensor is sound."""
@@ -67,7 +67,7 @@ def test_a_model_that_is_only_too_sure_of_itself_is_seldom_named(kind):
     assert share_named(kind, 100, 2 * WEAK[kind], sureness=3) <= 0.025
 
 
-@pytest.mark.in_ci(*(f"1-{kind}" for kind in WEAK))
+@pytest.mark.ci(*(f"1-{kind}" for kind in WEAK))
 @pytest.mark.parametrize("kind", WEAK)
 @pytest.mark.parametrize("sureness", [0.2, 1, 5])
 def test_a_blind_model_is_named_once_there_are_enough_samples(kind, sureness):

@@ -77,7 +77,7 @@ def test_on_labels_of_chance_a_model_that_is_nearer_to_a_constant_is_no_gain():
     assert max(tally.said_gain().values()) <= 0.05
 
 
-@pytest.mark.study
+@pytest.mark.release
 @pytest.mark.timeout(7200)
 @pytest.mark.parametrize("signal", [1, 0])
 def test_they_do_so_in_federations_of_auto(signal):

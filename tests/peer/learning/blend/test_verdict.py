@@ -62,9 +62,9 @@ def split(scorer, index, labels, ours, theirs, *, rows):
     "metric",
     [
         "accuracy",
-        pytest.param("rmse", marks=pytest.mark.system),
+        pytest.param("rmse", marks=pytest.mark.ci),
         *(
-            pytest.param(m, marks=pytest.mark.slow)
+            pytest.param(m, marks=pytest.mark.release)
             for m in ("auc", "f1", "balanced_accuracy", "mae")
         ),
     ],
@@ -92,7 +92,7 @@ def federation(seed, sites, **keys):
     return population, [row["verdict"] for row in last]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_it_does_so_in_small_federations():
     found = []
 

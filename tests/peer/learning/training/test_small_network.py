@@ -80,7 +80,7 @@ def trained(make, shape, *, tailored=True):
     return vector, learner.local_state(), len(passes)
 
 
-@pytest.mark.long
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("make", "shape"),
     [(images, (2, 7, 8)), (pooled_images, (2, 4, 5)), (signals, (2, 17)), (vectors, (7,))],
@@ -95,7 +95,7 @@ def test_it_differs_from_autograd_only_by_rounding_and_not_by_threads(make, shap
         assert np.array_equal(trained(make, shape)[0], vector)
 
 
-@pytest.mark.long
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("make", "shape"), [(images, (2, 7, 8)), (signals, (2, 17)), (vectors, (7,))]
 )

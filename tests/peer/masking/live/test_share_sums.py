@@ -74,10 +74,10 @@ async def at_broker(folder, plan, data):
     [
         (by_ticket, {}),
         pytest.param(at_broker, {}, marks=[needs_mosquitto, pytest.mark.real("MQTT")]),
-        pytest.param(by_ticket, None, marks=pytest.mark.system),
+        pytest.param(by_ticket, None, marks=pytest.mark.ci),
     ],
 )
-@pytest.mark.system
+@pytest.mark.ci
 async def test_only_the_stated_list_leaves_and_the_audit_has_every_byte(
     run, keys, tmp_path, monkeypatch
 ):
@@ -94,7 +94,7 @@ async def test_only_the_stated_list_leaves_and_the_audit_has_every_byte(
         assert result.scores.verdict.from_sums > 0 or keys is None
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("share", "leaks"),
     [
@@ -123,7 +123,7 @@ def _unmasked(words):
     return marked.tobytes()
 
 
-@pytest.mark.in_ci("True")
+@pytest.mark.ci("True")
 @pytest.mark.parametrize("noise", [False, True])
 def test_live_peers_have_the_bits_of_the_laboratory_also_after_a_restart(noise, tmp_path):
     data, keys = write(tmp_path, 3), {"partition": {"kind": "sites", "names": [*"012"]}}
@@ -150,7 +150,7 @@ def test_live_peers_have_the_bits_of_the_laboratory_also_after_a_restart(noise, 
         assert summed["interval"] == pytest.approx(exact["interval"], abs=0.01)
 
 
-@pytest.mark.system
+@pytest.mark.ci
 async def test_rounds_go_on_after_a_dropout_and_a_newcomer_takes_the_mean(tmp_path, monkeypatch):
     plan = summed_plan(n=0, min_peers=4, share="sums", pace=0.2, renew=4, until="open")
     data, post, ended = write(tmp_path, 5), Board.post, []
@@ -177,7 +177,7 @@ async def test_rounds_go_on_after_a_dropout_and_a_newcomer_takes_the_mean(tmp_pa
         await made.until(lambda: any(r.overall and r.overall.sites == 4 for r in made.rows[stays]))
 
 
-@pytest.mark.system
+@pytest.mark.ci
 async def test_the_budget_is_stored_first_and_spent_once(tmp_path, monkeypatch, caplog):
     caplog.set_level(logging.INFO, "peer.tables.common.live.service")
     data, post, steps = write(tmp_path, 4), Board.post, []
@@ -228,7 +228,7 @@ async def test_a_floor_refuses_a_plan_before_anything_leaves_and_is_remembered(t
     assert {own.kind for own in read_audit(tmp_path / "site")[0]} == {"handshake", "presence"}
 
 
-@pytest.mark.in_ci("sums")
+@pytest.mark.ci("sums")
 @pytest.mark.parametrize("share", ["models", "sums"])
 def test_live_peers_adapt_to_tails_as_the_laboratory_does(share, tmp_path):
     for i in range(3):

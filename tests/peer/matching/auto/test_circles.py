@@ -33,7 +33,7 @@ def test_members_agree_on_circles_of_k_others_except_for_those_left_over(seed):
     assert len(left_over) == (n % (k + 1) if n > k else 0)
 
 
-@pytest.mark.long
+@pytest.mark.ci
 @pytest.mark.parametrize(("n", "k"), [(8, 3), (32, 3), (100, 3), (30, 9), (7, 3), (33, 3)])
 def test_distances_shrink_and_whole_circles_keep_the_weighted_mean(n, k):
     rng = np.random.default_rng(n)
@@ -47,7 +47,7 @@ def test_distances_shrink_and_whole_circles_keep_the_weighted_mean(n, k):
         np.testing.assert_allclose(np.average(values, 0, weights), mean, atol=1e-12)
 
 
-@pytest.mark.long
+@pytest.mark.ci
 def test_the_members_of_a_circle_take_one_mean_in_which_no_site_is_too_heavy():
     fleet = Fleet([40] * 7 + [600], **{"matching.outer_momentum": 0, "network.quantisation": 0})
     rows = fleet.rounds(8)[-1]

@@ -35,14 +35,14 @@ def false_groups(counts, seeds, task):
     return sum(len(Fleet(counts, seed, task).final_groups()) > 1 for seed in seeds)
 
 
-@pytest.mark.long
+@pytest.mark.ci
 @pytest.mark.parametrize("task", TASKS)
 def test_sites_of_one_distribution_form_no_groups(task):
     assert not false_groups(SIZES["4 of 20"], [0], task)
     assert not false_groups([40, 60, 200, 500], [1], task)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("task", TASKS)
 @pytest.mark.parametrize("sizes", SIZES)
@@ -53,13 +53,13 @@ def test_at_most_one_fleet_in_twenty_has_false_groups(sizes, task):
     assert count <= MOST_FALSE * runs
 
 
-@pytest.mark.long
+@pytest.mark.ci
 @pytest.mark.parametrize("task", TASKS)
 def test_conflicting_labels_are_found_with_few_samples(task):
     assert Fleet([40] * 6, 0, task, conflicting={1, 2, 5}).final_groups() == ((0, 3, 4), (1, 2, 5))
 
 
-@pytest.mark.long
+@pytest.mark.ci
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("task", TASKS)
 def test_a_site_that_is_like_nobody_leaves_all_others(task, seed):
@@ -68,7 +68,7 @@ def test_a_site_that_is_like_nobody_leaves_all_others(task, seed):
     assert fleet.matchers[4].apart == {0, 1, 2, 3, 5}
 
 
-@pytest.mark.in_ci("none-classification", "conflict-regression")
+@pytest.mark.ci("none-classification", "conflict-regression")
 @pytest.mark.parametrize("task", TASKS)
 @pytest.mark.parametrize(
     ("conflicting", "bag"), [((), {1, 2, 3}), ((1, 2), {3})], ids=["none", "conflict"]
@@ -79,7 +79,7 @@ def test_many_samples_show_a_conflict_and_invent_none(task, conflicting, bag):
     assert fleet.matchers[0].bag == bag
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("task", TASKS)
 @pytest.mark.parametrize("samples", [40, 20_000])
@@ -88,7 +88,7 @@ def test_nine_of_ten_conflicts_end_in_their_very_groups(samples, task):
     assert sum(fleet.final_groups() == ((0, 2, 4, 6), (1, 3, 5, 7)) for fleet in fleets) >= 9
 
 
-@pytest.mark.in_ci("classification")
+@pytest.mark.ci("classification")
 @pytest.mark.parametrize("task", TASKS)
 def test_the_unit_and_the_zero_of_the_measure_change_no_decision(task):
     def decisions(factor, shift):
@@ -100,7 +100,7 @@ def test_the_unit_and_the_zero_of_the_measure_change_no_decision(task):
     assert decisions(1e-6, 0) == decisions(1e4, -3e6) == usual
 
 
-@pytest.mark.long
+@pytest.mark.ci
 @pytest.mark.parametrize(("t", "pulls"), [(1, 7), (12, 3)], ids=["round 1", "between searches"])
 def test_nobody_averages_with_a_stray(t, pulls):
     fleet = Fleet([200] * 8)
@@ -188,7 +188,7 @@ def test_huge_statistics_count_only_where_the_measure_reads_them():
     assert blown_up(blind_pull([[0, 0], [1, 1]], read_statistics=True, trainable=2), 0) == []
 
 
-@pytest.mark.long
+@pytest.mark.ci
 @pytest.mark.parametrize("n", [8, 9, 32, 100, 1000])
 @pytest.mark.parametrize(("k", "more"), [(3, 6), (1, 1), (5, 2)])
 def test_no_round_pulls_more_than_k_plus_l_networks(n, k, more):

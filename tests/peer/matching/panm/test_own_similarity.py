@@ -221,7 +221,7 @@ print(plan.traits.search, rules.similarities(plan, Evidence.GRADIENT, told, [(1,
 """
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_a_cell_may_run_again_and_its_last_function_reaches_another_process():
     notebook = {"__name__": "__main__", "similarity": similarity}
     for value in (1, 2):

@@ -31,7 +31,7 @@ def patches_between(before, after):
     return history.since(1, after)
 
 
-@pytest.mark.parametrize("size", [2, 300, pytest.param(10_000, marks=pytest.mark.long)])
+@pytest.mark.parametrize("size", [2, 300, pytest.param(10_000, marks=pytest.mark.ci)])
 @pytest.mark.parametrize("change", ["join", "revocation"])
 def test_a_patch_does_not_grow_with_the_list(size, change):
     *listed, newcomer = devices(size + 1)
@@ -47,7 +47,7 @@ def test_a_patch_does_not_grow_with_the_list(size, change):
 
 
 @pytest.mark.parametrize(("size", "changes"), [(1, 20), (100, MAX_PATCHES + 1)])
-@pytest.mark.long
+@pytest.mark.ci
 def test_old_changes_are_forgotten(size, changes):
     listed = devices(size)
     lists = [signed(serial, listed) for serial in range(changes + 1)]

@@ -78,7 +78,7 @@ async def test_fresh_peers_learn_what_they_would_without_keys(
     assert token.get_secret_value() not in said
 
 
-@pytest.mark.system
+@pytest.mark.ci
 async def test_signed_entries_spread_by_gossip_and_change_no_bit(
     tmp_path: Path, file: Path
 ) -> None:
@@ -95,7 +95,7 @@ async def test_signed_entries_spread_by_gossip_and_change_no_bit(
     )
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.parametrize("informed", [True, False])
 async def test_one_that_is_revoked_ends_or_says_so(
     tmp_path: Path, file: Path, informed: bool, caplog: pytest.LogCaptureFixture
@@ -160,7 +160,7 @@ def errors(caplog: pytest.LogCaptureFixture) -> list[str]:
     return [r.getMessage() for r in caplog.records if r.levelname == "ERROR"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_peer_of_another_federation_stays_outside(
     federation: Start, tmp_path: Path, file: Path
 ) -> None:
@@ -311,7 +311,7 @@ def test_settings_show_no_secret(file: Path) -> None:
     assert token.get_secret_value() not in shown
 
 
-@pytest.mark.system
+@pytest.mark.ci
 async def test_a_refused_peer_reads_its_file_before_it_complains(
     tmp_path: Path, file: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:

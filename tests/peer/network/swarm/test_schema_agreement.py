@@ -129,7 +129,7 @@ async def test_who_means_something_else_is_refused_by_the_peer_that_it_was_given
     assert told.message == LINE.format(0, "one, three, two", "four, three, two")
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @needs_mosquitto
 @pytest.mark.real("MQTT")
 async def test_who_means_something_else_is_refused_where_they_meet_at_a_broker(

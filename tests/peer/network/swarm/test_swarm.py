@@ -138,7 +138,7 @@ def update_of(made: Node) -> Update:
     return made.swarm.own
 
 
-@pytest.mark.system
+@pytest.mark.ci
 async def test_twenty_meet_notice_a_death_and_a_departure() -> None:
     plan = Plan(n=20)
     async with BootstrapNode(plan, listen="127.0.0.1:0") as bootstrap, AsyncExitStack() as stack:
@@ -213,7 +213,7 @@ async def test_own_address_among_the_given_is_skipped() -> None:
             await eventually(lambda: a.known() == [1] and b.known() == [0])
 
 
-@pytest.mark.system
+@pytest.mark.ci
 async def test_partition_heals(monkeypatch: pytest.MonkeyPatch) -> None:
     """Even one that lasts for longer than the dead are kept."""
     monkeypatch.setattr(beliefs, "FORGET_AFTER", 0.2)
@@ -373,7 +373,7 @@ async def test_a_life_before_elsewhere_is_outlived() -> None:
         await eventually(lambda: update_of(peer).record.incarnation == 51, 30)
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("greeting", "what"),
     [(b"", "answers, but it is no bootstrap node of panmesh"), (None, "nobody listens at ")],
@@ -406,7 +406,7 @@ async def test_a_peer_is_no_bootstrap_node() -> None:
             await enrol(transport, [peer.transport.control], index=None, peer_id="a" * 32)
 
 
-@pytest.mark.system
+@pytest.mark.ci
 async def test_bootstrap_may_go_and_come_back(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO)
     plan = Plan(n=3)
@@ -683,7 +683,7 @@ async def test_enrolment() -> None:
             await enrol(transport, addresses[1:], index=2, peer_id="c" * 32)
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.parametrize("reclaim_after", [1.0, 2 * enrolment.FULL_PATIENCE])
 async def test_enrolment_waits_for_a_place(reclaim_after: float) -> None:
     async with (
@@ -761,7 +761,7 @@ async def test_who_answers_at_anothers_address_is_told_apart(
         assert first.swarm.met(1) == []
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.parametrize("where", ["nowhere", "at another's", "at its asker's", "data alone"])
 async def test_who_is_not_where_it_says_is_told_at_both_ends_and_left_out(
     where: str, caplog: pytest.LogCaptureFixture

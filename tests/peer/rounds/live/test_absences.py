@@ -33,7 +33,7 @@ def start(terminal, rows, **wishes):
         terminal.start(name, "peer", "--state", name, *joining)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_new_rows_wait_for_the_largest_site(tmp_path):
     with Terminal(tmp_path) as terminal:
         start(terminal, {"a": 120, "b": 120, "c": 120, "large": 600})
@@ -47,7 +47,7 @@ def test_new_rows_wait_for_the_largest_site(tmp_path):
         terminal.wait(lambda: terminal.log("a").count(f"{FITTED} 4") == 2, 240)
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_a_suspended_site_wastes_no_epsilon(tmp_path):
     def paid():
         return sum(spent.steps for spent in stored_spent(tmp_path / "c"))

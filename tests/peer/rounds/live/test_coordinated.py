@@ -142,8 +142,8 @@ def test_a_central_method_has_one_coordinator(tmp_path: Path) -> None:
         run(plan, state=tmp_path, index=0)
 
 
-@pytest.mark.parametrize("method", [pytest.param("fedavg", marks=pytest.mark.slow), "ifca", "cfl"])
-@pytest.mark.system
+@pytest.mark.parametrize("method", ["fedavg", "ifca", "cfl"])
+@pytest.mark.ci
 async def test_everything_restarted_in_mid_run_ends_the_same(tmp_path: Path, method: str) -> None:
     plan = small(method, rounds=5)
     async with coordinated_federation(plan, tmp_path) as made:
@@ -227,7 +227,7 @@ async def test_newcomers_find_their_clusters(tmp_path: Path) -> None:
     ]
 
 
-@pytest.mark.parametrize("method", ["ifca", pytest.param("fedavg", marks=pytest.mark.system)])
+@pytest.mark.parametrize("method", ["ifca", pytest.param("fedavg", marks=pytest.mark.ci)])
 async def test_a_newcomer_to_other_methods_gets_a_model(tmp_path: Path, method: str) -> None:
     plan = small(method, n=9, min_peers=8, rounds=4)
     async with coordinated_federation(plan, tmp_path) as made:
@@ -270,7 +270,7 @@ async def test_a_cluster_whose_members_are_gone_keeps_its_model(tmp_path: Path) 
     assert len({result.model.tobytes() for result in results}) == 1
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.parametrize("method", ["fedavg", "panm-grad"])
 async def test_the_bootstrap_node_tells_what_came_out_and_ends(tmp_path: Path, method: str) -> None:
     """It listens on all interfaces, as it does in a container: 0.0.0.0 is nobody's address."""
@@ -439,7 +439,7 @@ async def test_a_coordinator_that_asks_for_nonsense_is_not_obeyed(
     assert "the coordinator: " in caplog.text
 
 
-@pytest.mark.system
+@pytest.mark.ci
 async def test_a_checkpoint_of_another_kind_is_refused(tmp_path: Path) -> None:
     plan = small("fedavg", n=2, rounds=2)
     results = await live(plan, tmp_path)

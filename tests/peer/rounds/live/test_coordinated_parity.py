@@ -112,7 +112,7 @@ async def test_cfl(tmp_path: Path, secret: str | None) -> None:
     assert len(splits(rows)) == 1
 
 
-@pytest.mark.system
+@pytest.mark.ci
 async def test_cfl_with_sampled_participation_and_weights(tmp_path: Path) -> None:
     plan = small("cfl", rounds=9, central={"fraction": 0.75}, matching={"weighting": "samples"})
     rows = await check(plan, tmp_path)
@@ -143,7 +143,7 @@ async def test_fedavg(tmp_path: Path, fraction: float) -> None:
     await check(plan, tmp_path)
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("method", "defence"),
     [
@@ -162,7 +162,7 @@ async def test_defended(tmp_path: Path, method: str, defence: dict[str, Any]) ->
     assert [row["loss"] for row in last] != [row["loss"] for row in rows[-plan.n :]]
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.parametrize("method", ["cfl", "ifca", "fedavg"])
 async def test_half_precision(tmp_path: Path, method: str) -> None:
     plan = small(method, rounds=4, network={"precision": "bfloat16", "probe_interval": 30.0})
@@ -173,8 +173,8 @@ async def test_half_precision(tmp_path: Path, method: str) -> None:
     "method",
     [
         "cfl",
-        pytest.param("ifca", marks=pytest.mark.system),
-        pytest.param("fedavg", marks=pytest.mark.system),
+        pytest.param("ifca", marks=pytest.mark.ci),
+        pytest.param("fedavg", marks=pytest.mark.ci),
     ],
 )
 async def test_bytes_are_those_of_the_virtual_network(tmp_path: Path, method: str) -> None:
@@ -212,13 +212,13 @@ async def test_cfl_on_digits(tmp_path: Path) -> None:
     assert len(splits(rows)) == 1
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("method", ["ifca", "fedavg"])
 async def test_others_on_digits(tmp_path: Path, method: str) -> None:
     await check(digits(method), tmp_path, trained)
 
 
-@pytest.mark.long
+@pytest.mark.ci
 @pytest.mark.parametrize("method", ["cfl", "ifca", "fedavg"])
 async def test_rounded_changes_give_the_same_bits_and_bytes_everywhere(tmp_path, method):
     network = {"request_timeout": 60.0, "linger": 1.0, "probe_interval": 30.0}

@@ -21,7 +21,7 @@ from simulations.running.launcher import FederationProcesses, ManagedProcess
 from tests.support.coordinated_federation import check_attempt
 from tests.support.live_federation import NETWORK, Start, checkpoint, finished, log, rows, wait_for
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(1500)]
+pytestmark = [pytest.mark.release, pytest.mark.timeout(1500)]
 
 
 def digits(method: str, **changes: Any) -> Plan:
@@ -80,7 +80,7 @@ def tree_of(worker: ManagedProcess) -> TreeRecord:
     return read_index(worker.directory / TREE / INDEX)
 
 
-@pytest.mark.soak
+@pytest.mark.release
 def test_twenty_peers_with_kills_and_twenty_newcomers(
     federation: Start, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -66,7 +66,7 @@ async def learned(made, names):
     await made.until(lambda: front_in(made.directory.run))
 
 
-@pytest.mark.system
+@pytest.mark.ci
 async def test_members_add_a_column_and_predict_by_their_last_model_meanwhile(tmp_path, caplog):
     caplog.set_level(logging.INFO)
     async with federation(tmp_path, table_plan(**OPEN)) as made:
@@ -92,7 +92,7 @@ async def test_members_add_a_column_and_predict_by_their_last_model_meanwhile(tm
     assert "follows another plan" not in caplog.text
 
 
-@pytest.mark.system
+@pytest.mark.ci
 async def test_a_mistyped_label_ends_no_device_and_a_mended_table_is_taken_up(tmp_path, caplog):
     async with federation(tmp_path, table_plan(**OPEN)) as made:
         files = await learn(made, tmp_path)
@@ -113,7 +113,7 @@ async def test_a_mistyped_label_ends_no_device_and_a_mended_table_is_taken_up(tm
         assert [own.name for own in (tmp_path / "a/earlier").iterdir()] == ["1"]
 
 
-@pytest.mark.system
+@pytest.mark.ci
 async def test_floors_and_spent_epsilon_count_after_a_change(tmp_path, caplog):
     encoding = {"columns": [{"name": "age", "kind": "number", "centre": 50, "scale": 15}]}
     states = sorted(set(pd.read_csv(write_site(tmp_path / "all.csv", 0))["state"]))
@@ -183,7 +183,7 @@ async def test_a_crash_at_any_step_of_a_change_loses_no_model(tmp_path, monkeypa
         state.spent()
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_the_commands_change_a_federation_although_node_and_device_are_killed(tmp_path):
     files = {name: write_site(tmp_path / f"{name}.csv", i) for i, name in enumerate("ab")}
     (tmp_path / "plan.toml").write_text(table_plan(**OPEN).to_toml())

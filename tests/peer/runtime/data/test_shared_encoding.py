@@ -34,7 +34,7 @@ from tests.support.mosquitto import PASSWORD, mosquitto, needs_mosquitto
 
 pytestmark = pytest.mark.simulated
 
-AT_A_BROKER = [pytest.mark.system, pytest.mark.real("MQTT"), needs_mosquitto]
+AT_A_BROKER = [pytest.mark.ci, pytest.mark.real("MQTT"), needs_mosquitto]
 
 
 def table(folder: Path, site: int, rows: int = 80) -> str:
@@ -83,7 +83,7 @@ async def stop(*tasks: asyncio.Task[Any]) -> None:
     "way",
     [
         "keys",
-        pytest.param("two nodes", marks=pytest.mark.system),
+        pytest.param("two nodes", marks=pytest.mark.ci),
         pytest.param("broker", marks=AT_A_BROKER),
         pytest.param("broker and keys", marks=AT_A_BROKER),
     ],
@@ -110,7 +110,7 @@ async def test_peers_store_the_merge_of_all_summaries(tmp_path: Path, way: str) 
     assert stored(results[0]).classes == ("kind 0", "kind 1", "kind 2", "well")
 
 
-@pytest.mark.system
+@pytest.mark.ci
 async def test_a_restarted_coordinator_serves_the_encoding_when_all_members_are_gone(
     tmp_path: Path,
 ) -> None:
@@ -122,7 +122,7 @@ async def test_a_restarted_coordinator_serves_the_encoding_when_all_members_are_
     assert stored(late) == merged(tmp_path, plan, 1, 2)
 
 
-@pytest.mark.system
+@pytest.mark.ci
 async def test_peers_that_restart_before_round_1_agree_anew(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -152,7 +152,7 @@ async def test_a_waiting_peer_is_healthy_and_a_peer_with_arrays_is_refused(
         await stop(waiting)
 
 
-@pytest.mark.system
+@pytest.mark.ci
 async def test_a_stored_model_keeps_its_scale_and_its_split(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

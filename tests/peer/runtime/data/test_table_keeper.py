@@ -43,7 +43,7 @@ def test_a_code_confirms_only_the_loss_that_it_was_shown_for(tmp_path):
     assert "waits for no consent" in agree()
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_real_processes_learn_from_a_stump_only_after_peer_agree(tmp_path):
     (tmp_path / "plan.toml").write_text(table_plan(until="open", pace=0.5, renew=2).to_toml())
     model = tmp_path / "a" / USABLE

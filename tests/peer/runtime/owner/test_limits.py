@@ -52,7 +52,7 @@ def test_every_option_of_a_node_is_classified_once():
 
 
 @pytest.mark.parametrize(
-    "source", ["flag", "variable", pytest.param("file", marks=pytest.mark.long), "python"]
+    "source", ["flag", "variable", pytest.param("file", marks=pytest.mark.ci), "python"]
 )
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case[0])
 def test_a_limit_is_kept_until_it_is_lifted(tmp_path, monkeypatch, caplog, source, case):
@@ -172,7 +172,7 @@ def start_node(tmp_path, monkeypatch):
     return run
 
 
-@pytest.mark.long
+@pytest.mark.ci
 def test_a_node_with_tickets_keeps_its_relay_limit_and_its_token(start_node, tmp_path):
     page = ["--web", "127.0.0.1:0"]
     token = tmp_path / "token"
@@ -184,7 +184,7 @@ def test_a_node_with_tickets_keeps_its_relay_limit_and_its_token(start_node, tmp
     assert (again["rate"], again["page"].token_file) == (1e8, None)
 
 
-@pytest.mark.long
+@pytest.mark.ci
 def test_a_node_without_tickets_keeps_its_keys_and_its_patience(start_node, tmp_path):
     (tmp_path / "node").mkdir()
     (plan := tmp_path / "plan.toml").write_text("n = 2")

@@ -41,7 +41,7 @@ def plan(**changes: Any) -> Plan:
     return Plan.model_validate(table | changes)
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_live_is_the_laboratory_and_stops_at_the_budget(tmp_path: Path) -> None:
     told = plan()
     results = run(told, state=tmp_path)

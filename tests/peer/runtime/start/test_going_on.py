@@ -62,7 +62,7 @@ def test_a_finished_plan_file_goes_on_with_more_rounds(tmp_path, sites):
 
 
 @pytest.mark.parametrize("method", ["panm-loss", "cfl", "fedavg"])
-@pytest.mark.system
+@pytest.mark.ci
 def test_a_bootstrap_node_with_more_rounds_takes_its_peers_on(tmp_path, sites, method):
     keys = {"n": 2, "method": method, "final": {"verdict": True}}
     federate(table_plan(rounds=2, **keys), tmp_path, sites)
@@ -74,8 +74,8 @@ def test_a_bootstrap_node_with_more_rounds_takes_its_peers_on(tmp_path, sites, m
     ]  # fmt: skip
 
 
-@pytest.mark.parametrize("t", [4, pytest.param(5, marks=pytest.mark.system)])
-@pytest.mark.system
+@pytest.mark.parametrize("t", [4, pytest.param(5, marks=pytest.mark.ci)])
+@pytest.mark.ci
 def test_rolling_rounds_give_the_same_bits_after_a_power_cut(tmp_path, sites, t):
     plan = table_plan(n=2, rounds=4, until=8, rolling=True, renew=2, **AUTO)
     with power_cut(t, tmp_path / "cut"):
@@ -88,7 +88,7 @@ def test_rolling_rounds_give_the_same_bits_after_a_power_cut(tmp_path, sites, t)
     assert load_model(tmp_path / "cut" / "peer-0").checkpoint.t == 8
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_the_rows_of_a_long_run_stay_few(tmp_path, sites, monkeypatch):
     monkeypatch.setattr(writer, "KEPT_ROUNDS", 10)
     monkeypatch.setattr(recorder, "KEPT_ROUNDS", 10)
@@ -128,7 +128,7 @@ async def test_a_newcomer_gets_a_model_while_a_paced_federation_rests(tmp_path, 
         assert read_plan(tmp_path / "late").devices == ("a", "b", "late")
 
 
-@pytest.mark.system
+@pytest.mark.ci
 async def test_new_rows_are_learned_between_rounds_and_stay_on_their_side(tmp_path, sites, caplog):
     caplog.set_level(logging.INFO)
     file, split = tmp_path / "grows.csv", tmp_path / "a" / "split.safetensors"
@@ -153,7 +153,7 @@ async def test_new_rows_are_learned_between_rounds_and_stay_on_their_side(tmp_pa
 
 
 @pytest.mark.parametrize("method", ["cfl", "fedavg"])
-@pytest.mark.system
+@pytest.mark.ci
 async def test_a_coordinator_leads_hidden_devices_through_open_rounds(tmp_path, sites, method):
     plan = table_plan(method=method, until="open", pace=0.05, renew=2, final={"blend": True})
     async with federation(tmp_path, plan) as made:
@@ -195,7 +195,7 @@ async def test_a_device_rests_while_it_is_alone(tmp_path, sites, caplog):
         await made.until(lambda: min(map(made.round_of, "ab")) > rested + 3)
 
 
-@pytest.mark.system
+@pytest.mark.ci
 async def test_open_rounds_end_when_the_node_serves_a_number(tmp_path, sites):
     keys = {"final": {"verdict": True}}
     async with federation(tmp_path, table_plan(until="open", pace="1h", **keys)) as made:

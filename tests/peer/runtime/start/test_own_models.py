@@ -45,7 +45,7 @@ class CrashError(Exception):
     """What ends a peer in the middle of its life."""
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.parametrize("name", ["cumulative_batchnorm", "counts", "integer_parameter"])
 def test_a_peer_that_is_killed_and_started_again_learns_the_same(name: str, tmp_path: Path) -> None:
     plan, model = make_plan(), f"tests.support.odd_models:{name}"

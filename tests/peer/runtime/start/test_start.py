@@ -69,7 +69,7 @@ async def test_a_finished_peer_whose_start_fails_stays_finished(tmp_path):
     assert (status["finished"], status["done"]) == (1, True)
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_a_data_function_may_use_all_of_torch(tmp_path):
     (tmp_path / "plan.toml").write_text('n = 2\nrounds = 1\ndata = "own"\n')
     (tmp_path / "mine.py").write_text(

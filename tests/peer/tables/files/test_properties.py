@@ -87,7 +87,7 @@ def odd_lines(draw: Any) -> None:
     assert by_blocks == outcome(text)
 
 
-@pytest.mark.parametrize("examples", [40, pytest.param(500, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("examples", [40, pytest.param(500, marks=pytest.mark.release)])
 @pytest.mark.parametrize("check", [written_by_pandas, odd_lines])
 def test_property(check: Any, examples: int) -> None:
     @settings(max_examples=examples, derandomize=True, phases=[Phase.generate])

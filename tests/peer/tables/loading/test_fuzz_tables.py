@@ -291,7 +291,7 @@ def each(strategy: st.SearchStrategy[Any], check: Callable[[Any], None]) -> tupl
     def many(example: Any) -> None:
         check(example)
 
-    return FAST(given(strategy)(few)), pytest.mark.slow(SLOW(given(strategy)(many)))
+    return FAST(given(strategy)(few)), pytest.mark.release(SLOW(given(strategy)(many)))
 
 
 test_csv_is_what_pandas_reads, test_much_csv_is_what_pandas_reads = each(tables(), check_csv)

@@ -201,7 +201,7 @@ def live(tmp_path_factory):
     return folder, federate(PLAN, folder, str(folder / "{}.csv"))
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_the_batched_laboratory_has_the_own_models_of_live_peers(live, tmp_path):
     folder, results = live
     with PopulationMaker(ComputeOptions(data=f"{folder}/*.csv")) as maker:

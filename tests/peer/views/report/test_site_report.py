@@ -50,7 +50,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, str]:
     return learned(folder, data := table(folder), **CLASSES), data
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_the_page_answers_offline_and_names_stay_text(
     site: tuple[Path, str], tmp_path: Path
 ) -> None:
@@ -71,7 +71,7 @@ def test_the_page_answers_offline_and_names_stay_text(
     assert any("&lt;u&gt;ill $a_$" in chart for chart in charts)
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_the_page_of_a_threshold_has_that_models_answers(
     site: tuple[Path, str], tmp_path: Path
 ) -> None:
@@ -95,7 +95,7 @@ def test_the_page_of_a_threshold_has_that_models_answers(
         site_report(state, threshold=30)
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_without_its_data_a_state_tells_what_it_can(site: tuple[Path, str], tmp_path: Path) -> None:
     state = shutil.copytree(site[0], tmp_path / "state")
     with pytest.raises(UserError, match="has none of the"):
@@ -105,7 +105,7 @@ def test_without_its_data_a_state_tells_what_it_can(site: tuple[Path, str], tmp_
     assert "The model was not examined" in text and "verdict after round 2" in text
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_a_changed_federation_has_the_page_of_the_last_model(
     site: tuple[Path, str], tmp_path: Path
 ) -> None:
@@ -116,7 +116,7 @@ def test_a_changed_federation_has_the_page_of_the_last_model(
     assert "its new model is not ready" in text and "The model is right for" in text
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_errors_of_numbers_learned_from_sums(tmp_path: Path) -> None:
     data = table(tmp_path)
     text = text_of(site_report(learned(tmp_path, data, n=3, share="sums", **NUMBERS), data))
@@ -125,7 +125,7 @@ def test_errors_of_numbers_learned_from_sums(tmp_path: Path) -> None:
     assert COLUMN in text.partition("Column and change")[2].partition("How does this site")[0]
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_empty_rows_are_scored_and_a_subjects_rows_count_as_fewer(tmp_path: Path) -> None:
     frame = clinic(0, 200)[["age", "blood pressure", "state"]].assign(who=np.arange(200) // 4)
     frame.loc[::4, ["age", "blood pressure"]] = np.nan
@@ -146,7 +146,7 @@ def test_the_rarest_of_many_classes_are_one_in_the_chart() -> None:
     assert (found["accuracy"], found["usual"]) == (1, "c11")
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_arrays_have_no_columns_to_compare(tmp_path: Path) -> None:
     x = np.random.default_rng(0).normal(size=(120, 3, 4)).astype(np.float32)
     np.savez(tmp_path / "mine.npz", x=x, y=(x[:, 0, 0] > 0).astype(int))

@@ -165,7 +165,7 @@ def runs(store: Any, name: str) -> list[Any]:
     return [] if found is None else store.search_runs([found.experiment_id])
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_another_peer_makes_the_experiment_first(
     store: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -180,7 +180,7 @@ def test_another_peer_makes_the_experiment_first(
     assert [run.data.metrics for run in runs(store, "race")] == [{"accuracy": 0.5}]
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_mlflow_gets_many_rounds_a_request(store: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     sizes, queued, log_batch = [], threading.Event(), type(store).log_batch
 
@@ -201,7 +201,7 @@ def test_mlflow_gets_many_rounds_a_request(store: Any, monkeypatch: pytest.Monke
     assert sizes == [0, 1000, 200]
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_names_that_mlflow_refuses_are_replaced(store: Any) -> None:
     names = {
         "accuracy": "accuracy", "recall@5": "recall_5", "top 1 (%)/mean": "top 1 ___/mean",
@@ -211,7 +211,7 @@ def test_names_that_mlflow_refuses_are_replaced(store: Any) -> None:
     assert set(runs(store, "names")[0].data.metrics) == set(names.values())
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_a_deleted_experiment_is_named_with_its_remedy(
     store: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -222,7 +222,7 @@ def test_a_deleted_experiment_is_named_with_its_remedy(
     assert f"mlflow experiments restore --experiment-id {number}" in caplog.text
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.parametrize(("given", "then"), [(None, "true"), ("false", "false")])
 def test_mlflows_telemetry_is_off_unless_asked_for(
     given: str | None, then: str, store: Any, monkeypatch: pytest.MonkeyPatch
@@ -235,7 +235,7 @@ def test_mlflows_telemetry_is_off_unless_asked_for(
     assert os.environ["MLFLOW_DISABLE_TELEMETRY"] == then
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.timeout(300)
 def test_sigterm_ends_a_peers_run(store: Any, tmp_path: Path) -> None:
     plan = small(
@@ -260,7 +260,7 @@ def test_sigterm_ends_a_peers_run(store: Any, tmp_path: Path) -> None:
     assert [run.info.status for run in runs(store, "ended")] == ["KILLED", "KILLED"]
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_the_real_wandb_keeps_repeated_rounds_offline(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

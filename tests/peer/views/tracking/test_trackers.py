@@ -136,7 +136,7 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         process.wait(60)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(300)
 def test_a_real_mlflow_server_holds_every_round_and_the_plan(server: str, tmp_path: Path) -> None:
     run = record(tmp_path / "run")
@@ -147,7 +147,7 @@ def test_a_real_mlflow_server_holds_every_round_and_the_plan(server: str, tmp_pa
     assert accuracy == [(t, pytest.approx((t + 1) / 100)) for t in range(1, 9)]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(300)
 def test_a_peer_goes_on_with_its_run_at_a_real_server(server: str, tmp_path: Path) -> None:
     from mlflow.tracking import MlflowClient
@@ -317,7 +317,7 @@ def test_a_tracker_that_is_not_installed_names_its_extra(monkeypatch: pytest.Mon
     assert raised.value.hint == install("wandb")
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.timeout(400)
 def test_a_run_is_tracked_while_it_runs_and_exported_after(tmp_path: Path) -> None:
     pytest.importorskip("tensorboard")

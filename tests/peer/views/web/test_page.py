@@ -104,7 +104,7 @@ def series(page: Any, chart: int) -> Any:
 
 
 @needs_browser
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(300)
 def test_a_live_federation_is_followed_and_a_killed_peer_turns_grey(
     federation: Start, browser: Any
@@ -148,7 +148,7 @@ def test_a_live_federation_is_followed_and_a_killed_peer_turns_grey(
 
 
 @needs_browser
-@pytest.mark.system
+@pytest.mark.ci
 def test_recorded_runs_stand_side_by_side_and_a_peer_has_a_page(
     tmp_path: Path, browser: Any
 ) -> None:
@@ -183,7 +183,7 @@ def test_recorded_runs_stand_side_by_side_and_a_peer_has_a_page(
         assert problems == []
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @needs_browser
 def test_no_serious_fault_of_accessibility(tmp_path: Path, browser: Any) -> None:
     axe = pytest.importorskip("axe_playwright_python.sync_playwright")
@@ -203,7 +203,7 @@ def test_no_serious_fault_of_accessibility(tmp_path: Path, browser: Any) -> None
                 assert not grave, [(own["id"], own["nodes"][0]["html"][:200]) for own in grave]
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @needs_browser
 def test_verdicts_appear_with_the_last_round(tmp_path: Path, browser: Any) -> None:
     RunWriter(tmp_path, site_plan()).close()
@@ -222,7 +222,7 @@ def test_verdicts_appear_with_the_last_round(tmp_path: Path, browser: Any) -> No
         assert NAMES[1] in page.inner_text("dl")
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @needs_browser
 def test_the_most_tiles_of_a_report_fit_in_one_row(tmp_path: Path, browser: Any) -> None:
     facts = [("accuracy, mean over peers", "90.7 %")] * 8
@@ -256,7 +256,7 @@ async def opens(url: str, origin: str) -> bool:
         return False
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_a_bootstrap_node_shows_its_own_page(tmp_path: Path) -> None:
     plan = tmp_path / "plan.toml"
     plan.write_text(small().to_toml(), encoding="utf-8")
@@ -266,7 +266,7 @@ def test_a_bootstrap_node_shows_its_own_page(tmp_path: Path) -> None:
         assert get(url) == 200
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_a_node_that_is_done_ends_its_page_without_a_traceback(tmp_path: Path) -> None:
     plan, listen = tmp_path / "plan.toml", f"127.0.0.1:{free_port()}"
     plan.write_text(small(n=2, rounds=2, matching={}).to_toml(), encoding="utf-8")
@@ -284,7 +284,7 @@ def test_a_node_that_is_done_ends_its_page_without_a_traceback(tmp_path: Path) -
     assert "Traceback" not in errors
 
 
-@pytest.mark.in_ci("simulations view")
+@pytest.mark.ci("simulations view")
 @needs_browser
 @pytest.mark.parametrize("command", ["simulations view", "peer watch"])
 def test_ctrl_c_ends_an_open_page_without_an_error(
@@ -315,7 +315,7 @@ def status(*arguments: str) -> subprocess.CompletedProcess[str]:
     )  # fmt: skip
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_status_says_what_is_wrong_by_its_exit_code(tmp_path: Path) -> None:
     plan = small(n=4, rounds=8)
     done = status(str(record(tmp_path / "whole", plan)))
@@ -352,7 +352,7 @@ def test_beyond_loopback_it_asks_for_a_token(tmp_path: Path) -> None:
         assert asyncio.run(opens(f"{socket}&token={token}", here.rstrip("/"))) is True
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_any_printable_token_works_in_the_address_and_the_cookie(tmp_path: Path) -> None:
     run, file = record(tmp_path / "run", small(n=4, rounds=8)), tmp_path / "token"
     file.write_text('a+b; c="d" &e%20#f/g')
@@ -364,7 +364,7 @@ def test_any_printable_token_works_in_the_address_and_the_cookie(tmp_path: Path)
         assert get(url.partition("?")[0], Cookie=cookie) == 200
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.parametrize("program", ["peer", "bootstrap"])
 def test_a_taken_port_is_told_in_a_line(program: str, tmp_path: Path) -> None:
     run = record(tmp_path / "run", small(n=4, rounds=8))
@@ -383,7 +383,7 @@ def test_a_taken_port_is_told_in_a_line(program: str, tmp_path: Path) -> None:
     assert "Traceback" not in done.stderr
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [

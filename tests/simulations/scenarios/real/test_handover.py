@@ -113,7 +113,7 @@ def run_in(folder: Path) -> Path:
     return summary.parent
 
 
-@pytest.mark.in_ci("plain")
+@pytest.mark.ci("plain")
 @pytest.mark.parametrize("variant", ["plain", "evaluate"])
 def test_the_objects_of_a_script_give_the_virtual_run(variant: str, tmp_path: Path) -> None:
     assert "refused" not in run_program(tmp_path, variant, "virtual", "processes")
@@ -125,7 +125,7 @@ def test_the_objects_of_a_script_give_the_virtual_run(variant: str, tmp_path: Pa
     assert "the program runs" not in log
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_restarted_peer_gets_the_objects_again(tmp_path: Path) -> None:
     assert "refused" not in run_program(tmp_path, "restart", "processes")
     rows = read_metrics(run_in(tmp_path / "processes"))
@@ -134,7 +134,7 @@ def test_a_restarted_peer_gets_the_objects_again(tmp_path: Path) -> None:
     assert last.metrics["ones"] is not None
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("fault", "cause", "file"),
     [

@@ -93,7 +93,7 @@ def test_the_virtual_network_refuses_routers(tmp_path):
         run_scenario(behind_routers(4), tmp_path / "run")
 
 
-@pytest.mark.in_ci("8-network namespaces")
+@pytest.mark.ci("8-network namespaces")
 @pytest.mark.parametrize(
     ("n", "isolation"),
     [pytest.param(8, Isolation.NAMESPACES, marks=needs_root), (4, Isolation.PROCESSES)],
@@ -133,7 +133,7 @@ def learn_on(terminal, names, count=10):
     terminal.wait(lambda: all(rounds(terminal.folder, n) > before[n] + count for n in names))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @needs_root
 @pytest.mark.parametrize("fault", ["node-killed", "relay-killed", "node-silent"])
 def test_a_dead_relay_is_no_dead_peer(tmp_path, fault):
@@ -163,7 +163,7 @@ def move(made, i, address):
 
 
 @needs_root
-@pytest.mark.system
+@pytest.mark.ci
 def test_a_changed_address_is_known_within_15_seconds(tmp_path):
     names = ["open", "home", "phone"]
     with (
@@ -184,7 +184,7 @@ def test_a_changed_address_is_known_within_15_seconds(tmp_path):
 
 
 @needs_root
-@pytest.mark.system
+@pytest.mark.ci
 def test_ipv6_only_ipv4_only_and_broken_ipv6_learn_together(tmp_path):
     names = ["six", "four", "broken"]
     with Namespaces(3) as made, Terminal(tmp_path) as terminal:

@@ -71,7 +71,7 @@ def check_equal(real: Path, virtual: Path) -> None:
         assert row.notes.get("attack") == other.notes.get("attack")
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_real_peers_mix_by_the_weights_of_the_edges(tmp_path: Path) -> None:
     edges = [(0, 1, {"weight": 0.05}), (1, 2, {"weight": 0.9})]
     tables = {"topology": {"kind": "edges", "edges": edges}}
@@ -81,7 +81,7 @@ def test_real_peers_mix_by_the_weights_of_the_edges(tmp_path: Path) -> None:
     check_equal(tmp_path / "real", tmp_path / "virtual")
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_lockstep_with_a_script_is_the_virtual_network(tmp_path: Path) -> None:
     """On a ring, whose peers never hear of the one across."""
     script = [
@@ -108,7 +108,7 @@ def test_lockstep_with_a_script_is_the_virtual_network(tmp_path: Path) -> None:
     assert load(tmp_path / "real" / "scenario.toml") == scenario
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_they_fit_the_models_from_sums_of_the_virtual_network(tmp_path: Path) -> None:
     plan, spec = sites(tmp_path, 3)
     scenario = Scenario.model_validate(
@@ -121,7 +121,7 @@ def test_they_fit_the_models_from_sums_of_the_virtual_network(tmp_path: Path) ->
     assert min(verdict.from_sums for verdict in found.values()) > 0.3
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(900)
 def test_peers_are_killed_and_leave_and_come_in_a_network_that_parts(tmp_path: Path) -> None:
     script = [
@@ -157,7 +157,7 @@ def test_peers_are_killed_and_leave_and_come_in_a_network_that_parts(tmp_path: P
     assert any(sides[j] != sides[row.index] for row in last for j in row.neighbours)
 
 
-@pytest.mark.study
+@pytest.mark.release
 @pytest.mark.timeout(1500)
 @pytest.mark.parametrize("netns", [False, True])
 def test_twelve_peers_take_as_long_as_on_the_virtual_network(tmp_path: Path, netns: bool) -> None:

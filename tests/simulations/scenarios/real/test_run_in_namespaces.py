@@ -12,7 +12,7 @@ from tests.simulations.scenarios.real.test_namespaces import left, needs_root
 from tests.simulations.scenarios.real.test_processes import check_equal, make_scenario
 
 
-@pytest.mark.system
+@pytest.mark.ci
 @needs_root
 def test_peers_in_namespaces_learn_what_those_of_the_virtual_network_do(tmp_path: Path) -> None:
     links = {"links": {"latency": 0.02, "bandwidth": 10}}

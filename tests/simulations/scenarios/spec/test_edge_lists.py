@@ -186,7 +186,7 @@ def test_a_file_that_is_no_short_text_is_refused(tmp_path, monkeypatch, content,
         read_edge_list(tmp_path / "g")
 
 
-@pytest.mark.long
+@pytest.mark.ci
 @pytest.mark.parametrize("unit", ["1", "id", "1.", "a=", "(", "0,"])
 def test_a_very_long_cell_is_read_as_any_other(tmp_path, unit):
     """A pattern that tried each way to split these cells would need many minutes."""

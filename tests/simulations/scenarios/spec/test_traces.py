@@ -56,7 +56,7 @@ def test_the_digest_and_the_copy_have_the_traces_content(tmp_path):
     assert not scenario.is_unhindered
 
 
-@pytest.mark.long
+@pytest.mark.ci
 def test_the_longest_trace_fits_into_a_scenarios_file():
     times = np.random.default_rng(0).uniform(0, 1e6, (MOST_INTERVALS - 1, 2))
     intervals = [[0], *np.sort(times).tolist()]
@@ -122,7 +122,7 @@ def drawn_presence(seed, nodes, rounds):
             }
 
 
-@pytest.mark.long
+@pytest.mark.ci
 @pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")
 @pytest.mark.parametrize("notice", [False, True])
 @pytest.mark.parametrize(("seed", "make"), [(0, nx.cycle_graph), (1, nx.complete_graph)])

@@ -29,7 +29,7 @@ PLAN = Plan.model_validate(
 
 
 @pytest.mark.parametrize(
-    "i", [0, *(pytest.param(i, marks=pytest.mark.study) for i in range(1, 20))]
+    "i", [0, *(pytest.param(i, marks=pytest.mark.release) for i in range(1, 20))]
 )
 def test_a_peer_whose_data_turn_has_its_new_cluster_within_ten_rounds(i: int) -> None:
     plan, turn = changed(PLAN, {"seed": i}), 12 + i % 5
@@ -45,7 +45,7 @@ def test_a_peer_whose_data_turn_has_its_new_cluster_within_ten_rounds(i: int) ->
     assert {row.index for row in rows if "took_over" in row.notes} == {i}
 
 
-@pytest.mark.study
+@pytest.mark.release
 def test_nobody_moves_in_400_quiet_rounds() -> None:
     with Laboratory(changed(PLAN, {"rounds": 400}), "kith", workers=0) as population:
         rows = [row for own in population.run(evaluate_every=400) for row in own]

@@ -40,7 +40,7 @@ def accuracy(staleness: int | str, script: list[dict[str, Any]]) -> float:
     return fmean(last)
 
 
-@pytest.mark.study
+@pytest.mark.release
 @pytest.mark.parametrize("staleness", [0, 2, "async"])
 def test_faults_cost_half_a_point_at_most(
     monkeypatch: pytest.MonkeyPatch, staleness: int | str

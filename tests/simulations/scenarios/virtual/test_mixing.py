@@ -9,7 +9,7 @@ from simulations.scenarios import spectral_gap
 from simulations.scenarios.spectral_gap import gap_of
 from tests.support.softmax_scenarios import federate, make_learning, make_scenario
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.ci
 
 
 def scenario_of(graphs, tables=None, **plan):

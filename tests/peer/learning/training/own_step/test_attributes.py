@@ -112,7 +112,7 @@ def test_changes_in_place_in_parts_and_in_objects_are_kept_and_undone():
         assert summary(net) == summary(Net()) and kept.changes() is None
 
 
-@pytest.mark.long
+@pytest.mark.ci
 def test_the_weights_and_a_logger_are_no_attributes():
     net = Net()
     kept = Attributes(net)
@@ -181,7 +181,7 @@ def file_of(**changes):
     return np.frombuffer(save({"tree": tree_as_array(changes), "a": np.ones(1)}), np.uint8)
 
 
-@pytest.mark.long
+@pytest.mark.ci
 def test_a_file_replaces_no_method_hook_layer_or_weight():
     for path in (
         "forward", "eval", "width", "activation", "__class__", "__dict__", "_forward_hooks",
@@ -195,7 +195,7 @@ def test_a_file_replaces_no_method_hook_layer_or_weight():
         Attributes(Net()).load(file_of(values={"config._kernel": "somebody/else"}))
 
 
-@pytest.mark.long
+@pytest.mark.ci
 def test_a_damaged_file_is_refused(monkeypatch):
     deep = 1
     for _ in range(50):
@@ -240,7 +240,7 @@ class Scripted(nn.Module):
         return self.layer(x) * 0 + self.mean + self.centre
 
 
-@pytest.mark.long
+@pytest.mark.ci
 @pytest.mark.filterwarnings("ignore::DeprecationWarning", "ignore::FutureWarning")
 def test_a_scripted_module_has_attributes_too():
     def fitting(net):
@@ -253,7 +253,7 @@ def test_a_scripted_module_has_attributes_too():
     assert not lost and other(torch.ones(2)).tolist() == [3, 3] and other.calls == 1
 
 
-@pytest.mark.long
+@pytest.mark.ci
 @pytest.mark.filterwarnings("ignore::FutureWarning")
 def test_layers_that_keep_books_of_their_own_change_nothing():
     def make():
@@ -268,7 +268,7 @@ def test_layers_that_keep_books_of_their_own_change_nothing():
     assert kept.changes() is None and not kept.lost
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_transformer_loses_nothing_and_keeps_its_config(tmp_path):
     import transformers
 

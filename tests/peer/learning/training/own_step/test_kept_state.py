@@ -12,7 +12,7 @@ from peer.learning.training.own_step.kept_state import saved, state_dicts
 from peer.learning.training.own_step.step import OwnStep
 from peer.learning.training.own_step.trees import tree_as_array
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.ci
 
 
 class Averaging(torch.optim.SGD):

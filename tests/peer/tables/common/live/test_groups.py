@@ -17,7 +17,7 @@ def opposed(member, table):
     return table.assign(y=table.y * (-1) ** member)
 
 
-@pytest.mark.in_ci("coordinator", "scenario")
+@pytest.mark.ci("coordinator", "scenario")
 @pytest.mark.parametrize(
     ("driver", "count", "keys"),
     [
