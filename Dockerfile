@@ -17,10 +17,11 @@ COPY constraints.txt deploy/image/install-torch.sh deploy/image/tidy.sh ./
 # torch in a layer of its own: it is by far the largest and changes least.
 RUN sh install-torch.sh && sh tidy.sh
 # pip installs a project's dependencies only with the project, so it gets one without any source.
-COPY pyproject.toml LICENSE ./
+COPY pyproject.toml lock.txt LICENSE ./
 ARG EXTRAS=dp,prometheus,web
 RUN touch README.md panmesh.py \
-    && pip install --no-compile --constraint constraints.txt ".${EXTRAS:+[$EXTRAS]}" \
+    && pip install --no-compile --constraint constraints.txt --constraint lock.txt \
+        ".${EXTRAS:+[$EXTRAS]}" \
     && pip uninstall --yes --quiet panmesh \
     && echo "$EXTRAS" > /opt/panmesh/extras.txt \
     && sh tidy.sh \

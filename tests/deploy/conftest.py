@@ -24,5 +24,6 @@ def made(tmp_path_factory: pytest.TempPathFactory) -> Path:
             (source / name).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(ROOT / name, source / name)
     build = [sys.executable, "-m", "build", "--outdir", str(out), str(source)]
+    build += ["--dependency-constraints-txt", str(ROOT / "lock.txt")]
     subprocess.run(build, check=True, stdout=subprocess.DEVNULL)
     return out

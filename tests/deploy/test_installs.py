@@ -2,6 +2,7 @@
 
 `lowest` has the lowest Python and the lowest version of each dependency; `newest` has the newest of
 all. Neither has pytest or the checkout: the tests run the installed commands from outside.
+`make installs` hides from uv what was published after the day of lock.txt; `make newest` does not.
 """
 
 from __future__ import annotations
@@ -41,6 +42,7 @@ PROJECT = tomllib.loads(PYPROJECT.read_text(encoding="utf-8"))["project"]
 UV = [sys.executable, "-m", "uv", "--quiet"]
 SITES = ("north.csv", "south.parquet", "west.xlsx")
 ROUNDS = 8
+NEWEST_LOCKED_PYTHON = "python=3.15.1"
 IMPORT_ALL = """
 import importlib, pkgutil, bootstrap, panmesh, peer, simulations
 for top in (bootstrap, peer, simulations):
@@ -79,7 +81,7 @@ x, y = loaders(0)[1].dataset.tensors
 print(float((network(x).argmax(1) == y).float().mean()))
 """
 
-pytestmark = [pytest.mark.install, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.ci, pytest.mark.install, pytest.mark.timeout(900)]
 
 
 @dataclass(frozen=True)
@@ -142,7 +144,8 @@ def newest_python(prefix: Path) -> str:
         hint = "install micromamba, or run: make newest NEWEST_PYTHON=/path/to/python3"
         pytest.fail(f"there is no way to the newest Python: {hint}", pytrace=False)
     create = ["micromamba", "create", "--quiet", "--yes", "--prefix", str(prefix)]
-    subprocess.run([*create, "--override-channels", "-c", "conda-forge", "python"], check=True)
+    python = NEWEST_LOCKED_PYTHON if "UV_EXCLUDE_NEWER" in os.environ else "python"
+    subprocess.run([*create, "--override-channels", "-c", "conda-forge", python], check=True)
     return str(prefix / "bin" / "python")
 
 

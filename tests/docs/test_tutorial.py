@@ -33,7 +33,7 @@ def prepare(folder: Path) -> None:
     copy_examples(folder / "examples")
     (folder / "examples" / "plan.toml").write_text(PLAN, encoding="utf-8")
     (folder / "runs").mkdir()
-    for name in ("Makefile", "pyproject.toml", "constraints.txt"):
+    for name in ("Makefile", "pyproject.toml", "constraints.txt", "lock.txt"):
         shutil.copy2(ROOT / name, folder)
     # This environment has all that make would install: only its mark may be missing.
     (folder / ".venv").mkdir()
