@@ -1,78 +1,124 @@
-"""`make test`, `make first` and `make rest` run one fixed set of tests, and each of them once."""
+"""Every test is in one tier, and CI runs one fixed set of them in one fixed environment."""
 
 import importlib.util
-import json
 import re
 import shlex
 import sys
-from itertools import pairwise
+import tomllib
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
 
 from tests.deploy.test_ci import ROOT, run, session
 from tests.support.tiers.choice import long_tests
-from tests.support.tiers.durations import FILE, read_seconds
+from tests.support.tiers.durations import RECORD, add_seconds, read_seconds
 
 TESTS = """
-@pytest.fixture(scope="module")
-def costly(): time.sleep(0.2)
 def test_new(): pass
-def test_first_user(costly): pass
-def test_second_user(costly): pass
+def test_short(): pass
+def test_long(): pass
 @pytest.mark.quick
-def test_kept(costly): pass
-@pytest.mark.long
+def test_kept(): pass
+@pytest.mark.ci
 def test_marked(): pass
-@pytest.mark.system
-def test_system(): pass
-@pytest.mark.soak
-def test_soak(): pass
+@pytest.mark.release
+def test_for_hours(): pass
+@pytest.mark.ci
 @pytest.mark.docker
 def test_docker(): pass
-"""
-
-
-def selection_of(target):
-    recipe = (ROOT / "Makefile").read_text(encoding="utf-8").partition(f"\n{target}: ")[2]
-    return re.search(r"-m '(.*?)'", recipe)[1]
-
-
-def test_the_two_targets_divide_the_recorded_tests_between_them(tmp_path):
-    (tmp_path / FILE).parent.mkdir(parents=True)
-    (tmp_path / FILE).write_text(json.dumps({"test_inner.py": {"test_deleted": 5}}))
-    session(tmp_path, TESTS, "--record-durations", "-n1", "-k", "_user or kept")
-    recorded = {test.partition("::test_")[2] for test in read_seconds(tmp_path)}
-    assert recorded == {"first_user", "second_user", "kept"}
-
-    quick = session(tmp_path, TESTS, "-rp", "-m", selection_of("test")).stdout
-    rest = session(tmp_path, TESTS, "-rp", "-m", selection_of("rest")).stdout
-    passed = re.compile(r"PASSED .*::test_(\w+)")
-    assert passed.findall(quick) == ["new", "kept"]
-    assert passed.findall(rest) == ["first_user", "second_user", "marked", "system"]
-
-
-SWEEP = """
-@pytest.mark.in_ci("auto", "cfl")
+@pytest.mark.release
+class TestMostlyForHours:
+    def test_of_the_class(self): pass
+    @pytest.mark.ci
+    def test_closest_mark(self): pass
+@pytest.mark.ci("auto", "cfl")
 @pytest.mark.parametrize("method", ["auto", "fedavg", "cfl"])
 def test_sweep(method): pass
 """
 
 
-def test_make_slow_runs_the_cases_that_ci_leaves(tmp_path):
-    def cases_of(target):
-        said = session(tmp_path, SWEEP, "-rp", "-m", selection_of(target)).stdout
-        return re.findall(r"PASSED .*\[(\w+)]", said)
+def record(folder, **seconds):
+    by_id = {f"test_inner.py::test_{name}": value for name, value in seconds.items()}
+    add_seconds(folder / RECORD, by_id)
 
-    assert cases_of("test") == []
-    assert cases_of("rest") == ["auto", "cfl"]
-    assert cases_of("slow") == ["fedavg"]
+
+def selection_of(target):
+    """Return what the recipe of a target gives pytest's option -m."""
+    command = ["make", "--dry-run", "--old-file=.venv/.dev", target]
+    words = shlex.split(run(command, MAKEFLAGS="", MAKELEVEL="").stdout.replace("\\\n", " "))
+    options = words[words.index("pytest") :]
+    return options[options.index("-m") + 1]
+
+
+def named(outcome, done):
+    """Return the short names of the cases that a session reports with this outcome."""
+    return set(re.findall(rf"^{outcome} \S*::test_(\S+)", done.stdout, flags=re.M))
+
+
+@pytest.mark.parametrize(
+    ("target", "expected"),
+    [
+        ("test", {"new", "short", "kept"}),
+        ("ci", {"long", "marked", "closest_mark", "sweep[auto]", "sweep[cfl]"}),
+        ("docker", {"docker"}),
+        ("release", {"for_hours", "of_the_class", "sweep[fedavg]"}),
+    ],
+)
+def test_the_targets_divide_the_tests_between_them(tmp_path, target, expected):
+    record(tmp_path, short=0.05, long=0.2, kept=5, marked=0)
+    done = session(tmp_path, TESTS, "-rp", "-m", selection_of(target))
+    assert named("PASSED", done) == expected
 
 
 def test_a_renamed_case_does_not_leave_ci_in_silence(tmp_path):
-    done = session(tmp_path, SWEEP.replace('"cfl"]', '"clustered"]'))
+    done = session(tmp_path, TESTS.replace('"cfl"]', '"clustered"]'))
     assert done.returncode != 0
-    assert "in_ci names no case: test_sweep[cfl]" in done.stdout
+    assert "the mark ci names no case: test_sweep[cfl]" in done.stdout
+
+
+SOME_UNRECORDED = """
+def test_recorded(): pass
+def test_new(): pass
+@pytest.mark.ci
+def test_marked(): pass
+@pytest.mark.xfail(reason="known")
+def test_known_fault(): assert False
+@pytest.mark.release
+def test_for_hours(): pass
+"""
+
+
+def test_a_case_of_ci_without_a_duration_fails_among_the_quick_ones(tmp_path):
+    record(tmp_path, recorded=0)
+    done = session(tmp_path, SOME_UNRECORDED, "-rpf", "--unrecorded=fail", "-m", "quick or release")
+    assert named("PASSED", done) == {"recorded", "for_hours"}
+    assert named("FAILED", done) == {"new", "marked", "known_fault"}
+    assert "run make record" in done.stdout
+
+
+def test_recording_runs_only_the_cases_that_lack_a_duration(tmp_path):
+    record(tmp_path, recorded=7)
+    options = ["--unrecorded=only", f"--record-durations={tmp_path / RECORD}"]
+    assert named("PASSED", session(tmp_path, SOME_UNRECORDED, "-rp", *options)) == {"new", "marked"}
+    seconds = read_seconds(tmp_path / RECORD)
+    recorded = {test.partition("::test_")[2] for test in seconds}
+    assert recorded == {"recorded", "new", "marked", "known_fault"}
+    assert seconds["test_inner.py::test_recorded"] == 7
+
+
+def test_a_shared_fixture_counts_for_each_test_that_uses_it(tmp_path):
+    source = """
+@pytest.fixture(scope="module")
+def costly(): time.sleep(0.2)
+def test_first_user(costly): pass
+def test_second_user(costly): pass
+"""
+    session(tmp_path, source, "-n1", f"--record-durations={tmp_path / 'seconds.json'}")
+    first, second = read_seconds(tmp_path / "seconds.json").values()
+    assert min(first, second) > 0.1
 
 
 def test_a_sweep_and_a_folder_keep_their_shortest_test():
@@ -90,27 +136,24 @@ def test_a_sweep_and_a_folder_keep_their_shortest_test():
     assert quick == {"a/x.py::sweep[2]", "a/x.py::new", "b/x.py::shorter"}
 
 
-def recipe_of(target):
-    """Return the words of the pytest command that make would run."""
-    command = ["make", "--dry-run", "--old-file=.venv/.dev", target]
-    return shlex.split(run(command, MAKEFLAGS="", MAKELEVEL="").stdout.replace("\\\n", " "))
-
-
-def test_rest_leaves_out_only_what_first_runs():
-    first = [word for word in recipe_of("first") if "::" in word]
-    left_out = [test for flag, test in pairwise(recipe_of("rest")) if flag == "--deselect"]
-    assert left_out == first != []
-    for test in first:
-        file, _, name = test.partition("::")
-        function = name.partition("[")[0]
-        # Pytest deselects every test whose name begins so.
-        assert (ROOT / file).read_text(encoding="utf-8").count(f"def {function}") == 1
-
-
-def test_ci_makes_the_three_targets_in_order():
+def test_ci_makes_every_target_of_its_tiers_once():
     script = (ROOT / ".ci" / "run").read_text(encoding="utf-8")
-    made = re.findall(r"^step \w+ \d+ make (test|first|rest)\b", script, flags=re.M)
-    assert made == ["test", "first", "rest"]
+    made = re.findall(r"step \w+ \d+ make (test|ci|docker|installs|newest|release)\b", script)
+    assert sorted(made) == ["ci", "docker", "installs", "test"]
+    assert "--unrecorded=fail" in script
+
+
+def pinned_in(file):
+    lines = (ROOT / file).read_text(encoding="utf-8").splitlines()
+    requirements = [Requirement(line) for line in lines if not line.startswith("#")]
+    return {canonicalize_name(one.name) for one in requirements if "==" in str(one.specifier)}
+
+
+def test_every_dependency_of_the_tests_is_locked():
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
+    required = project["dependencies"] + project["optional-dependencies"]["dev"]
+    names = {canonicalize_name(Requirement(line).name) for line in required}
+    assert names <= pinned_in("lock.txt") | pinned_in("constraints.txt"), "run make lock"
 
 
 def test_the_commit_chooses_no_test():

@@ -32,13 +32,18 @@ from tests.support.own_folder import write_folder
 
 PEERS = 8
 
-pytestmark = [pytest.mark.docker, pytest.mark.timeout(BUILD_SECONDS + RUN_SECONDS + 120)]
+pytestmark = [
+    pytest.mark.release,
+    pytest.mark.docker,
+    pytest.mark.timeout(BUILD_SECONDS + RUN_SECONDS + 120),
+]
 
 
 def shares(summary: dict[str, float], *keys: str) -> list[str]:
     return [f"{100 * summary[key]:.1f}" for key in keys]
 
 
+@pytest.mark.ci
 def test_the_example_of_the_readme_from_no_image_to_results(
     project: Project, tmp_path: Path
 ) -> None:
@@ -59,6 +64,7 @@ def test_the_example_of_the_readme_from_no_image_to_results(
         assert tensors["0.weight"].shape == (8, 1, 3, 3)
 
 
+@pytest.mark.ci
 def test_the_demo_finds_its_clusters(image: None, project: Project, tmp_path: Path) -> None:
     up = documented("docs/guides/compose.md", "# the demo")
     output = project.shell(up, timeout=RUN_SECONDS)
@@ -263,6 +269,7 @@ def test_the_page_of_a_federation_of_containers(image: None, project: Project) -
     assert '"HostIp": "127.0.0.1"' in json.dumps(inspect(*project.containers("page")))
 
 
+@pytest.mark.ci
 def test_containers_are_contained(image: None, project: Project) -> None:
     project.run("up", "--detach", "--scale", "peer=1", timeout=RUN_SECONDS)
     wait_for(lambda: "at least 2 peers" in project.run("logs", "count"), RUN_SECONDS)

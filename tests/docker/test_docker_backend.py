@@ -27,7 +27,11 @@ signal.signal(signal.SIGINT, signal.default_int_handler)  # a shell's background
 main()
 """
 
-pytestmark = [pytest.mark.docker, pytest.mark.timeout(BUILD_SECONDS + RUN_SECONDS)]
+pytestmark = [
+    pytest.mark.release,
+    pytest.mark.docker,
+    pytest.mark.timeout(BUILD_SECONDS + RUN_SECONDS),
+]
 
 
 def listed(owner: int) -> list[str]:

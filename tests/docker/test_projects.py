@@ -11,7 +11,7 @@ from tests.support.own_folder import LIGHTNING, write_folder
 SECONDS = BUILD_SECONDS + RUN_SECONDS
 BUILD = "docker build --network ${BUILD_NETWORK:-default} --tag panmesh-test"
 
-pytestmark = [pytest.mark.docker, pytest.mark.timeout(SECONDS + 120)]
+pytestmark = [pytest.mark.release, pytest.mark.docker, pytest.mark.timeout(SECONDS + 120)]
 
 
 def mean_of(output):
@@ -30,6 +30,7 @@ def printed(project, image, code):
     return project.shell(f'docker run --rm --network none --entrypoint python {image} -c "{code}"')
 
 
+@pytest.mark.ci
 def test_the_example_with_a_dependency(project):
     output = run_example(project, "a project in containers")
     assert "4 of 4 peers have finished 30 rounds" in output

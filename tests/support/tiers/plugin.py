@@ -30,7 +30,7 @@ def pytest_addoption(parser):
 
 def pytest_configure(config):
     if file := config.getoption("record_durations"):
-        config.pluginmanager.register(Recorder(file))
+        config.pluginmanager.register(Recorder(config.invocation_params.dir / file))
 
 
 @pytest.hookimpl(wrapper=True)
