@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.quick
+
 ROOT = Path(__file__).parents[1]
 FILES = sorted(
     file
@@ -49,10 +51,11 @@ def dangers(source: str) -> Iterator[str]:
                     yield "allow_pickle"
 
 
-@pytest.mark.parametrize("file", FILES, ids=lambda file: str(file.relative_to(ROOT)))
-def test_nothing_read_is_run(file: Path) -> None:
-    expected = ["cloudpickle"] if file == TO_OWN_WORKERS else []
-    assert list(dangers(file.read_text(encoding="utf-8"))) == expected
+def test_nothing_read_is_run() -> None:
+    found = [
+        (file, danger) for file in FILES for danger in dangers(file.read_text(encoding="utf-8"))
+    ]
+    assert found == [(TO_OWN_WORKERS, "cloudpickle")]
 
 
 def test_only_a_programs_own_children_load_pickles() -> None:

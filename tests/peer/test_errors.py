@@ -43,6 +43,7 @@ def test_after_a_wheel_the_extras_own_packages_are_named(
     assert shlex.split(errors.install("web")) == [*PIP, "PATH-OF-THE-CHECKOUT[web]"]
 
 
+@pytest.mark.quick
 def test_nothing_asks_an_index_for_panmesh() -> None:
     files = [ROOT / "README.md", *ROOT.glob("docs/**/*.md"), *ROOT.glob("docs/*.ipynb")]
     files += [f for top in ("peer", "bootstrap", "simulations") for f in (ROOT / top).rglob("*.py")]

@@ -140,6 +140,7 @@ def raw_mentions(node, module, arguments):
         yield from raw_mentions(child, module, arguments)
 
 
+@pytest.mark.quick
 def test_no_message_that_python_can_reach_has_a_raw_option():
     of_simulations = {"set", "positive", "omit"}
     for call in (simulate_sites, simulate_topology):

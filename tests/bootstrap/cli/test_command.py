@@ -174,6 +174,7 @@ def test_check_says_what_a_plan_runs_or_what_is_wrong_with_it(
     assert capsys.readouterr().err.startswith("error: there is no method panm-gard")
 
 
+@pytest.mark.quick
 def test_torch_is_not_imported() -> None:
     code = (
         "import sys, bootstrap.cli.main as cli; cli.check_plan(cli.Plan(n=2)); "

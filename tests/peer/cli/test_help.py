@@ -52,6 +52,7 @@ def written(app: typer.Typer, *words: str) -> Iterator[tuple[tuple[str, ...], li
         yield from written(group.typer_instance, *words, group.name)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_every_command_is_in_one_group_before_the_options(program: str) -> None:
     root = typer.main.get_command(app_of(program))
@@ -64,6 +65,7 @@ def test_every_command_is_in_one_group_before_the_options(program: str) -> None:
     assert {*root.outline.everyday, *root.outline.examples} <= known
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_the_short_help_is_short_and_leads_to_every_flag(program: str) -> None:
     app = app_of(program)
@@ -111,6 +113,7 @@ def test_panmesh_leads_to_the_programs(arguments, code, said, tmp_path) -> None:
     assert said in done.stdout + done.stderr
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_no_word_of_a_help_is_lost(program: str) -> None:
     app = app_of(program)
@@ -133,6 +136,7 @@ def test_brackets_stay_in_groups_commands_and_options() -> None:
     assert "Of [option]." in shown(app, "inner", "one")
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("package", ["peer", "bootstrap", "simulations"])
 def test_a_command_starts_without_the_heavy_libraries(package):
     heavy = {"cryptography", "matplotlib", "numpy", "pyarrow", "scipy", "sklearn", "torch"}

@@ -38,6 +38,7 @@ def test_a_contradiction_in_a_plan_has_one_prefix_and_no_path():
     )
 
 
+@pytest.mark.quick
 def test_no_text_cites_a_file_of_the_manual_which_the_wheel_lacks():
     root = Path(__file__).parents[3]
     cited = []

@@ -120,7 +120,7 @@ def sources(suffix):
             yield file.relative_to(ROOT).as_posix(), file.read_text("utf-8")
 
 
-@pytest.mark.ci
+@pytest.mark.quick
 def test_no_writer_goes_past_the_guard():
     """To mend a failure, import the same name from peer.text. No exception is left unused."""
     found = {

@@ -54,6 +54,7 @@ def trained(plan: Plan, data: Dataset, rounds: int = 4) -> tuple[Any, Any, Any]:
     return learner, w, card
 
 
+@pytest.mark.quick
 def test_tasks_are_imported_without_torch_or_scikit_learn() -> None:
     code = "import sys; from panmesh import Task; print({'torch', 'sklearn'} & set(sys.modules))"
     assert subprocess.check_output([sys.executable, "-c", code], text=True) == "set()\n"

@@ -225,6 +225,7 @@ def test_late_cells_of_a_long_file_count() -> None:
     assert "line 15002: 2 cells" in refused(start + "1;2\n" + start)
 
 
+@pytest.mark.quick
 def test_reading_does_not_import_pandas(tmp_path: Path) -> None:
     path = tmp_path / "t.csv"
     path.write_text("a,y\n" + "1.5,p\n,q\n" * 20_000)
