@@ -5,7 +5,7 @@ import shutil
 
 import pytest
 
-from tests.examples.running import ROOT, run_beside_examples, run_example
+from tests.examples.running import ROOT, groups_in, run_beside_examples, run_example
 
 pytestmark = [pytest.mark.timeout(600), pytest.mark.cold("the commands must import the copy")]
 
@@ -49,10 +49,11 @@ def test_the_demo_finds_its_groups_and_writes_its_report(product, tmp_path):
 
 
 @pytest.mark.ci
-def test_the_fleet_finishes_and_a_device_exports_its_model(product, tmp_path):
+def test_the_fleet_finds_its_groups_and_a_device_exports_its_model(product, tmp_path):
     printed = run_example("a fleet", tmp_path, product)
     assert "4 of 4 peers have finished 15 rounds" in printed
     assert "Verdict of the federation" in printed
+    assert groups_in(printed) == [["east", "north"], ["south", "west"]]
     assert "No module named" not in printed
     export = "cd runs/fleet-*; peer export --state north --out north.safetensors"
     run_beside_examples(export, tmp_path, product)

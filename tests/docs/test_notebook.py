@@ -39,6 +39,16 @@ def run_as_cells(sources, folder):
     return notebook.cells
 
 
+def as_cell(script, module):
+    """Return a script of the README with its module inside, as in a notebook, and one method.
+
+    tests/examples runs the scripts with all their methods.
+    """
+    shorter, count = re.subn(r"^methods = .*", 'methods = ["panm-grad"]', script, flags=re.M)
+    assert count == 1
+    return shorter.replace("from net import Net, loaders\n", module) + "result"
+
+
 def printed_by(cell):
     return "".join(output.get("text", "") for output in cell.outputs)
 
@@ -58,11 +68,7 @@ def test_the_examples_are_short():
 def test_the_three_examples_of_the_readme_run_as_cells(tmp_path):
     module, comparison, graphs = python_of("README.md")
     real_peers, _, _ = python_of("docs/guides/python.md")
-    # In a notebook the module is a cell, and no file.
-    sources = [
-        script.replace("from net import Net, loaders\n", module) + "result"
-        for script in (graphs, comparison)
-    ]
+    sources = [as_cell(script, module) for script in (graphs, comparison)]
     of_graphs, of_comparison, of_peers = run_as_cells([*sources, real_peers], tmp_path)
     assert "complete" in page_of(of_graphs)
     assert "Group 1: north, east.\nGroup 2: south, west." in printed_by(of_comparison)

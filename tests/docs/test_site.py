@@ -65,8 +65,19 @@ class Assets(HTMLParser):
         self.found += [value for name in names if (value := given.get(name))]
 
 
+def is_up_to_date(site: Path) -> bool:
+    """Tell whether a site was built after the last change of all that it is made of."""
+    home = site / "index.html"
+    sources = [ROOT / "mkdocs.yml", *DOCS.rglob("*.*"), *(ROOT / "examples").rglob("*.*")]
+    changed = max(file.stat().st_mtime for file in sources if file.suffix != ".pyc")
+    return home.exists() and home.stat().st_mtime > changed
+
+
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Return the site of `make docs`, which CI has just built, or else a new one."""
+    if is_up_to_date(ROOT / "site"):
+        return ROOT / "site"
     out = tmp_path_factory.mktemp("site")
     done = build(out)
     assert done.returncode == 0, done.stderr
@@ -112,6 +123,7 @@ def test_what_leads_nowhere_fails_the_build(wrong: str, tmp_path: Path) -> None:
     assert "gone" in done.stderr.lower(), done.stderr
 
 
+@pytest.mark.quick
 def test_the_reference_is_as_the_code(reference: ModuleType) -> None:
     for name, text in reference.pages().items():
         assert (DOCS / "reference" / name).read_text(encoding="utf-8") == text, "run make docs"
@@ -135,6 +147,7 @@ def test_a_pair_in_a_list_keeps_both_its_types(reference: ModuleType) -> None:
     assert kind_of(list[tuple[int, str]]) == "list of [integer, text]"
 
 
+@pytest.mark.quick
 def test_every_public_name_has_its_signature_and_example(reference: ModuleType) -> None:
     text = reference.api_page()
     for name in panmesh.__all__:
@@ -150,6 +163,7 @@ def test_every_public_name_has_its_signature_and_example(reference: ModuleType) 
             assert set(inspect.signature(thing).parameters) <= set(re.findall(r"\w+", signature))
 
 
+@pytest.mark.quick
 def test_every_flag_and_key_can_be_found(reference: ModuleType) -> None:
     pages = reference.pages()
     # The shell's completion is typer's, and the other two are former spellings.

@@ -23,6 +23,12 @@ COMMANDS = dict(
 """The command of each example, by its name in the table, such as "a fleet"."""
 
 
+def groups_in(printed):
+    """Return the groups of sites that an example names, each sorted."""
+    groups = re.findall(r"^Group \d: (.*)\.$", printed, flags=re.M)
+    return sorted(sorted(group.split(", ")) for group in groups)
+
+
 def copy_examples(folder):
     """Copy the files of examples/ into `folder`."""
     without = shutil.ignore_patterns("__pycache__", "runs")

@@ -1,18 +1,16 @@
-"""Each example runs by its one command. That of the containers is in tests/docker."""
+"""Each example runs by its one command.
+
+That of the containers is in tests/docker, and that of the fleet in tests/test_rooms.py.
+"""
 
 import json
 import re
 
 import pytest
 
-from tests.examples.running import run_example
+from tests.examples.running import groups_in, run_example
 
 pytestmark = pytest.mark.timeout(600)
-
-
-def groups_in(printed):
-    groups = re.findall(r"^Group \d: (.*)\.$", printed, flags=re.M)
-    return sorted(sorted(group.split(", ")) for group in groups)
 
 
 @pytest.mark.ci
@@ -22,14 +20,6 @@ def test_the_simulation_gains_and_finds_the_groups_without_a_warning(tmp_path):
     assert groups_in(printed) == [["east", "north"], ["south", "west"]]
     assert float(re.search(r"^fedavg +([\d.]+)", printed, flags=re.M)[1]) < 50
     assert "Warning" not in printed
-
-
-@pytest.mark.ci
-def test_the_fleet_finishes_and_finds_the_groups(tmp_path):
-    printed = run_example("a fleet", tmp_path)
-    assert "4 of 4 peers have finished 15 rounds" in printed
-    assert "Verdict of the federation" in printed
-    assert groups_in(printed) == [["east", "north"], ["south", "west"]]
 
 
 @pytest.mark.ci
