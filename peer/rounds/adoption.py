@@ -37,16 +37,20 @@ def with_enough(sources: list[int], known: Sequence[int], rng: np.random.Generat
 
 
 def most_suitable(
-    models: Mapping[int, Vector], index: int, bag: Collection[int], losses: Losses | None
+    models: Mapping[int, Vector],
+    index: int,
+    bag: Collection[int],
+    losses: Losses | None,
+    apart: Collection[int] = (),
 ) -> int:
     """Return the peer of `models` [e] from whose model peer `index` goes on.
 
-    Without `losses`, all count as equal. Of equal ones, the peer's own model comes last, since it
-    is stale, and those of its `bag` come first.
+    Without `losses`, all count as equal. Of equal ones, those of its `bag` come first. The peer's
+    own model is stale, so it comes only before those of the peers that it keeps `apart`.
     """
     found = [0.0] * len(models) if losses is None else losses([*models.values()])
     ranks = {
-        j: (loss if math.isfinite(loss) else math.inf, j == index, j not in bag)
+        j: (loss if math.isfinite(loss) else math.inf, j in apart, j == index, j not in bag)
         for j, loss in zip(models, found, strict=True)
     }
     best = min(ranks.values())

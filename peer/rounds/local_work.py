@@ -219,7 +219,8 @@ class LocalWork:
         if compares_several:
             # A choice by losses is not covered by epsilon.
             allowed = None if plan.privacy.enabled else losses
-            chosen = adoption.most_suitable(found, self.index, self.matcher.bag, allowed)
+            apart = self.matcher.apart if seeks_groups(self.matcher) else ()
+            chosen = adoption.most_suitable(found, self.index, self.matcher.bag, allowed, apart)
             state.model = self.finisher.adopted(self.learner, found[chosen])
             if not state.t:  # or a training that diverges would send w_0 to trained peers
                 state.own = state.model

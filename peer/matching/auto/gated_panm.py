@@ -2,8 +2,8 @@
 
 Real devices all differ, and most of them gain from one another all the same. So NSMC and NAEM only
 propose whom to leave, and a peer leaves them if a test of `peer.matching.auto.harm` shows that they
-do harm. What remains is its bag. The others may still share the body of the network, while the
-head, its last layer, is averaged within the bag.
+do harm. What remains is its bag, and only a test lets the others back in. They may still share the
+body of the network, while the head, its last layer, is averaged within the bag.
 """
 
 from __future__ import annotations
@@ -51,6 +51,7 @@ class GatedPanm(BaseMatcher):
         self._bag: set[int] = set()
         self._apart: set[int] = set()  # those that a search has left out of the bag
         self._donors: set[int] = set()  # those of them whose bodies help
+        self._refused: set[int] = set()  # those of them that only the gate or their norm keeps out
         self._nearest: list[int] = []  # NSMC's N_i: the k most similar of the last search
         self._is_unsettled = False  # whether the last search has changed the bag
         self._damping: dict[int, float] = {}
@@ -93,6 +94,7 @@ class GatedPanm(BaseMatcher):
         """Return the peers to average with. Those outside the bag give only their bodies."""
         me = self._settings.index
         refused = [*pulled.refused, *blown_up(pulled, me)]
+        self._refused.update(j for j in refused if j not in self._apart)
         self._sort(refused, bag=[], donors=[])
         heard = [j for j in pulled.accepted if j not in refused]
         self._damping = {}
@@ -142,6 +144,7 @@ class GatedPanm(BaseMatcher):
         gives_bodies = bool(others) and self._shares_bodies and not harm.of_bodies(others, bag)
         before = self._apart
         self._sort(heard, bag=bag, donors=others if gives_bodies else [])
+        self._refused.difference_update(heard)
         self._is_unsettled = self._apart != before and self._t <= self._settings.t1
         if not bag:
             self._notes["alone"] = True
@@ -149,7 +152,8 @@ class GatedPanm(BaseMatcher):
     def _harmful_side(
         self, pulled: PulledModels, geometries: Sequence[Geometry], peers: Sequence[int]
     ) -> list[int]:
-        """Return some of the `peers` whom it pays to leave; none if no test shows that."""
+        """Return some of the `peers` whom a test shows to do harm, or else those who were left
+        before and whom no test lets back in."""
         harm = self._harm(pulled)
         for kept in self._proposals(geometries, peers):
             near = [j for j in peers if j in kept]
@@ -160,7 +164,15 @@ class GatedPanm(BaseMatcher):
         is_odd = len(peers) > 1 and any(geometry.is_farthest(peers) for geometry in geometries)
         if is_odd and harm.of_all(peers, were_apart=self._were_apart(peers)):
             return [*peers]
-        return []
+        return self._not_cleared(harm, peers)
+
+    def _not_cleared(self, harm: Harm, peers: Sequence[int]) -> list[int]:
+        """Return those of the `peers` that a test has left before, unless a test clears them."""
+        left = [j for j in peers if j in self._apart and j not in self._refused]
+        # Newcomers alone are no yardstick, since they may be of the side that was left.
+        has_member = not self._bag.isdisjoint(peers)
+        near = [j for j in peers if j not in left] if has_member else []
+        return [] if not left or harm.clears(left, near) else left
 
     def _were_apart(self, peers: Sequence[int]) -> bool:
         """Tell whether most of these peers were left before, or are new among many who were."""
@@ -239,19 +251,21 @@ class GatedPanm(BaseMatcher):
     def state(self) -> dict[str, Any]:
         """Return how the peers are sorted."""
         peers = {"bag": self._bag, "apart": self._apart, "donors": self._donors}
-        listed = {name: sorted(own) for name, own in peers.items()}
+        if self._refused:  # earlier releases can read a state without it
+            peers["refused"] = self._refused
+        listed = {name: sorted(members) for name, members in peers.items()}
         # The key `loss` is part of the format, and nothing reads it.
         return {**listed, "nearest": self._nearest, "loss": None, "unsettled": self._is_unsettled}
 
     def restore(self, state: Mapping[str, Any]) -> None:
         """Take back what `state` returned. Raises ValueError when it is not of this method."""
-        names = ("bag", "apart", "donors")
+        names = ("bag", "apart", "donors", "refused")
         if isinstance(state, Mapping):
-            state = {"nearest": [], **state}  # older states have none
+            state = {"nearest": [], "refused": [], **state}  # older states have neither
         check_keys(state, *names, "nearest", "loss", "unsettled")
         nearest = read_peers(state["nearest"], self._settings)
         peers = [set(read_peers(state[name], self._settings)) for name in names]
-        self._bag, self._apart, self._donors = peers
+        self._bag, self._apart, self._donors, self._refused = peers
         self._nearest = nearest
         self._is_unsettled = bool(state["unsettled"])
 

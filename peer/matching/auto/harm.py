@@ -12,6 +12,7 @@ from typing import Final
 
 import numpy as np
 
+from peer.base.contrast import Contrast
 from peer.base.norms import squares
 from peer.matching.abilities import Networks
 from peer.matching.base import PulledModels, Vector
@@ -59,6 +60,9 @@ class Harm:
 
     The own network has just been trained on all other samples, so it is no part of any mean. Where
     nobody is near, it stands in for the near side, on the validation samples.
+
+    A test that cannot be made changes nothing: the methods `of_...` then find no harm, and `clears`
+    lets nobody back in.
     """
 
     def __init__(self, pulled: PulledModels, me: int, *, validates: bool, is_early: bool) -> None:
@@ -83,10 +87,26 @@ class Harm:
         if not (were_apart or self._is_no_better_with(far, near)):
             return False
         level, share = (STAYING, SUSPECT) if were_apart else (self._level, self._share)
-        # Each halving of the peer's company has to be paid for.
-        halvings = math.log2((1 + len(self._pulled.accepted)) / (1 + len(near)))
         ours = self._mean(kept[: len(far)])
-        return self._shows(self._mean(far), ours, near, level, share * max(1.0, halvings))
+        return self._shows(self._mean(far), ours, near, level, share * self._halvings(near))
+
+    def clears(self, left: Sequence[int], near: Sequence[int]) -> bool:
+        """Tell whether peers that were `left` pass the test of `of_side` beside those `near`.
+
+        [choice] Without anybody near and without validation samples, they are compared with the own
+        network on its training samples. That favours the own network, so it is no reason to leave a
+        peer, but one that passes it does no harm.
+        """
+        if (contrast := self._networks.contrast) is None:
+            return False
+        kept = near or [self._me]
+        theirs, ours = self._mean(left), self._mean(kept[: len(left)])
+        is_held = not near and self._holds_out
+        difference = contrast(theirs, ours, is_held)
+        if is_held and not _is_measured(difference):
+            difference = contrast(theirs, ours, False)
+        is_worse = _is_worse(difference, STAYING, SUSPECT * self._halvings(near))
+        return _is_measured(difference) and not is_worse
 
     def of_all(self, peers: Sequence[int], *, were_apart: bool) -> bool:
         """Tell whether it pays to leave all of these `peers`.
@@ -116,9 +136,18 @@ class Harm:
         ours = self._mean(bag or [self._me])
         return self._shows(mixer([*bag, *others], bag), ours, bag, STAYING, RUINOUS)
 
+    @property
+    def _holds_out(self) -> bool:
+        return self._pulled.held_losses is not self._pulled.train_losses
+
+    def _halvings(self, near: Sequence[int]) -> float:
+        """Return how often keeping only those `near` halves the peer's company, and at least 1.
+        Each halving has to be paid for."""
+        return max(1.0, math.log2((1 + len(self._pulled.accepted)) / (1 + len(near))))
+
     def _is_no_better_with(self, far: Sequence[int], near: Sequence[int]) -> bool:
         pulled = self._pulled
-        if not near and pulled.held_losses is pulled.train_losses:
+        if not (near or self._holds_out):
             return False
         kept = near or [self._me]
         sides = {frozenset(peers): peers for peers in ([*kept, *far], kept)}
@@ -135,16 +164,24 @@ class Harm:
     ) -> bool:
         """Tell whether a `model` [e] is worse than `ours` [e] at a `level`, and by a `share` of
         the scale."""
-        pulled = self._pulled
         contrast = self._networks.contrast
-        if contrast is None or (not near and pulled.held_losses is pulled.train_losses):
+        if contrast is None or not (near or self._holds_out):
             return False
-        found = contrast(model, ours, not near)
-        if found.chance is None:  # without a standard error, only a large difference is one
-            return found.excess > RUINOUS * found.scale
-        return found.chance < level and found.excess > share * found.scale
+        return _is_worse(contrast(model, ours, not near), level, share)
 
     def _mean(self, peers: Sequence[int]) -> Vector:
         if (mixer := self._networks.mixer) is not None:
             return mixer(peers, peers)
         return np.asarray(sum(map(self._networks, peers)) / np.float32(len(peers)))
+
+
+def _is_measured(difference: Contrast) -> bool:
+    """Tell whether a contrast says anything. Without a measure, a learner gives only zeros."""
+    return difference != Contrast(0.0, 0.0)
+
+
+def _is_worse(difference: Contrast, level: float, share: float) -> bool:
+    """Tell whether a model is behind its rival at a `level`, and by a `share` of the scale."""
+    if difference.chance is None:  # without a standard error, only a large difference is one
+        return difference.excess > RUINOUS * difference.scale
+    return difference.chance < level and difference.excess > share * difference.scale

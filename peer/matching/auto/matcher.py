@@ -12,7 +12,7 @@ A user's module is matched by `peer.matching.auto.gated_panm` instead.
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar
 
 import numpy as np
@@ -50,6 +50,9 @@ def auto(settings: MatcherSettings) -> Matcher:
 class Auto(BaseMatcher):
     """Hears k members and l strangers a round, and averages with those whose models fit.
 
+    A fit is relative to the best model of a round. So a peer that was left for its loss comes back
+    only if it fits beside a member of the bag or, if none is heard, beside the peer's own model.
+
     The notes have the `stage`, and `alone` where the peer's own model was far better than all.
     """
 
@@ -60,6 +63,7 @@ class Auto(BaseMatcher):
         super().__init__(settings)
         self._bag: set[int] = set()
         self._tried: set[int] = set()  # the strangers of this sweep through all peers
+        self._left: set[int] = set()  # those outside the bag whose models have not fitted
         self._everybody = int(EVERYBODY * settings.t1)
         self._searches = 0  # rounds of NSMC
         self._sweeps = 0  # those that are complete, in stage 2
@@ -96,6 +100,15 @@ class Auto(BaseMatcher):
         # Once it has trained on its validation samples, a peer's own model seems better than it is.
         checks = now.t <= s.validated_until or self._bag.isdisjoint(fitting)
         self._best = most_similar(fitting, 1)[0] if fitting and checks else None
+        if not self._bag.isdisjoint(heard):
+            self._left.difference_update(fitting)
+        chosen = self._choose_by_stage(now, fitting)
+        self._left.update(j for j in heard if j not in fitting and j not in self._bag)
+        return chosen
+
+    def _choose_by_stage(self, now: Round, fitting: Similarities) -> list[int]:
+        """Return those of the `fitting` peers that the round's stage takes, and update the bag."""
+        s, heard = self._settings, now.similarities
         if self._has_searched:
             self._notes = {"stage": "naem"}
             return self._augment(now, fitting)
@@ -137,18 +150,36 @@ class Auto(BaseMatcher):
         return {j for j, same in zip(peers, found.same, strict=True) if same or not found.separated}
 
     def weigh(self, pulled: PulledModels, rng: np.random.Generator) -> Choice:  # noqa: ARG002
-        """Return the accepted peers; none if the best of them is far worse than one's own model."""
+        """Return the accepted peers, without those that were left and pass no test. Return none if
+        the best of them is far worse than one's own model."""
         self._bag.difference_update(pulled.refused)
+        untested = [j for j in pulled.accepted if j in self._left]
         validates = pulled.held_losses is not pulled.train_losses
         if validates and self._best in pulled.accepted:
             models = [pulled.model(j) for j in (self._settings.index, self._best)]
             own, best = pulled.held_losses(models)
-            if best > RATIO * own + OWN_MARGIN:
+            if _is_far_worse(best, own):
                 self._bag.difference_update(pulled.accepted)
                 self._notes["alone"] = True
                 self._alone += 1
                 return Choice([])
-        return Choice(pulled.accepted)
+            if best != own:  # a learner without validation samples gives all models the same loss
+                untested = []
+        failed = self._failing_on_training_samples(pulled, untested)
+        self._left.difference_update(j for j in pulled.accepted if j not in failed)
+        self._bag.difference_update(self._left)
+        return Choice([j for j in pulled.accepted if j not in failed])
+
+    def _failing_on_training_samples(self, pulled: PulledModels, peers: Sequence[int]) -> list[int]:
+        """Return the `peers` whose models are far worse than one's own on its training samples.
+
+        [choice] These favour the own model, so they are no reason to leave a peer. But one that
+        passes this test does no harm.
+        """
+        if not peers:
+            return []
+        own, *losses = pulled.train_losses([*map(pulled.model, (self._settings.index, *peers))])
+        return [j for j, loss in zip(peers, losses, strict=True) if _is_far_worse(loss, own)]
 
     @property
     def bag(self) -> frozenset[int]:
@@ -162,17 +193,28 @@ class Auto(BaseMatcher):
         return not self._bag and 2 * self._alone > self._settings.rounds
 
     def state(self) -> dict[str, Any]:
-        """Return the bag, the strangers tried in this sweep, and the counts of rounds."""
+        """Return the bag, the strangers tried in this sweep, those left, and counts of rounds."""
         counts = {"searches": self._searches, "sweeps": self._sweeps, "alone": self._alone}
-        return {"bag": sorted(self._bag), "tried": sorted(self._tried), **counts}
+        peers = {"bag": sorted(self._bag), "tried": sorted(self._tried)}
+        if self._left:  # earlier releases can read a state without it
+            peers["left"] = sorted(self._left)
+        return {**peers, **counts}
 
     def restore(self, state: Mapping[str, Any]) -> None:
         """Take back what `state` returned. Raises ValueError when it is not of this method."""
         counts = ("searches", "sweeps", "alone")
-        check_keys(state, "bag", "tried", *counts)
-        bag, tried = (set(read_peers(state[key], self._settings)) for key in ("bag", "tried"))
+        names = ("bag", "tried", "left")
+        if isinstance(state, Mapping):
+            state = {"left": [], **state}
+        check_keys(state, *names, *counts)
+        bag, tried, left = (set(read_peers(state[name], self._settings)) for name in names)
         self._searches, self._sweeps, self._alone = (read_count(state[key]) for key in counts)
-        self._bag, self._tried = bag, tried
+        self._bag, self._tried, self._left = bag, tried, left
+
+
+def _is_far_worse(loss: float, own_loss: float) -> bool:
+    """Tell whether another peer's model does not fit beside one's own."""
+    return loss > RATIO * own_loss + OWN_MARGIN
 
 
 def _fitting(heard: Similarities, ratio: float = RATIO, margin: float = MARGIN) -> dict[int, float]:

@@ -8,10 +8,12 @@ from peer.base.contrast import Contrast
 from peer.learning.learner import Entry, Manifest
 from peer.learning.training.schedule import ADAM_BETA2, learning_rate, loss_sample
 from peer.learning.training.tailoring import Sizes, tailored
+from peer.matching.indices import Without, others
 from peer.metrics.bag_groups import LastBag, groups_of_bags
 from peer.plan import Plan
 from peer.plan.module_settings import ROUNDS, module_training
-from peer.rounds.blending import BlendFinisher
+from peer.rounds.blending import BLENDING, BlendFinisher
+from peer.rounds.program import round_of
 from simulations.populations.reference import ReferencePopulation
 from simulations.running.run import changed
 
@@ -128,8 +130,11 @@ class TinyLearner:
 
 
 class TinyFinisher(BlendFinisher):
+    def __init__(self, *, has_validation=True):
+        self.has_validation = has_validation
+
     def validates(self, _learner):
-        return True
+        return self.has_validation
 
     def head(self, _learner):
         return [slice((INPUTS + 1) * HIDDEN, None)]
@@ -148,6 +153,12 @@ class Fleet(ReferencePopulation):
         for peer in self.peers:
             peer.finisher = TinyFinisher()
 
+    def without_validation(self):
+        """Let no site validate, as if each gave its step a pair of loaders. Return the fleet."""
+        for peer in self.peers:
+            peer.finisher = TinyFinisher(has_validation=False)
+        return self
+
     def rounds(self, count):
         """Run so many rounds, and return the rows of each."""
         return [self.step(evaluate=False) for _ in range(count)]
@@ -160,6 +171,10 @@ class Fleet(ReferencePopulation):
             for i, own in enumerate(self.matchers)
         )
         return groups_of_bags(self.plan, bags).groups
+
+    def _program(self, i):
+        known = Without(others(self.plan.n, i), self.absent)
+        return round_of(self.plan, i, self.matchers[i], self.t, known, finisher=BLENDING)
 
     def _epsilon(self, _i):
         return None
