@@ -14,7 +14,9 @@ def lines_of(path: Path, kind: str, *, limit: int) -> Generator[str, None, None]
 
     Raises the same UserErrors, but only when the reading comes to the fault.
     """
-    too_long = UserError(f"{kind} {path} is longer than {limit} bytes")
+    too_long = UserError(
+        f"{kind} {path} is longer than {limit} bytes", "check that it is the right file"
+    )
     try:
         if path.stat().st_size > limit:
             raise too_long

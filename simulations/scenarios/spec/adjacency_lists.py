@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import closing
 from itertools import islice
 from pathlib import Path
@@ -46,7 +46,7 @@ def read_adjacency_list(
     """Return the graph of a file whose lines have a node and then its neighbours.
 
     If it is `directed`, arrows go from the node to these. The nodes are as `read_edge_list` has
-    them. Raises UserError.
+    them. Raises UserError, and splits no line after that with the first node too many.
     """
     with closing(contents_of(file, _KIND)) as contents:
         most = (n or MAX_PEERS) + 1
@@ -60,13 +60,16 @@ def read_adjacency_list(
     lists = _after_colons(lines, file) if has_colons(file) else _plain(lines)
     arrows: nx.DiGraph[Node] = nx.DiGraph()
     for (number, content), cells in zip(lines, lists, strict=True):
-        if not cells or not all(map(_may_be_node, cells)):
+        if not cells or not _may_be_node(cells[0]):
             raise _refusal(file, number, content)
-        node, *neighbours = map(node_of, cells)
+        node = node_of(cells[0])
         arrows.add_node(node)
-        arrows.add_edges_from((node, other) for other in neighbours)
-        if len(arrows) > MAX_PEERS:
-            raise UserError(f"{file} has over {MAX_PEERS:,} nodes", "each node is a peer")
+        _check_count(arrows, n, file)
+        for neighbour in dict.fromkeys(cells[1:]):
+            if not _may_be_node(neighbour):
+                raise _refusal(file, number, content)
+            arrows.add_edge(node, node_of(neighbour))
+            _check_count(arrows, n, file)
     if not directed:
         _warn_of_directions(arrows, file)
     graph: nx.Graph[Any] = nx.DiGraph() if directed else nx.Graph()
@@ -75,11 +78,19 @@ def read_adjacency_list(
     return graph
 
 
-def _plain(lines: Sequence[tuple[int, str]]) -> list[list[str]]:
-    return [[*filter(None, cells_of(line, delimiter_of(line)))] for _, line in lines]
+def _check_count(nodes: Collection[Node], n: int | None, file: Path) -> None:
+    """Raise UserError if there are more nodes than peers."""
+    if len(nodes) > MAX_PEERS:
+        raise UserError(f"{file} has over {MAX_PEERS:,} nodes", "each node is a peer")
+    if n is not None and len(nodes) > n:
+        in_order(nodes, n, file)  # refuses them, and says why
 
 
-def _after_colons(lines: Sequence[tuple[int, str]], file: Path) -> list[list[str]]:
+def _plain(lines: Sequence[tuple[int, str]]) -> Iterator[list[str]]:
+    return ([*filter(None, cells_of(line, delimiter_of(line)))] for _, line in lines)
+
+
+def _after_colons(lines: Sequence[tuple[int, str]], file: Path) -> Iterator[list[str]]:
     """Return the node and the neighbours of each line. Raises UserError."""
     parts = []
     for number, content in lines:
@@ -88,20 +99,23 @@ def _after_colons(lines: Sequence[tuple[int, str]], file: Path) -> list[list[str
         parts.append((found[1].strip(' "'), (found[2] or "").strip("[] \t")))
     nodes = {node for node, _ in parts}
     has_delimiters = any(delimiter_of(rest) for _, rest in parts)
-    lists = [[node, *_neighbours(rest, nodes, has_delimiters)] for node, rest in parts]
     # Lines such as "a b: 3" are edges with weights.
-    if nodes.isdisjoint(other for _, *others in lists for other in others):
-        for (number, content), (node, _) in zip(lines, parts, strict=True):
-            if " " in node and not content.lstrip().startswith(('"', "(")):
-                raise _refusal(file, number, content)
-    return lists
+    like_edges = [
+        (number, content)
+        for (number, content), (node, _) in zip(lines, parts, strict=True)
+        if " " in node and not content.lstrip().startswith(('"', "("))
+    ]
+    neighbours = (other for _, rest in parts for other in _neighbours(rest, nodes, has_delimiters))
+    if like_edges and nodes.isdisjoint(neighbours):
+        raise _refusal(file, *like_edges[0])
+    return ([node, *_neighbours(rest, nodes, has_delimiters)] for node, rest in parts)
 
 
 def _neighbours(text: str, nodes: Collection[str], has_delimiters: bool) -> list[str]:
     """Split at spaces, unless commas or the nodes show that a name may have some."""
     delimiter = delimiter_of(text)
     cells = [*filter(None, cells_of(text, delimiter))]
-    if delimiter or all(cell in nodes or number_of(cell) is not None for cell in cells):
+    if delimiter or all(cell in nodes or number_of(cell) is not None for cell in set(cells)):
         return cells
     name = text.strip(' ",;')
     return [name] if has_delimiters or name in nodes else cells

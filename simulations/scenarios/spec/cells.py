@@ -20,6 +20,10 @@ from peer.errors import UserError
 
 MAX_FILE = 64 * 2**20
 """Bytes of a graph's or a trace's file that are read at most."""
+MAX_LINE = 2 * 2**20
+"""[choice] Characters of one of its lines. A list of all other peers fits into so many."""
+MOST_COLUMNS = 1_000
+"""[choice] No table of edges or intervals has more."""
 HEAD = 16
 """Lines that tell how a file is laid out."""
 _LINES_OF_CELL = 100
@@ -57,11 +61,11 @@ class Row(NamedTuple):
 
 def records(texts: Iterable[str], file: Path) -> Iterator[tuple[int, str]]:
     """Yield each line with its number. Lines that a quoted cell joins become one, with spaces for
-    the breaks. Raises UserError for a quote that is never closed."""
+    the breaks. Raises UserError for a quote that is never closed, and past `MAX_LINE`."""
     lines = enumerate(texts, start=1)
     for number, line in lines:
         record = line
-        if _ends_in_cell(line, file):
+        if len(line) <= MAX_LINE and _ends_in_cell(line, file):
             for _, later in islice(lines, _LINES_OF_CELL):
                 record += " " + later
                 if record.count('"') % 2 == 0:
@@ -69,6 +73,9 @@ def records(texts: Iterable[str], file: Path) -> Iterator[tuple[int, str]]:
             else:
                 problem = f"{file} line {number} opens a quote that is not closed"
                 raise UserError(problem, 'close it, and write a quote within a cell as ""')
+        if len(record) > MAX_LINE:
+            problem = f"{file} line {number} is longer than {MAX_LINE:,} characters"
+            raise UserError(problem, "check that it is the right file, or write shorter lines")
         yield number, record
 
 
@@ -124,7 +131,9 @@ def delimiter_of(content: str, usual: str = "") -> str:
 def cells_of(content: str, delimiter: str) -> list[str]:
     """Split a line, at spaces if it has no delimiter. Empty cells stay: a header counts them."""
     if not delimiter or content.startswith("("):
-        return [word.strip('"') for word in WORD.findall(content) if word != "--"]
+        has_signs = any(sign in content for sign in '"(,;')
+        words = WORD.findall(content) if has_signs else content.split()  # the same, but far faster
+        return [word.strip('"') for word in words if word != "--"]
     try:
         cells = next(csv.reader([content], delimiter=delimiter, skipinitialspace=True), [])
     except csv.Error:  # a cell of enormous length

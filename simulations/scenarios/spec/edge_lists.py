@@ -9,7 +9,7 @@ from contextlib import closing
 from functools import partial
 from itertools import chain, islice
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 import networkx as nx
 
@@ -21,19 +21,23 @@ from peer.plan.tables.common import MAX_PEERS
 from simulations.scenarios.spec.cells import (
     HEAD,
     MAX_FILE,
+    MOST_COLUMNS,
     NUMBER,
     SPREADSHEET_ERROR,
     WORD,
     Node,
+    Row,
     before_comment,
     cells_of,
     delimiter_of,
     is_blank,
     node_of,
+    number_of,
     records,
     warn_of_alike,
     with_point,
 )
+from simulations.scenarios.spec.matrices import MOST_ENTRIES
 from simulations.scenarios.spec.mixing import WEIGHT
 
 _ENDS = (
@@ -75,6 +79,9 @@ class _Line(NamedTuple):
         return UserError(problem, hint)
 
 
+_AnyRow = TypeVar("_AnyRow", Row, _Line)
+
+
 def read_edge_list(file: Path, n: int | None = None, *, directed: bool = False) -> nx.Graph[Any]:
     """Return the graph of a file, whose nodes are numbers or names in the order of the peers.
 
@@ -82,7 +89,8 @@ def read_edge_list(file: Path, n: int | None = None, *, directed: bool = False) 
     and reads no further than to the first node that is one too many.
     """
     with closing(lines_of(file, "the edges", limit=MAX_FILE)) as texts:
-        lines = _within_peers(_lines(_with_headings(texts), file), n, file)
+        unread = within_matrix_limits(_lines(_with_headings(texts), file), n, file)
+        lines = _within_peers(unread, n, file)
     if (count := _leading_count(lines, n, file)) is not None:
         if n not in (None, count):
             raise UserError(f"{file} begins with {count} nodes, for {n} peers", f"set n = {count}")
@@ -103,6 +111,32 @@ def read_edge_list(file: Path, n: int | None = None, *, directed: bool = False) 
             warn_once(f"{file.name}: an edge is listed again with other values; the last count")
         graph.add_edges_from([(a, b, attributes)])
     return graph
+
+
+def within_matrix_limits(rows: Iterator[_AnyRow], n: int | None, file: Path) -> Iterator[_AnyRow]:
+    """Yield the rows. Those of over `MOST_COLUMNS` cells can only belong to a matrix, so raise
+    UserError as soon as that has too many columns for n peers, or too many entries."""
+    peers = n or MAX_PEERS
+    entries = 0
+    for row in rows:
+        yield row
+        if len(row.cells) <= MOST_COLUMNS:
+            continue
+        beginning = row.cells[:HEAD]
+        if heads_edges(beginning) or FIRST_ATTRIBUTE.search(" ".join(beginning)):
+            yield from rows  # they are edges with many attributes
+            return
+        counts = Counter(filter(None, row.cells))
+        if (filled := counts.total()) > peers + MOST_COLUMNS:
+            raise UserError(
+                f"{file} line {row.number} has {filled:,} cells, too many for {peers:,} peers",
+                "give a matrix a row and a column for each peer, or write one edge a line",
+            )
+        entries += sum(count for cell, count in counts.items() if number_of(cell))
+        labels = 2 * len(row.cells)  # they may be numbers, too
+        if entries - labels > MOST_ENTRIES:
+            problem = f"{file} has over {MOST_ENTRIES:,} entries other than 0"
+            raise UserError(problem, "a matrix may have no more; write 0 for no edge")
 
 
 def _within_peers(lines: Iterator[_Line], n: int | None, file: Path) -> list[_Line]:

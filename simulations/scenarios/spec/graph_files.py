@@ -40,7 +40,7 @@ _BEGINNINGS = {
 """How files of each format begin, by its usual suffix."""
 _IF_MATRIX = "if it is a matrix, give its rows and columns names, or save it as .npy"
 _IF_NEIGHBOURS = "if each line is a node and its neighbours, end the file's name with .adjlist"
-_GML_GRAPH = re.compile(r"^\s*+graph\s*+\[", re.MULTILINE)
+_GML_GRAPH = re.compile(r"^[^\S\n]*+graph\s*+\[", re.MULTILINE)
 _GML_NODE = re.compile(r'"[^"]*+"|#.*+|\b(node)\s*+\[')
 
 
@@ -59,7 +59,7 @@ def read_graph(path: Path, n: int | None = None, *, directed: bool = False) -> n
             graph = _read_gml(path, n or MAX_PEERS)
         case ".npy":
             check_size(path)
-            graph = read_npy(path)
+            graph = read_npy(path, n)
         case ".adjlist":
             graph = read_adjacency_list(path, n, directed=directed)
         case _:
@@ -113,11 +113,11 @@ def _read_text(file: Path, n: int | None, *, directed: bool) -> nx.Graph[Any]:
         return read_edge_list(file, n, directed=directed)
     if has_colons(file):
         return read_adjacency_list(file, n, directed=directed)
-    square = square_in(file)
+    square = square_in(file, n)
     if square is not None and n == 2 != len(square.body):
         square = None  # two peers' edges may be listed both ways, and with their loops
     if square is not None and square.is_certain:
-        return square.graph()
+        return square.graph(n)
     may_be_matrix = square is not None and square.is_plausible and n in (None, len(square.body))
     lines = _first_lines(file)
     advice = [_IF_MATRIX] * may_be_matrix + [_IF_NEIGHBOURS] * _may_list_neighbours(lines)
@@ -125,7 +125,7 @@ def _read_text(file: Path, n: int | None, *, directed: bool) -> nx.Graph[Any]:
         graph = read_edge_list(file, n, directed=directed)
     except UserError as error:
         if square is not None and may_be_matrix:
-            return square.graph()
+            return square.graph(n)
         raise UserError(error.message, "; ".join(advice) or error.hint) from None
     if n != 2 and _are_entries(graph, lines):
         problem = f"{file} has the rows of a matrix that is not square"
@@ -174,7 +174,7 @@ def _read_gml(file: Path, n: int) -> nx.Graph[Any]:
     and else by their ids. Raises UserError."""
     text = text_of(file, "the graph", limit=MAX_FILE)
     if (count := sum(bool(found[1]) for found in _GML_NODE.finditer(text))) > n:
-        raise UserError(f"{file} has {count} vertices for {n} peers")
+        raise UserError(f"{file} has {count} vertices for {n} peers", "each node is a peer")
     try:
         graph = _parsed_gml(text)
     except Exception as error:  # the parser raises whatever its parts raise

@@ -28,15 +28,20 @@ Labels = Sequence[Hashable]
 
 
 def matrix_graph(
-    matrix: Any, source: str, rows: Labels | None = None, columns: Labels | None = None
+    matrix: Any,
+    source: str,
+    rows: Labels | None = None,
+    columns: Labels | None = None,
+    *,
+    n: int | None = None,
 ) -> nx.Graph[Any]:
     """Return the graph of an array or a sparse matrix of shape (n, n).
 
     Its nodes are the labels of the `rows`, or of the `columns`, or 0 to n - 1. It is directed
     unless the matrix is symmetric, and has weights unless all entries are 0 or 1. Raises UserError
-    that names the `source`.
+    that names the `source`, also for more rows than a given `n`.
     """
-    entries = _entries(matrix, source)
+    entries = _entries(matrix, source, n)
     nodes, order = _nodes(rows, columns, entries.shape[0], source)
     entries = entries[:, order]
     is_symmetric = _is_symmetric(entries)
@@ -56,7 +61,7 @@ def matrix_graph(
     return graph
 
 
-def read_npy(file: Path) -> nx.Graph[Any]:
+def read_npy(file: Path, n: int | None) -> nx.Graph[Any]:
     """Return the graph of a matrix that `numpy.save` has written. Raises UserError."""
     try:
         # Mapped, so that a header cannot claim more memory than the file has bytes.
@@ -64,16 +69,18 @@ def read_npy(file: Path) -> nx.Graph[Any]:
     except Exception as error:
         hint = "save an array of numbers by numpy.save; pickled objects are never loaded"
         raise UserError(f"cannot read {file} as an array: {error}", hint) from None
-    return matrix_graph(matrix, file.name)
+    return matrix_graph(matrix, file.name, n=n)
 
 
-def _entries(matrix: Any, source: str) -> sparse.csr_array:
+def _entries(matrix: Any, source: str, n: int | None) -> sparse.csr_array:
     """Return the entries other than 0 of a square matrix of finite numbers. Raises UserError."""
     shape = tuple(matrix.shape)
     if len(shape) != 2 or shape[0] != shape[1] or not shape[0]:
         raise UserError(f"{source} has the shape {shape}, which is not square", _SQUARE)
     if shape[0] > MAX_PEERS:
         raise UserError(f"{source} has {shape[0]:,} rows", f"the limit is {MAX_PEERS:,} peers")
+    if n is not None and shape[0] > n:
+        raise UserError(f"{source} has {shape[0]:,} rows for {n} peers", _SQUARE)
     if matrix.dtype.kind not in "biuf":
         problem = f"{source} has entries of type {matrix.dtype}, which are no real numbers"
         raise UserError(problem, "the names of the nodes go into a frame's index")

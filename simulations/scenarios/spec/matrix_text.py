@@ -15,7 +15,7 @@ import numpy as np
 
 from peer.errors import UserError
 from simulations.scenarios.spec.cells import HEAD, Node, Row, node_of, number_of, rows_of
-from simulations.scenarios.spec.edge_lists import heads_edges
+from simulations.scenarios.spec.edge_lists import heads_edges, within_matrix_limits
 from simulations.scenarios.spec.matrices import matrix_graph
 from simulations.scenarios.spec.mixing import ROUNDING
 from simulations.scenarios.spec.values import Values
@@ -84,8 +84,8 @@ class Square:
     def _is_symmetric(self) -> bool:
         return np.array_equal(self.entries, self.entries.T, equal_nan=True)
 
-    def graph(self) -> nx.Graph[Any]:
-        """Return the matrix's graph. Raises UserError for a cell that has no number."""
+    def graph(self, n: int | None) -> nx.Graph[Any]:
+        """Return the matrix's graph. Raises UserError for over n rows, or a cell without number."""
         entries = self.entries
         for i, j in np.argwhere(np.isnan(entries)):
             row = self.body[i]
@@ -93,15 +93,17 @@ class Square:
             if row.cells[j] not in _NO_ENTRY or np.nan_to_num(entries[j, i]):
                 problem = f"{self.file} line {row.number} has {row.cells[j][:40]!r} in a matrix"
                 raise UserError(problem, "write a number in every cell, and 0 for no edge")
-        return matrix_graph(np.nan_to_num(entries), self.file.name, self.rows, self.columns)
+        return matrix_graph(np.nan_to_num(entries), self.file.name, self.rows, self.columns, n=n)
 
 
-def square_in(file: Path) -> Square | None:
+def square_in(file: Path, n: int | None) -> Square | None:
     """Return the square of cells that a file consists of, if it does. Raises UserError.
 
-    Of a long list of edges, only the beginning is read.
+    Of a long list of edges, or a matrix that is far too large for n peers, only the beginning
+    is read.
     """
-    with closing(rows_of(file, "the edges")) as found:
+    with closing(rows_of(file, "the edges")) as all_rows:
+        found = within_matrix_limits(all_rows, n, file)
         rows = [*islice(found, HEAD)]
         width = max((len(row.cells) for row in rows), default=0)
         rows += islice(found, width)

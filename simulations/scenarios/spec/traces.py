@@ -18,7 +18,7 @@ from peer.base.files.user_files import user_path
 from peer.base.logs import warn_once
 from peer.base.names import shown
 from peer.errors import UserError
-from simulations.scenarios.spec.cells import HEAD, Row, node_of, number_of, rows_of
+from simulations.scenarios.spec.cells import HEAD, MOST_COLUMNS, Row, node_of, number_of, rows_of
 
 MOST_INTERVALS = 20_000
 """[choice] So many fit into a scenario's file, which holds its trace."""
@@ -201,7 +201,7 @@ def _below_header(rows: Iterator[Row], file: Path) -> tuple[_Header, Iterator[Ro
     """Return the header, above which a title may stand, and the rows below it. Raises UserError."""
     head = [*islice(rows, HEAD)]
     for place, row in enumerate(head):
-        if (header := _header(row.cells)) is not None:
+        if (header := _header(row.cells[:MOST_COLUMNS])) is not None:
             below = chain(head[place + 1 :], rows)
             return header, (_as_wide_as(row, own, file) for own in below)
     raise UserError(f"{file} does not say which columns have the peer and its times", _COLUMNS)

@@ -167,7 +167,8 @@ def _check_nodes(file: Path, n: int) -> None:
             if event == "start" and depth == 3:
                 nodes.update(map(element.get, _NODES_OF.get(tag, ())))
             if len(nodes) > n:
-                raise UserError(f"{file} has {n + 1} vertices or more for {n} peers")
+                problem = f"{file} has {n + 1} vertices or more for {n} peers"
+                raise UserError(problem, "each node is a peer")
 
 
 def check_size(file: Path) -> None:
@@ -177,4 +178,5 @@ def check_size(file: Path) -> None:
     except OSError as error:
         raise UserError(f"cannot read {file}: {error.strerror}") from None
     if size > MAX_FILE:
-        raise UserError(f"{file} has {size} bytes, more than {MAX_FILE}")
+        problem = f"{file} has {size} bytes, more than {MAX_FILE}"
+        raise UserError(problem, "check that it is the right file")

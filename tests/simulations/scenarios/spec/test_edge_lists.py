@@ -192,7 +192,8 @@ def test_a_very_long_cell_is_read_as_any_other(tmp_path, unit):
     """A pattern that tried each way to split these cells would need many minutes."""
     name = "source" * (unit == "id") + unit * 200_000 + "x"
     (tmp_path / "g").write_text(f"{name} b\nb c\nc d\nd e\n")
-    with pytest.raises(UserError, match=r"nodes or more for 3 peers|not a pair"):
+    message = "has 200,002 cells" if unit == "0," else "nodes or more for 3 peers|not a pair"
+    with pytest.raises(UserError, match=message):
         read_edge_list(tmp_path / "g", 3)
 
 
