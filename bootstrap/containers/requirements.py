@@ -7,25 +7,38 @@ neither such a package nor a file go to pip as they are.
 from __future__ import annotations
 
 import codecs
+import os
 import re
 from dataclasses import dataclass, field
 from importlib.metadata import requires, version
 from pathlib import Path
 from typing import Final
 
-from packaging.requirements import InvalidRequirement, Requirement
+from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
-from peer.base.files.user_files import MAX_BYTES, parse_toml, text_of
+from peer.base.files.user_files import decode_text, parse_toml
 from peer.errors import UserError
 
 NO_FILE: Final = "none"
 """The value of REQUIREMENTS that reads no file."""
+MOST_FILES: Final = 100
+MOST_BYTES: Final = 4 * 2**20
+MOST_LINES: Final = 10_000
+"""[choice] These three limits hold for all files of a project together."""
+LONGEST: Final = 10_000
+"""[choice] Characters of a requirement without its hashes."""
+MOST_BRACKETS: Final = 100
+"""[choice] Of a requirement. Its marker is parsed by recursion, here and in pip."""
+_SHORTER: Final = "list only the packages that your code imports, or check REQUIREMENTS"
+_ONE_PACKAGE: Final = "write one package in a line, such as einops or einops==0.8.1"
+_INCLUDING: Final = ("-r", "--requirement", "-c", "--constraint")
 _BUILT_FOR_TORCH: Final = ("torchvision", "torchaudio")
 _OF_CUDA: Final = re.compile(r"triton|cuda-.*|nvidia-(cu|nv|nccl).*")
+_COMMENT: Final = re.compile(r"(^|\s)#.*")
 _OPTION: Final = re.compile(r"(--[\w-]+|-\w)[\s=]*(.*)")
-_WITH_EXTRAS: Final = re.compile(r"(.*?)(?:\[(.*)\])?")
-_PANMESH_BY_PLACE: Final = re.compile(r"(^|/|egg=)panmesh(-\d[^/]*|\.git\S*|/)?$")
+_WITH_EXTRAS: Final = re.compile(r"([^[]*)\[(.*)\]")
+_PANMESH_BY_PLACE: Final = re.compile(r"(^|/|egg=)panmesh(-\d[^/]*+|\.git\S*+|/)?$")
 
 
 @dataclass
@@ -46,7 +59,9 @@ class Requirements:
     local_files: list[Path] = field(default_factory=list)
     extras: set[str] = field(default_factory=set)
     warnings: list[str] = field(default_factory=list)
-    _seen: set[tuple[Path, str]] = field(default_factory=set)
+    _seen: set[tuple[str, str | None]] = field(default_factory=set)
+    _bytes_read: int = 0
+    _lines_read: int = 0
 
     @classmethod
     def of(cls, folder: Path, *, file: str = "", app: str = "") -> Requirements:
@@ -96,24 +111,51 @@ class Requirements:
         return "".join(f"{line}\n" for line in lines)
 
     def _read(self, file: Path, extras: str = "") -> None:
-        if (file.resolve(), extras) in self._seen:
-            return
-        self._seen.add((file.resolve(), extras))
-        lines = (
-            self._dependencies(file, extras) if file.suffix.lower() == ".toml" else _lines_of(file)
-        )
-        for line in lines:
+        for line in self._new_lines(file, extras):
             if option := _OPTION.fullmatch(line):
                 self._take_option(option[1], option[2].strip("\"'"), file)
             else:
                 self._take_package(line, file)
 
-    def _dependencies(self, file: Path, extras: str) -> list[str]:
+    def _check_constraints(self, file: Path) -> None:
+        """Hold a file that only pip reads, and those that it names, to the limits."""
+        if not os.path.isfile(file):  # noqa: PTH113 - never raises; pip may fill in a ${VARIABLE}
+            return
+        for line in self._new_lines(file, None):
+            if (option := _OPTION.fullmatch(line)) and option[1] in _INCLUDING:
+                self._check_constraints(file.parent / option[2].strip("\"'"))
+
+    def _new_lines(self, file: Path, extras: str | None) -> list[str]:
+        """Return the lines of a file, unless it has been read for these `extras`, which are None
+        for constraints. Raises UserError, also past a limit."""
+        reading = os.path.realpath(file), extras  # Path.resolve raises for a loop of links
+        if reading in self._seen:
+            return []
+        self._seen.add(reading)
+        if len(self._seen) > MOST_FILES:
+            problem = f"the requirements name over {MOST_FILES} files, such as {file.name}"
+            raise UserError(problem, "join them into fewer files")
+        content = _content_of(file)
+        self._bytes_read += len(content)
+        if self._bytes_read > MOST_BYTES:
+            raise UserError(f"with {file}, the requirements exceed {MOST_BYTES:,} bytes", _SHORTER)
+        is_project = file.suffix.lower() == ".toml"
+        lines = (
+            self._dependencies(content, file, extras or "") if is_project else _lines_of(content)
+        )
+        self._lines_read += len(lines)
+        if self._lines_read > MOST_LINES:
+            raise UserError(f"with {file}, the requirements exceed {MOST_LINES:,} lines", _SHORTER)
+        for line in lines:
+            _check_line(line, file)
+        return lines
+
+    def _dependencies(self, content: bytes, file: Path, extras: str) -> list[str]:
         try:
-            tables = parse_toml(text_of(file, "the project"))
+            tables = parse_toml(decode_text(content, f"the project {file}"))
             project = tables.get("project", {})
             lines = project.get("dependencies", [])
-            for extra in re.findall(r"[^,\s]+", extras):
+            for extra in dict.fromkeys(re.findall(r"[^,\s]+", extras)):
                 lines = lines + project.get("optional-dependencies", {}).get(extra, [])
             is_dynamic = "dependencies" in project.get("dynamic", ())
             is_of_poetry = "dependencies" in tables.get("tool", {}).get("poetry", {})
@@ -140,16 +182,17 @@ class Requirements:
         elif option in ("-r", "--requirement") and is_local:
             self._read(file.parent / value)
         elif option in ("-c", "--constraint", "-f", "--find-links") and is_local:
+            if option in _INCLUDING:
+                self._check_constraints(file.parent / value)
             self.local_files.append(file.parent / value)
             self.lines.append(f'{option} "{file.parent / value}"')
         elif "download.pytorch.org" not in value:  # TORCH_INDEX has chosen the build
             self.lines.append(f"{option} {value}".strip())
 
     def _take_package(self, line: str, file: Path) -> None:
-        wanted = re.split(r"\s+--", line)[0]  # hashes follow a requirement
+        wanted = _without_hashes(line)
         parts = _WITH_EXTRAS.fullmatch(wanted)
-        assert parts is not None
-        place, extras = parts[1], parts[2] or ""
+        place, extras = parts.groups() if parts else (wanted, "")
         is_path = place.startswith(".") or "/" in place or place.endswith((".whl", ".tar.gz"))
         if _PANMESH_BY_PLACE.search(place):
             self.extras.update(re.findall(r"[^,\s]+", extras))
@@ -160,20 +203,20 @@ class Requirements:
         else:
             try:
                 self._take_named(Requirement(wanted), line, file)
-            except InvalidRequirement:
-                raise UserError(
-                    f"{file.name} has the line {wanted!r}, which is no requirement",
-                    "write one package in a line, such as einops or einops==0.8.1",
-                ) from None
+            except (ValueError, KeyError):  # also of a marker that cannot be evaluated
+                raise _refusal(wanted, file, "is no requirement") from None
 
     def _take_path(self, path: Path, extras: str) -> None:
+        try:
+            is_the_folder = path.samefile(self.folder)
+        except OSError as error:
+            problem = f"the requirement {path} is not there: {error.strerror}"
+            raise UserError(problem, "put it into FOLDER") from None
         project = path / "pyproject.toml"
-        if path.resolve() == self.folder.resolve() and project.exists():
+        if is_the_folder and project.exists():
             self._read(project, extras)  # its code is imported from where it is
-        elif path.exists():
-            self.local_packages[path] = extras
         else:
-            raise UserError(f"the requirement {path} is not there", "put it into FOLDER")
+            self.local_packages[path] = extras
 
     def _take_named(self, wanted: Requirement, line: str, file: Path) -> None:
         name = canonicalize_name(wanted.name)
@@ -198,19 +241,40 @@ class Requirements:
             self.lines.append(line)
 
 
-def _lines_of(file: Path) -> list[str]:
-    """Return the lines of a requirements file, joined and without comments. Raises UserError."""
+def _without_hashes(line: str) -> str:
+    return re.split(r"\s--", line, maxsplit=1)[0].rstrip()
+
+
+def _check_line(line: str, file: Path) -> None:
+    """Raise UserError for a line that neither pip nor a path could take."""
+    wanted = line if line.startswith("-") else _without_hashes(line)
+    if len(wanted) > LONGEST:
+        raise _refusal(wanted, file, f"has over {LONGEST:,} characters")
+    if wanted.count("(") > MOST_BRACKETS:
+        raise _refusal(wanted, file, f"has over {MOST_BRACKETS} brackets")
+    if "\n" in line or "\0" in line:
+        raise _refusal(wanted, file, "is no requirement")
+
+
+def _refusal(wanted: str, file: Path, fault: str) -> UserError:
+    return UserError(f"{file.name} has the line {wanted[:60]!r}, which {fault}", _ONE_PACKAGE)
+
+
+def _content_of(file: Path) -> bytes:
+    """Return the bytes of a file, up to the first one too many. Raises UserError."""
     try:
         with file.open("rb") as opened:
-            content = opened.read(MAX_BYTES + 1)
+            return opened.read(MOST_BYTES + 1)
     except OSError as error:
         raise UserError(
             f"cannot read the requirements {file}: {error.strerror}", "the file must be in FOLDER"
         ) from None
-    if len(content) > MAX_BYTES:
-        raise UserError(f"{file} is longer than {MAX_BYTES} bytes", "check REQUIREMENTS")
+
+
+def _lines_of(content: bytes) -> list[str]:
+    """Return the lines of a requirements file, joined and without comments."""
     # PowerShell writes the output of pip freeze as UTF-16. Other encodings differ only in comments.
     is_wide = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     text = content.decode("utf-16" if is_wide else "utf-8-sig", errors="replace")
-    lines = [re.sub(r"(^|\s)#.*", "", line).strip() for line in text.splitlines()]
+    lines = [_COMMENT.sub("", line).strip() for line in text.splitlines()]
     return [line for line in "\n".join(lines).replace("\\\n", " ").splitlines() if line.strip()]

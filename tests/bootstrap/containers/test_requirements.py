@@ -78,6 +78,76 @@ def test_a_bad_file_is_refused(tmp_path, files, message):
         read(tmp_path, files)
 
 
+def chain(option, files, last="einops"):
+    names = ["requirements.txt", *map(str, range(1, files))]
+    return dict(zip(names, [*(f"{option} {name}" for name in names[1:]), last], strict=True))
+
+
+def in_brackets(depth):
+    return f"a; {'(' * depth}os_name != 'none'{')' * depth}"
+
+
+FORMS = {
+    "file": lambda line: {"requirements.txt": line},
+    "editable": lambda line: {"requirements.txt": f"-e {line}"},
+    "included": lambda line: chain("-r", 2, line),
+    "constraints": lambda line: chain("-c", 3, line),
+    "project": lambda line: {"pyproject.toml": f'project.dependencies = ["{line}"]'},
+}
+
+
+@pytest.mark.parametrize("form", FORMS)
+@pytest.mark.parametrize(
+    ("line", "message"),
+    [
+        ("a" + " " * 20_000 + "==1", "over 10,000 characters"),
+        (in_brackets(3000), "over 100 brackets"),
+    ],
+    ids=["blanks", "brackets"],
+)
+def test_every_form_of_a_requirement_has_the_same_limits(tmp_path, form, line, message):
+    with pytest.raises(UserError, match=message) as caught:
+        read(tmp_path, FORMS[form](line))
+    assert len(caught.value.message) < 200
+    assert caught.value.hint
+
+
+CHAIN_OF_EXTRAS = '[project]\ndependencies = [".[0]"]\n' + "".join(
+    f'optional-dependencies.{extra} = [".[{extra + 1}]"]\n' for extra in range(100)
+)
+BEYOND = {
+    "included": (chain("-r", 101), "over 100 files"),
+    "constraints": (chain("-c", 101), "over 100 files"),
+    "extras": ({"pyproject.toml": CHAIN_OF_EXTRAS}, "over 100 files"),
+    "lines": ({"requirements.txt": "-r a\n" * 6000, "a": "b\n" * 6000}, "exceed 10,000 lines"),
+    "bytes": ({"requirements.txt": "-r a", "a": "#" * 4 * 2**20}, "exceed 4,194,304 bytes"),
+    "line-break": (FORMS["project"](r"a\nb"), "no requirement"),
+    "null": (FORMS["file"]("-r a\0"), "no requirement"),
+    "long-name": (FORMS["file"]("./" + "a" * 300), "is not there"),
+    "comparison": (FORMS["file"]("a; os_name ~= 'posix'"), "no requirement"),
+    "no-variable": (FORMS["file"]("a; 'os_name' == 'posix'"), "no requirement"),
+}
+
+
+@pytest.mark.parametrize("case", BEYOND)
+def test_what_pip_could_not_read_is_refused_with_a_hint(tmp_path, case):
+    files, message = BEYOND[case]
+    with pytest.raises(UserError, match=message) as caught:
+        read(tmp_path, files)
+    assert caught.value.hint
+
+
+def test_requirements_at_the_limits_are_read(tmp_path):
+    line = in_brackets(100) + f" --hash=sha256:{'0' * 64}" * 500
+    assert read(tmp_path, chain("-r", 100, line)).lines == [line]
+
+
+def test_constraints_are_left_to_pip_and_may_be_requirements_too(tmp_path):
+    files = {"a": "b==${VERSION}", "c": "d", "requirements.txt": "-c a\n-c ${FILE}\n-c c\n-r c"}
+    constraints = [f'-c "{tmp_path / name}"' for name in ("a", "${FILE}", "c")]
+    assert read(tmp_path, files).lines == [*constraints, "d"]
+
+
 @pytest.mark.parametrize(
     ("folder", "line", "is_built"),
     [
