@@ -104,6 +104,7 @@ def test_without_cgroups_the_memory_of_the_machine_counts(monkeypatch, tmp_path)
     assert free_for_processes() == 10**15
 
 
+@pytest.mark.quick
 def test_no_other_module_calls_what_only_linux_has() -> None:
     words = ("sched_", "/proc/", "/dev/shm", "memory_full_info", "cpu_affinity", "fdatasync")
     files = [f for top in ("peer", "bootstrap", "simulations") for f in (ROOT / top).rglob("*.py")]

@@ -53,6 +53,7 @@ SUMS = {
 """Each definition that makes a masked sum, and why that sum has no second equation for a figure."""
 
 
+@pytest.mark.quick
 def test_every_sum_has_been_checked():
     found = set()
     for file in PEER.rglob("*.py"):

@@ -152,7 +152,7 @@ def test_a_programs_own_code_gives_the_same_scores_and_its_notes_in_workers(tmp_
     assert done.stdout == "0 1 True\n0 1 True\n0 0 True\n", done.stderr
 
 
-@pytest.mark.ci
+@pytest.mark.quick
 def test_a_trial_and_its_workers_start_without_the_libraries_of_tables():
     code = (
         "import sys, simulations.experiments.sites.python.call;"
