@@ -10,7 +10,7 @@ import pytest
 
 from tests.deploy.test_ci import session
 from tests.support.startup import with_startup
-from tests.support.warm.client import use
+from tests.support.warm.client import WARM_PROGRAM, use
 from tests.support.warm.plugin import served
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="forks are for Linux")
@@ -69,6 +69,25 @@ def test_what_is_read_at_the_start_makes_it_cold(client, tmp_path):
     assert not run(tmp_path, {"PYTHONHASHSEED": "7"})["warm"]
     (tmp_path / "sitecustomize.py").touch()
     assert not run(tmp_path, {"PYTHONPATH": with_startup(tmp_path)})["warm"]
+
+
+def test_only_the_script_with_the_agreed_name_starts_warm(client, tmp_path):
+    for name in (WARM_PROGRAM, "program.py"):
+        (tmp_path / name).write_text("import sys; print('colorsys' in sys.modules, __name__)")
+        said = subprocess.check_output([sys.executable, name], cwd=tmp_path, text=True)
+        assert said == f"{name == WARM_PROGRAM} __main__\n"
+
+
+def test_a_fork_is_offline_as_its_own_variables_say(tmp_path, request):
+    program = "from huggingface_hub import constants; print(constants.HF_HUB_OFFLINE)"
+    (tmp_path / WARM_PROGRAM).write_text(program)
+    command = [sys.executable, WARM_PROGRAM]
+    with served(["huggingface_hub.constants"]) as client:
+        use(client)
+        request.addfinalizer(lambda: use(None))
+        assert subprocess.check_output(command, cwd=tmp_path) == b"True\n"
+        request.getfixturevalue("model_hub")
+        assert subprocess.check_output(command, cwd=tmp_path) == b"False\n"
 
 
 def test_the_variable_that_ray_sets_keeps_it_warm(client, tmp_path):

@@ -31,6 +31,7 @@ from simulations.populations.reference import ReferencePopulation
 from simulations.populations.stacked import StackedPopulation
 from tests.support.notes import said
 from tests.support.stacked import Laboratory
+from tests.support.warm.client import WARM_PROGRAM
 
 HERE = 0
 """Workers: none but this process."""
@@ -482,10 +483,15 @@ def test_ctrl_c_ends_everything(tmp_path: Path) -> None:
             engine.train(t)
         """
     )
+    (tmp_path / WARM_PROGRAM).write_text(script)
     process = subprocess.Popen(
-        [sys.executable, "-c", script], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,
+        [sys.executable, WARM_PROGRAM],
+        cwd=tmp_path,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        text=True,
         start_new_session=True,
-    )  # fmt: skip
+    )
     assert process.stdout is not None
     assert process.stdout.readline() == "ready\n"
     workers = psutil.Process(process.pid).children()

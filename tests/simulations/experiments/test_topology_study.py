@@ -1,6 +1,5 @@
 """A study by `simulate_topology`: its backends, its seeds' graphs, its resuming and its workers."""
 
-import os
 import subprocess
 import sys
 import threading
@@ -20,6 +19,7 @@ from peer.matching.common import BaseMatcher
 from simulations.engine.children import environment
 from simulations.experiments.topology import runs, spreading
 from simulations.running.fingerprints import fingerprint
+from tests.support.warm.client import WARM_PROGRAM
 
 pytestmark = [pytest.mark.ci, pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")]
 PLAN = {"rounds": 5, "method": "dpsgd", "partition": {"train_per_peer": 20, "test_per_peer": 20}}
@@ -385,10 +385,10 @@ assert all(0 <= row["ones"] <= 1 for row in spread.rows)
 """
 
 
-def run_program(folder, rate):
-    (folder / "study.py").write_text(PROGRAM)
-    command = [sys.executable, "study.py", str(rate)]
-    variables = environment() | {"PYTHONHASHSEED": str(len(os.listdir(folder)))}  # noqa: PTH208
+def run_program(folder, rate, **more_variables):
+    (folder / WARM_PROGRAM).write_text(PROGRAM)
+    command = [sys.executable, WARM_PROGRAM, str(rate)]
+    variables = environment() | more_variables
     return subprocess.run(
         command, cwd=folder, env=variables, capture_output=True, text=True, check=False
     )
@@ -405,8 +405,8 @@ def test_workers_compute_what_one_core_does_for_a_script_without_a_guard(tmp_pat
 
 @pytest.mark.release
 def test_another_process_resumes_unless_the_algorithm_has_changed(tmp_path):
-    assert run_program(tmp_path, 0.5).returncode == 0
-    again = run_program(tmp_path, 0.5)
+    assert run_program(tmp_path, 0.5, PYTHONHASHSEED="1").returncode == 0
+    again = run_program(tmp_path, 0.5, PYTHONHASHSEED="2")
     assert again.returncode == 0, again.stderr
     assert "3 of 3 runs" in again.stderr
     assert "differs in the method lazy" in run_program(tmp_path, 0.25).stderr

@@ -25,9 +25,11 @@ PROGRAMS = re.compile(
 )
 SCRIPTS = {Path(sys.executable).with_name(name) for name in ("peer", "bootstrap", "simulate")}
 SOAKED_PEER = Path(__file__).parents[2] / "soak" / "one_peer.py"
+WARM_PROGRAM = "warm_program.py"
+"""The name that a test gives to a user's script, so that it and its children start warm."""
 READ_AT_START = re.compile(
     r"PYTHON(?!PATH|SAFEPATH|UNBUF|BREAKPOINT)"
-    r"|LANG|LC_|TZ$|OMP_|HF_(?!HUB_CACHE)|LD_|ATEN_|MKL_CBWR|NPY_"
+    r"|LANG|LC_|TZ$|OMP_|HF_(?!HUB_CACHE|HUB_OFFLINE)|LD_|ATEN_|MKL_CBWR|NPY_"
 )
 """Variables that Python or a library reads once, so that a fork cannot have other values."""
 
@@ -135,7 +137,7 @@ def _words_for_python(command, variables):
             return words
         case ["-c", source, *_] if PROGRAMS.fullmatch(source):
             return words
-        case [script, *_] if Path(script) == SOAKED_PEER:
+        case [script, *_] if script == WARM_PROGRAM or Path(script) == SOAKED_PEER:
             return words
     return None
 

@@ -62,17 +62,10 @@ def _variables_as_before():
     os.environ.update(before)
 
 
-@pytest.fixture(scope="module")
-def _server_with_the_hub(pytestconfig):
-    with pytest.MonkeyPatch.context() as patch, ExitStack() as stack:
-        patch.delenv("HF_HUB_OFFLINE")
-        yield stack.enter_context(served(LIBRARIES)) if _CLIENT in pytestconfig.stash else None
-
-
 @pytest.fixture
-def model_hub(_server_with_the_hub):
-    """Let a module's commands download models. The libraries read that when they are imported."""
-    use(_server_with_the_hub)
+def model_hub(monkeypatch):
+    """Let a test's commands download models."""
+    monkeypatch.delenv("HF_HUB_OFFLINE")
 
 
 def _children_but_servers(process, recursive=False):

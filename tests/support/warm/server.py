@@ -20,14 +20,16 @@ import weakref
 from pathlib import Path
 from types import ModuleType
 
-from tests.support.warm.client import LONGEST, SERVER, Client, pair, use
+from tests.support.warm.client import LONGEST, SERVER, WARM_PROGRAM, Client, pair, use
 from tests.support.warm.releases import preload, release_of, search_path
 
 MOST_DESCRIPTORS = 64
 NAME = Path("/proc/self/comm")
 STANDARD_PATH = sys.path[2:]
 """Without the working directory and the one folder of the server's PYTHONPATH."""
-STARTS_OTHERS = re.compile(r"(-P )?-m simulations |-c from simulations|\S+/simulate ")
+STARTS_OTHERS = re.compile(
+    rf"(-P )?-m simulations |-c from simulations|\S+/simulate |{WARM_PROGRAM}"
+)
 
 
 def next_request(connection):
@@ -115,7 +117,7 @@ def take_over(request, received):
 
 
 def with_own_server(words):
-    """Give `simulate` a server for its workers: a process can adopt only its own descendants."""
+    """Give a program a server for its workers: a process can adopt only its own descendants."""
     if not STARTS_OTHERS.match(" ".join(words)):
         return words
     ours, theirs = pair()
@@ -138,6 +140,7 @@ def follow_variables():
             ctypes.CDLL(None).mallopt(option, int(os.environ[name]))
     if hub := sys.modules.get("huggingface_hub.constants"):
         hub.HF_HUB_CACHE = os.environ.get("HF_HUB_CACHE", hub.HF_HUB_CACHE)
+        hub.HF_HUB_OFFLINE = hub._is_true(os.environ.get("HF_HUB_OFFLINE"))
 
 
 def open_streams():

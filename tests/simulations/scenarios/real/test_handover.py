@@ -16,6 +16,7 @@ from simulations.engine import children
 from simulations.running.launcher import NO_INPUTS, ProcessInputs
 from simulations.scenarios.real import handover
 from tests.support.backends import check_same_run, small_scenario
+from tests.support.warm.client import WARM_PROGRAM
 
 BESIDE = """
 from peer.matching.common import BaseMatcher
@@ -94,9 +95,9 @@ for backend in sys.argv[2:]:
 def run_program(folder: Path, variant: str, *backends: str) -> str:
     """Run a script that has no main guard, and return what it prints."""
     (folder / "beside.py").write_text(BESIDE)
-    (folder / "program.py").write_text(PROGRAM)
+    (folder / WARM_PROGRAM).write_text(PROGRAM)
     ended = subprocess.run(
-        [sys.executable, "program.py", variant, *backends],
+        [sys.executable, WARM_PROGRAM, variant, *backends],
         cwd=folder,
         env=children.environment(),
         capture_output=True,
@@ -138,7 +139,7 @@ def test_a_restarted_peer_gets_the_objects_again(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("fault", "cause", "file"),
     [
-        ("train", "ValueError: the step is broken", "program.py"),
+        ("train", "ValueError: the step is broken", WARM_PROGRAM),
         ("method", "KeyError: 'no such peer'", "beside.py"),
     ],
 )
