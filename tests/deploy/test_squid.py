@@ -75,11 +75,10 @@ def test_sites_join_learn_and_leave_through_squid(tmp_path):
     with Namespaces(2, routers) as made, Terminal(tmp_path) as terminal, squid(made, terminal):
 
         def start(name, site, *arguments, password=PASSWORD):
-            def within(command):
-                variable = f"HTTPS_PROXY=http://site:{password}@{made.host}:3128"
-                return made.command(sites.index(site), ["env", variable, *command])
-
-            return terminal.start(name, "peer", "--state", site, *arguments, within=within)
+            within = partial(made.command, sites.index(site))
+            with pytest.MonkeyPatch.context() as patch:
+                patch.setenv("HTTPS_PROXY", f"http://site:{password}@{made.host}:3128")
+                return terminal.start(name, "peer", "--state", site, *arguments, within=within)
 
         def run(name, *arguments, code=0, **login):
             assert start(name, "north", *arguments, **login).wait(100) == code, terminal.log(name)
