@@ -14,8 +14,10 @@ import pytest
 from PIL import Image
 from sklearn.datasets import load_sample_image
 
+from peer.plan import Plan
 from peer.storage.runs.rows import read_metrics
 from simulations.running.launcher import free_port
+from simulations.running.run import changed
 from tests.support.warm.client import words_of
 
 PAGE = (Path(__file__).parents[2] / "docs" / "reference/data/pretrained.md").read_text(
@@ -77,8 +79,9 @@ def test_texts():
     assert predicted == [team for team in REQUESTS for _ in range(12)]
 
 
-@pytest.mark.ci
-def test_photographs():
+@pytest.mark.ci("small")
+@pytest.mark.parametrize("image_size", [70, None], ids=["small", "as written"])
+def test_photographs(image_size):
     """Parts of scikit-learn's two photographs stand for the two classes."""
     rng = np.random.default_rng(0)
 
@@ -93,7 +96,12 @@ def test_photographs():
         write(f"{farm}/blight", "china.jpg", 6)
     write("new", "flower.jpg", 1)
     short = f"--rounds 4 --listen 127.0.0.1:{free_port()}"
-    printed, shown = run(block("Example: photographs").replace("--rounds 40", short))
+    founding, _, later_steps = block("Example: photographs").partition("\n")
+    run(founding.replace("--rounds 40", short))
+    if image_size:
+        file = Path("farms/plan.toml")
+        file.write_text(changed(Plan.load(file), {"pretrained.image_size": image_size}).to_toml())
+    printed, shown = run(later_steps)
     assert printed == shown
 
 
