@@ -37,6 +37,7 @@ STORED = {
     "e5623d9": ("changed/north", "new.csv"),
     "a03253c9": ("changed/north", "new.csv"),
     "44079994": ("changed/north", "new.csv"),
+    "4b47d8a9": ("changed/north", "new.csv"),
 }
 """A state in the archive of each release, and a file that it predicts. The oldest comes first."""
 RELEASES = list(STORED)
@@ -229,6 +230,65 @@ def run_a_flower_app():
     }
 
 
+def judge_by_an_own_measure():
+    """Simulate sites with a step and a measure, and load a site's model from the run's files."""
+    written = import_module("tests.releases.users_code")
+    written.write_code()
+    code = runpy.run_path("released_measured.py")
+    panmesh = import_module("panmesh")
+    sites = {name: written.loaders(site) for site, name in enumerate(("north", "south"))}
+    result = panmesh.simulate_sites(
+        sites,
+        model=code["Scaled"],
+        train=code["step"],
+        evaluate=code["evaluate"],
+        metric="surprise",
+        direction="min",
+        methods="fedavg",
+        rounds=4,
+        out="trial",
+    )
+    network = result.models["north"].network()
+    measured = code["evaluate"](network, sites["north"][-1])
+    (row,) = (row for row in result.scores if (row["method"], row["site"]) == ("fedavg", "north"))
+    (file,) = Path("trial").glob("**/fedavg*/models/peer-000.safetensors")
+    loaded = panmesh.load_model(file, model=code["Scaled"]).network()
+    return {
+        "files": {entry.name: True for entry in Path("trial").glob("[!.]*")},
+        "scores": dict.fromkeys(row, True),
+        "has learned": float(measured["hits"].mean()) > 0.9,
+        "has its reported score": abs(row["surprise"] - float(measured["surprise"].mean())) < 1e-4,
+        "verdicts": sorted(result.verdicts),
+        "shapes of its attribute": [list(module.scale.shape) for module in (network, loaded)],
+    }
+
+
+def study_an_own_algorithm():
+    """Run an algorithm on a ring, on the virtual network and in the laboratory."""
+    written = import_module("tests.releases.users_code")
+    written.write_code()
+    code = runpy.run_path("released_modules.py")
+    runpy.run_path("released_algorithm.py")
+    answers = {}
+    for backend in ("virtual", "laboratory"):
+        result = import_module("panmesh").simulate_topology(
+            import_module("networkx").cycle_graph(4),
+            {"rounds": 3},
+            methods="released-momentum",
+            model=code["Net"],
+            train=code["step"],
+            data=written.loaders,
+            backend=backend,
+        )
+        (summary,) = result.summary
+        answers[backend] = {
+            "summary": dict.fromkeys(summary, True),
+            "has learned": summary["mean"] > 0.9,
+            "bytes_sent": summary["bytes_sent"],
+        }
+    return answers
+
+
 def use_a_stored_state(release):
     """Predict with a stopped device whose node is off, and monitor it."""
     state, rows = STORED[release]
@@ -256,11 +316,13 @@ def use_a_stored_state(release):
 FROM_SCRATCH = {
     train_and_predict: RELEASES,
     simulate_a_run: RELEASES,
-    predict_odd_rows: ["4d309dc", "e5623d9", "44079994"],
-    deploy_a_module_on_bytes: ["44079994"],
-    deploy_a_regression: ["44079994"],
-    train_by_an_own_step: ["44079994"],
-    run_a_flower_app: ["44079994"],
+    predict_odd_rows: ["4d309dc", "e5623d9", "44079994", "4b47d8a9"],
+    deploy_a_module_on_bytes: ["44079994", "4b47d8a9"],
+    deploy_a_regression: ["44079994", "4b47d8a9"],
+    train_by_an_own_step: ["44079994", "4b47d8a9"],
+    run_a_flower_app: ["44079994", "4b47d8a9"],
+    judge_by_an_own_measure: ["4b47d8a9"],
+    study_an_own_algorithm: ["4b47d8a9"],
 }
 """The programs that begin in an empty folder, and the releases with which they work."""
 

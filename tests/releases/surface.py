@@ -22,9 +22,10 @@ from pydantic import BaseModel
 _TOP = "Peer PeerSettings Plan Result Task export_model load_model run"
 PUBLIC = {
     "panmesh": f"{_TOP} held_out simulate_sites SitesResult simulate_topology TopologyResult "
-    "UserError PanmeshWarning",
+    "UserError PanmeshWarning Algorithm method similarity",
     "peer": _TOP,
     "peer.plan": "Plan",
+    "peer.algorithms.round": "AlgorithmRound",
     "peer.catalog": "DATA_SETS",
     "peer.errors": "PanmeshError UserError StateError NewerReleaseError",
     "peer.export.model": "LearnedModel",

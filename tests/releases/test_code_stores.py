@@ -1,4 +1,4 @@
-"""The stores of 44079994 open whole: an own step, Lightning, Flower, bytes and regressions."""
+"""The stores since 0.6.0 open whole: an own step, Lightning, Flower, bytes and regressions."""
 
 import json
 from pathlib import Path
@@ -37,10 +37,10 @@ RESUMED = [(case, "finished") for case in CASES]
 RESUMED += [(case, "interrupted") for case in CASES if case not in BLENDED]
 
 
-@pytest.fixture(autouse=True)
-def answers(tmp_path, monkeypatch):
+@pytest.fixture(autouse=True, params=["44079994", "4b47d8a9"])
+def answers(request, tmp_path, monkeypatch):
     """The release's answers. The test runs in its own copy of the stores and of the user's code."""
-    monkeypatch.chdir(unpack("44079994-code", tmp_path / "stores"))
+    monkeypatch.chdir(unpack(f"{request.param}-code", tmp_path / "stores"))
     monkeypatch.syspath_prepend(Path.cwd())
     monkeypatch.setattr("sys.dont_write_bytecode", True)
     return json.loads(Path("answers.json").read_bytes())

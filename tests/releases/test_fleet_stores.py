@@ -1,4 +1,4 @@
-"""The fleet of 44079994 goes on: its ticket for several devices, its pin, and its cap on bytes."""
+"""The fleets since 0.6.0 go on: a ticket for several devices, a pin, and a cap on bytes."""
 
 import asyncio
 import json
@@ -9,17 +9,13 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from bootstrap.cli.serving import serve_directory
-from bootstrap.server import BootstrapNode
-from bootstrap.tickets.admissions import Admissions
-from bootstrap.tickets.directory import FederationDirectory
 from panmesh import Peer, PeerSettings, Plan
-from peer.base.tasks import background
 from peer.errors import UserError
 from peer.runtime.owner.daily_bytes import DAY
 from peer.storage.kept_models import MOST_KEPT
 from peer.storage.runs.rows import read_metrics
 from tests.releases.archives import files_in, unpack
+from tests.releases.stored_node import stored_node
 from tests.releases.write_fleet import (
     CAP,
     FLEET,
@@ -38,10 +34,15 @@ from tests.releases.write_tickets import write_keys
 pytestmark = [pytest.mark.ci, pytest.mark.simulated]
 
 
+@pytest.fixture(params=["44079994", "4b47d8a9"])
+def release(request):
+    return request.param
+
+
 @pytest.fixture(autouse=True)
-def answers(tmp_path, monkeypatch):
+def answers(release, tmp_path, monkeypatch):
     """The release's answers. The test runs in its own copy of the stores and of the user's code."""
-    monkeypatch.chdir(unpack("44079994-fleet", tmp_path / "stores"))
+    monkeypatch.chdir(unpack(f"{release}-fleet", tmp_path / "stores"))
     monkeypatch.syspath_prepend(Path.cwd())
     monkeypatch.setattr("sys.dont_write_bytecode", True)
     write_keys(FLEET)
@@ -51,16 +52,10 @@ def answers(tmp_path, monkeypatch):
 @asynccontextmanager
 async def node_at(moment):
     """Set the virtual wall clock to a Unix time, and serve the fleet at its stored address."""
-    directory = FederationDirectory(FLEET / "node")
-
-    def make(plan):
-        return BootstrapNode(plan, listen="", state=directory.run, admissions=Admissions(directory))
-
     offset = moment - time.monotonic()
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(time, "time", lambda: time.monotonic() + offset)
-        async with background() as start:
-            start(serve_directory(directory, None, make, None), "node")
+        async with stored_node(FLEET):
             yield
 
 
@@ -128,10 +123,12 @@ async def test_the_ticket_admits_two_more_devices_and_no_third(answers):
     assert {rows[name][0].index for name in newcomers} == {2, 3}
 
 
-async def test_a_device_at_its_cap_stays_offline_until_its_day_ends(answers):
+async def test_a_device_at_its_cap_stays_offline_until_its_day_ends(answers, release):
+    # Since 0.7.0, the state keeps the cap.
+    south = {"daily_bytes": CAP} if release == "44079994" else {}
     day = json.loads((SOUTH / "daily-bytes.json").read_bytes())
     ending = day["began"] + DAY
-    async with node_at(ending - 600), running(north={}, south={"daily_bytes": CAP}) as rows:
+    async with node_at(ending - 600), running(north={}, south=south) as rows:
         await asyncio.sleep(590)
         assert rows["south"] == []
         assert_same_answers(SOUTH, answers["models"]["south"])

@@ -13,8 +13,11 @@ from tests.support.hosted import run
 
 pytestmark = [pytest.mark.ci, pytest.mark.filterwarnings("ignore:every peer trains on all rows")]
 
+RELEASES = ["a03253c9", pytest.param("44079994", marks=pytest.mark.release), "4b47d8a9"]
+"""CI has the first release with these stores, and the last."""
 
-@pytest.fixture(autouse=True, params=["a03253c9", "44079994"])
+
+@pytest.fixture(autouse=True, params=RELEASES)
 def answers(request, tmp_path, monkeypatch):
     """The release's answers. The test runs in its own copy of the stores."""
     monkeypatch.chdir(unpack(f"{request.param}-groups", tmp_path / "stores"))

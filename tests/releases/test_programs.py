@@ -20,6 +20,7 @@ from tests.releases.archives import unpack
 from tests.releases.programs import FROM_SCRATCH, HERE, RELEASES, STORED, use_a_stored_state
 from tests.releases.surface import surface
 from tests.releases.write_tickets import write_keys
+from tests.support.registered import forgets_own_methods  # noqa: F401
 
 RECORDED = sorted(Path(__file__).with_name("surfaces").glob("*.txt"))
 

@@ -7,16 +7,18 @@ from pathlib import Path
 import pytest
 
 from panmesh import Plan, held_out
+from peer.base.files.formats import STATE
 from peer.errors import ConsentError
 from peer.runtime.owner.floors import Floors
 from peer.storage.generations import keep_for_rollback, retire_model, stored_plan
 from peer.storage.kept_models import pin_model
-from peer.storage.state import StateDirectory, stored_sides
+from peer.storage.state import IDENTITY, StateDirectory, stored_sides
 from simulations.running.launcher import free_port
 from tests.privacy.devices import read
 from tests.privacy.drawn import with_keys
 from tests.privacy.test_consent_to_groups import agree_after_restarts
 from tests.releases.archives import assert_same_weights, files_in, unpack
+from tests.releases.stored_node import stored_node
 from tests.releases.test_ticket_stores import assert_same_answers
 from tests.releases.write_sums import FLOORS, MEMBERS, ROUNDS, audit_of, peer
 from tests.releases.write_tickets import bootstrap, serving, take_part, write_keys
@@ -26,7 +28,7 @@ pytestmark = pytest.mark.ci
 before_groups = pytest.mark.parametrize("release", ["e5623d9"])
 
 
-@pytest.fixture(params=["e5623d9", "a03253c9", "44079994"])
+@pytest.fixture(params=["e5623d9", "a03253c9", "44079994", "4b47d8a9"])
 def release(request):
     return request.param
 
@@ -56,10 +58,13 @@ def test_a_state_exports_the_same_common_model(name):
     assert_same_weights(Path("new.safetensors"), Path(f"exports/{name}-common.safetensors"))
 
 
-@pytest.mark.ci
-@pytest.mark.parametrize(("name", "members"), [("changed", MEMBERS), ("noisy", MEMBERS[:2])])
-async def test_members_go_on_with_their_test_rows_and_their_spent_budget(name, members, release):
+@pytest.mark.ci("e5623d9-changed", "e5623d9-noisy", "4b47d8a9-changed", "4b47d8a9-noisy")
+@pytest.mark.simulated
+@pytest.mark.usefixtures("small_forests")
+@pytest.mark.parametrize("name", FLOORS)
+async def test_members_go_on_with_their_test_rows_and_their_spent_budget(name, release):
     folder = Path(name)
+    members = MEMBERS[:2] if name == "noisy" else MEMBERS
     write_keys(folder)
     plan = folder / "node/plan.toml"
     plan.write_text(plan.read_text().replace('"1h"', '"0.2s"'))
@@ -75,13 +80,17 @@ async def test_members_go_on_with_their_test_rows_and_their_spent_budget(name, m
         return all(any(row.verdict and row.t > ROUNDS for row in own) for own in rows.values())
 
     usable = (folder / "north/usable.safetensors").read_bytes()
+    stored_format = json.loads((folder / "north" / IDENTITY).read_bytes())["format"]
     before = spent, count, test_rows = kept()
     assert (bool(spent), len(test_rows)) == (name == "noisy", count)
-    address = f"127.0.0.1:{free_port()}"
-    with serving(folder, address):
+    address = "127.0.0.1:7700"
+    async with stored_node(folder, address):
         await take_part(folder, {member: [address] for member in members}, have_renewed)
     assert kept() == before
-    assert (folder / "north/before-upgrade/usable.safetensors").read_bytes() == usable
+    if stored_format < STATE.version:
+        assert (folder / "north/before-upgrade/usable.safetensors").read_bytes() == usable
+    else:
+        assert not (folder / "north/before-upgrade").exists()
 
 
 def test_the_stored_models_of_both_generations_can_be_pinned(answers):
@@ -117,7 +126,7 @@ def test_a_stored_floor_without_a_model_asks_before_groups():
     agree_after_restarts(plan, "0.csv", "unused")
 
 
-@pytest.mark.ci
+@pytest.mark.ci("e5623d9", "4b47d8a9")
 async def test_the_device_that_has_left_joins_again_with_its_spent_budget():
     folder = Path("noisy")
     write_keys(folder)

@@ -117,7 +117,8 @@ def answers_of(case, path):
     }
 
 
-def _write_states(case):
+def write_states(case, learn):
+    """Let `learn` run a case, and keep its states after `CUT` rounds, too. Export a model."""
     finished = Path("finished", case)
     interrupted = Path("interrupted", case)
     save = StateDirectory.save
@@ -156,7 +157,7 @@ def main(archive):
     Path("exports").mkdir()
     for case in (*CASES, FLOWER):
         Path(f"{case}.toml").write_text(_plan_text(case), encoding="utf-8")
-        _write_states(case)
+        write_states(case, learn)
     for case in DEPLOYED:
         _write_deployed(case, folders)
     peer("export", "--state", f"finished/{FLOWER}/replica-0", "--out", f"exports/{FLOWER}.npz")

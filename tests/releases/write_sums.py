@@ -28,6 +28,7 @@ import panmesh
 from panmesh import PeerSettings, Plan
 from peer.base.files.checksummed import _checksum
 from peer.cli.main import app
+from peer.runtime.owner.floors import Floors
 from simulations.running.launcher import free_port
 from tests.releases.write import pack
 from tests.releases.write_tickets import (
@@ -59,8 +60,6 @@ def audit_of(state):
 
 def _found(folder, *flags):
     """Found a federation whose devices have their tickets and floors; return its address."""
-    from peer.runtime.floors import Floors  # the release's path, which the tests' code lacks
-
     node = folder / "node"
     address = f"{FORMER_HOST}:{free_port()}"
     write_keys(folder)
