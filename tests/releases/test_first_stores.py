@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-from itertools import count
 from pathlib import Path
 
 import numpy as np
@@ -33,9 +32,9 @@ from tests.releases.archives import (
     forget_ports,
     unpack,
 )
+from tests.releases.kill_moments import left_by_kills
 from tests.releases.write import simulate
 from tests.releases.write_first import CASES, compare, federate, plan_of, settings_of, sweep
-from tests.support.faults import copied, killed
 
 pytestmark = pytest.mark.simulated
 
@@ -200,28 +199,35 @@ def _start_coordinator(path):
     asyncio.run(start())
 
 
+def _all_in(folder):
+    """Return every folder and file below a folder with its content, unfinished ones included."""
+    return frozenset(
+        (path.relative_to(folder), path.read_bytes() if path.is_file() else None)
+        for path in folder.rglob("*")
+    )
+
+
 @pytest.mark.parametrize(
     ("node", "start"), [("peer-0", _start_peer), ("bootstrap", _start_coordinator)]
 )
 @pytest.mark.ci
 def test_kill_9_at_any_step_of_an_upgrade_loses_nothing(node, start, tmp_path):
     source, state = Path("interrupted/cfl", node), tmp_path / node
-    start(copied(source, state))  # the children then have nothing left to import
+    shutil.copytree(source, state)
     before = files_in(source)
-    for operation in count():
-        copied(source, state)
-        was_killed = killed(operation, state, lambda: start(state))
-        now, kept = files_in(state), files_in(state / ORIGINAL)
+    moments = left_by_kills(lambda: start(state), state, tmp_path / "moments")
+    theirs = None if node == "bootstrap" else load_model(source)
+    # Most operations only read, so many moments leave the very same files.
+    for moment in {_all_in(moment): moment for moment in moments}.values():
+        now, kept = files_in(moment), files_in(moment / ORIGINAL)
         assert kept == before or (not kept and now.items() >= before.items())
-        start(state)
-        assert files_in(state / ORIGINAL) == before
-        if node != "bootstrap":
-            ours, theirs = load_model(state), load_model(source)
+        start(moment)
+        assert files_in(moment / ORIGINAL) == before
+        if theirs is not None:
+            ours = load_model(moment)
             assert ours.card == theirs.card
             np.testing.assert_array_equal(ours.checkpoint.model, theirs.checkpoint.model)
-        if not was_killed:
-            break
-    assert operation > 2 * len(before)
+    assert len(moments) - 1 > 2 * len(before)
 
 
 def test_the_tree_of_a_coordinator_is_drawn(tmp_path):
