@@ -93,10 +93,14 @@ def test_the_virtual_network_refuses_routers(tmp_path):
         run_scenario(behind_routers(4), tmp_path / "run")
 
 
-@pytest.mark.ci("8-network namespaces")
+@pytest.mark.ci("4-network namespaces")
 @pytest.mark.parametrize(
     ("n", "isolation"),
-    [pytest.param(8, Isolation.NAMESPACES, marks=needs_root), (4, Isolation.PROCESSES)],
+    [
+        pytest.param(4, Isolation.NAMESPACES, marks=needs_root),
+        pytest.param(8, Isolation.NAMESPACES, marks=needs_root),
+        (4, Isolation.PROCESSES),
+    ],
 )
 def test_peers_behind_routers_finish_with_the_bits_of_a_run_without(tmp_path, n, isolation):
     scenario, out = behind_routers(n), tmp_path / "nat"
