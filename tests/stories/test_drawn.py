@@ -1,9 +1,10 @@
-"""Stories that are drawn from seeds. `make soak` draws new ones."""
+"""Stories that are drawn from seeds. `make release` also draws 500 new ones."""
 
 import inspect
 import os
 import subprocess
 import sys
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -16,24 +17,30 @@ OF_APPS = (4000024, 4000105, 4000146, 4000194)
 """These have a Flower app with a state, under masked sums, a coordinator, or gossip."""
 SEEDS = [*WITHOUT_FLEET, *OF_FLEETS, *OF_BOARDS, *OF_APPS]
 QUICK_SEED = 2
-SYSTEM_SEEDS = (
+CI_SEEDS = (
     *(0, 1, 4, 6, 7, 9, 41, 108, 2315, 954740486),
     *(10001, 10005, 10034, 920008, 931359, 960268, 975081),
     *(2000006, 2000015, 2000034, 3000013),
     *(4000105, 4000146),
 )
-"""With the quick one, these are the seeds that CI runs. `make slow` runs the others."""
+"""`make test` runs the quick seed, `make ci` also these, and `make release` the others."""
 
 
 def tier_of(seed):
     if seed == QUICK_SEED:
         return pytest.mark.quick
-    return pytest.mark.ci if seed in SYSTEM_SEEDS else pytest.mark.release
+    return pytest.mark.ci if seed in CI_SEEDS else pytest.mark.release
+
+
+@pytest.fixture(scope="module")
+def checked_trace(tmp_path_factory):
+    """Return a function that checks a seed's story, once for all tests, and returns its trace."""
+    return cache(lambda seed: check(draw(seed), tmp_path_factory.mktemp("story")))
 
 
 @pytest.mark.parametrize("seed", [pytest.param(seed, marks=tier_of(seed)) for seed in SEEDS])
-def test_the_promises_hold(seed, tmp_path):
-    assert check(draw(seed), tmp_path)
+def test_the_promises_hold(seed, checked_trace):
+    assert checked_trace(seed)
 
 
 def test_the_seeds_have_every_size_of_story():
@@ -41,8 +48,8 @@ def test_the_seeds_have_every_size_of_story():
 
 
 def test_the_seeds_of_ci_have_every_kind_of_story():
-    assert set(SYSTEM_SEEDS) < set(SEEDS)
-    stories = [draw(seed) for seed in (QUICK_SEED, *SYSTEM_SEEDS)]
+    assert set(CI_SEEDS) < set(SEEDS)
+    stories = [draw(seed) for seed in (QUICK_SEED, *CI_SEEDS)]
     methods = inspect.getmembers(Events, inspect.iscoroutinefunction)
     kinds = {name for name, _ in methods if not name.startswith("_")} - {"run"}
     assert {event.kind for story in stories for event in story.events} == kinds
@@ -61,12 +68,12 @@ def test_the_seeds_of_ci_have_every_kind_of_story():
 
 
 @pytest.mark.ci
-def test_a_seed_repeats_every_byte_in_another_process(tmp_path):
+def test_a_seed_repeats_every_byte_in_another_process(checked_trace):
     replayed = subprocess.run(
         [sys.executable, "-m", "tests.support.simulator", "6"], capture_output=True, text=True,
         cwd=Path(__file__).parents[2], env=os.environ | {"PYTHONHASHSEED": "1"}, check=True,
     )  # fmt: skip
-    assert f"trace {check(draw(6), tmp_path):.12}" in replayed.stdout
+    assert f"trace {checked_trace(6):.12}" in replayed.stdout
 
 
 def test_a_failure_tells_its_story_and_how_to_replay_it(tmp_path, monkeypatch):
