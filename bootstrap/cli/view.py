@@ -140,7 +140,7 @@ def _cells(
         result = results.peers.get(index)
         t = str(log.sighting(index).round or "-") if result is None else str(result.round)
         precision = result.precision if result is not None and result.finished else None
-        state = log.presence(index).word if has_states else ""
+        state = log.sighting(index).word if has_states else ""
         cells = {"peer": str(index), "site": site_cell(plan, index), "state": state, "round": t}
         rows.append(cells | figures(results.score_of(index), precision))
     mean, worst = scores_in(summary)

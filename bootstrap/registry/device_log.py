@@ -29,6 +29,7 @@ OUTSIDE_FOR: Final = 2 * RECEIPT_INTERVAL
 _UNTOLD: Final = 2 * RECEIPT_INTERVAL
 """Seconds for which a device within reach may know something that the node does not."""
 _RUNNING: Final = (DeviceState.ALIVE, DeviceState.JOINING)
+_FAREWELLS: Final = {State.LEFT: DeviceState.LEFT, State.DEAD: DeviceState.DEAD}
 
 
 class _Told(NamedTuple):
@@ -84,7 +85,7 @@ class DeviceLog:
         self._admit(index, update.record.peer)
         self._outside_until.pop(index, None)
         before, self._heard[index] = self._reports[index], now
-        state = DeviceState.LEFT if update.state is State.LEFT else DeviceState.ALIVE
+        state = _FAREWELLS.get(update.state, DeviceState.ALIVE)
         if status.done or before.state is DeviceState.FINISHED:
             state = DeviceState.FINISHED
         elif is_joining:
@@ -100,6 +101,7 @@ class DeviceLog:
             since=before.since if state is before.state else now,
             round=max(before.round, status.finished),
             score=before.score if score is None else score,
+            incarnation=max(before.incarnation or 0, update.record.incarnation),
         )
         means_to_return = before.condition and before.condition.ending is Ending.INTERRUPTED
         if state is DeviceState.LEFT and means_to_return:
@@ -260,6 +262,7 @@ def keeping_absences(state: Path) -> Iterator[None]:
             state=DeviceState.LEFT if report.state is DeviceState.FINISHED else report.state,
             since=report.since,
             was_missed=report.was_missed,
+            incarnation=report.incarnation,
             condition=report.condition and _reason_of_absence(report.condition),
         )
         for report in saved.devices

@@ -275,11 +275,13 @@ class Peers:
         index = request.update.record.index
         # It may have joined an earlier life of this node.
         if self.registry.index_of(request.sender) == index:
-            update = request.update.model_copy(update={"state": State.LEFT})
+            has_failed = request.update.state is State.DEAD
+            state = State.DEAD if has_failed else State.LEFT
+            update = request.update.model_copy(update={"state": state})
             self.registered[index] = RegisteredPeer(update, self._clock())
             self._note_result(update)
             if not update.status.done:
-                self._log("left", index)
+                self._log("failed" if has_failed else "left", index)
         return Done()
 
     def _check_own(self, sender: str, update: Update) -> None:

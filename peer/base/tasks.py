@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager, suppress
+from contextvars import ContextVar
 from typing import Any, TypeVar
 
 from peer.errors import first_failure
@@ -12,6 +13,9 @@ from peer.errors import first_failure
 Item = TypeVar("Item")
 Start = Callable[[Coroutine[Any, Any, object], str], asyncio.Task[Any]]
 """Starts a coroutine as a task with a name."""
+
+_blocks: ContextVar[tuple[list[BaseException], ...]] = ContextVar("background", default=())
+"""The errors of the tasks of each `background` block around the running code, outermost first."""
 
 
 @asynccontextmanager
@@ -21,13 +25,21 @@ async def background() -> AsyncIterator[Start]:
     A task that fails ends the block. The error is raised by itself, not in an exception group.
     """
     running: dict[asyncio.Task[Any], None] = {}
+    errors: list[BaseException] = []
+
+    def note_end(task: asyncio.Task[Any]) -> None:
+        del running[task]
+        if not task.cancelled() and (error := task.exception()) is not None:
+            errors.append(error)
 
     def start(work: Coroutine[Any, Any, object], name: str) -> asyncio.Task[Any]:
         task = group.create_task(work, name=name)
         running[task] = None
-        task.add_done_callback(running.pop)
+        task.add_done_callback(note_end)
         return task
 
+    outer_blocks = _blocks.get()
+    _blocks.set((*outer_blocks, errors))
     try:
         async with asyncio.TaskGroup() as group:
             yield start
@@ -36,6 +48,16 @@ async def background() -> AsyncIterator[Start]:
     except BaseExceptionGroup as failures:
         failure = first_failure(failures)
         raise failure from failure.__cause__
+    finally:
+        _blocks.set(outer_blocks)
+
+
+def errors_beside() -> list[BaseException]:
+    """Return the errors of background tasks that are ending the blocks around the running code.
+
+    That code itself sees only that it is cancelled.
+    """
+    return [error for errors in _blocks.get() for error in errors]
 
 
 async def in_own_task(work: Callable[[], Coroutine[Any, Any, Item]], name: str) -> Item:

@@ -212,8 +212,8 @@ class Directories:
             if news.groups is not None:
                 log.see_groups(news.groups)
             if news.life is not None:
-                log.see(news.life.peer, news.life.presence, news.life.since)
                 log.see_condition(news.life.peer, news.life.condition, news.life.texts)
+                log.see(news.life.peer, news.life.presence, news.life.since)
                 continue
             indices = log.peers if len(found) == 1 else {row.index for row, _ in news.rows}
             for index in filter(log.last, indices):

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping
 from statistics import fmean
 from typing import Any, NamedTuple
 
-from peer.base.condition import Cause
+from peer.base.condition import Cause, Ending
 from peer.metrics.bag_groups import BagGroups, LastBag, groups_of_bags, shows_bag_groups
 from peer.metrics.difference import Overall
 from peer.metrics.formatting import peer_names
@@ -25,7 +25,7 @@ from peer.metrics.verdict_figures import (
 )
 from peer.network.wire.conditions import ToldCondition, ToldFit
 from peer.network.wire.devices import DeviceReport
-from peer.observing.findings import ENDINGS, WORDS, Finding, findings
+from peer.observing.findings import ENDINGS, TOO_LATE, WORDS, Finding, findings
 from peer.observing.presence import HERE, NO_MEMBER, Presence, Sighting, change_text, silence_text
 from peer.plan import Plan
 
@@ -192,9 +192,9 @@ class FederationLog:
                 self._gone[index] = presence
             elif presence is Presence.ALIVE:  # a slow restart is seen joining on its way back
                 before = self._gone.pop(index, before)
-            if text := change_text(before, presence):
-                self._tell(since or time.time(), index, text)
             seen.presence, seen.since = presence, since
+            if text := change_text(before, seen):
+                self._tell(since or time.time(), index, text)
             self.version += 1
         elif seen.since is None and since is not None:
             seen.since = since
@@ -520,7 +520,9 @@ class FederationLog:
         """Return what is wrong with a peer apart from the `findings`; empty if nothing is."""
         seen, row = self.sighting(index), self._last.get(index)
         if seen.failure is not None:
-            return seen.texts.get(seen.failure) or ENDINGS[seen.failure]
+            was_too_late = seen.failure is Ending.ERROR and not seen.round and self.is_over
+            words = TOO_LATE if was_too_late else ENDINGS[seen.failure]
+            return seen.texts.get(seen.failure) or words
         match seen.presence:
             case Presence.DEAD | Presence.SUSPECT:
                 return silence_text(seen)

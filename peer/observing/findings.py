@@ -36,6 +36,10 @@ ENDINGS: Final[Mapping[Ending, str]] = {
     Ending.ERROR: "has ended with an error; its own log has the reason",
     Ending.DISK_FULL: "has ended because its disk is full; make room, and start it again",
 }
+TOO_LATE: Final = (
+    "has ended with an error before its first round, and the federation has finished without it; "
+    "raise the rounds and start it again, or revoke it"
+)
 WORDS: Final[Mapping[str, str]] = {
     Cause.AWAITS_START: "the rounds begin when more devices are running",
     Cause.AWAITS_COMPANY: "the rounds are paused, because too few other devices are within reach",

@@ -13,6 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from peer.base.condition import Ending
 from peer.base.files.user_files import check_no_files
 from peer.base.tasks import background
 from peer.errors import ProtocolError, RefusedError, UnreachableError, UserError
@@ -26,7 +27,7 @@ from peer.network.wire.fields import MAX_SHARED, Reason, State
 from peer.network.wire.messages import Members, Observe, ShowDevices, ShowPlan
 from peer.observing.federation_log import FederationLog
 from peer.observing.greeting import check_greeting
-from peer.observing.presence import FORMER, GONE, NO_MEMBER, Presence
+from peer.observing.presence import FAILED, FORMER, GONE, NO_MEMBER, Presence
 from peer.observing.stored import own_reports_in, presence_in, reports_in, with_own_groups
 from peer.plan import Plan
 from peer.storage.journal import PART, read_lines
@@ -220,6 +221,7 @@ class FederationObserver:
         if any(contact.has_other_plan for contact in asked.values()):
             why += "; some members follow another plan, so what is known here may be out of date"
         self.log.set_trouble(why if all(troubles) else "")
+        self._see_reports()
         self._judge()
         self.log.review()
         self._looks += 1
@@ -239,11 +241,12 @@ class FederationObserver:
             report = self._reports.get(own.index)
             if is_node_off:
                 self._reports[own.index] = own
-            elif report is not None and report.was_missed and own.state is DeviceState.LEFT:
+            elif report is not None and _has_missed_end(report, own):
                 # Its round and fit may be of an earlier plan than the node's.
-                ending = ToldCondition(ending=own.condition.ending if own.condition else None)
+                ending = ToldCondition(ending=own.ending)
                 stop = {"state": own.state, "since": own.since, "condition": ending}
-                self._reports[own.index] = report.model_copy(update=stop)
+                certain = {"was_missed": None, "incarnation": None}  # no member knows better
+                self._reports[own.index] = report.model_copy(update=stop | certain)
             elif report is not None:
                 self._reports[own.index] = with_own_groups(report, own)
 
@@ -300,8 +303,30 @@ class FederationObserver:
                 self.log.forget(index)
             self.log.rename(dict(enumerate(members.names())))
         self.log.rename({index: report.name for index, report in self._reports.items()})
+        self._see_reports()
+
+    def _see_reports(self) -> None:
         for report in self._reports.values():
-            self.log.see_report(report)
+            self.log.see_report(self._with_members_word(report))
+
+    def _with_members_word(self, report: DeviceReport) -> DeviceReport:
+        """Return a node's report, with the end that members have seen while the node was off, or
+        since its backup. They call a device left only if it has told them of a wanted stop."""
+        contact = self._contacts.get(report.index)
+        if contact is None or report.ending in FAILED:
+            return report
+        is_later = report.incarnation is not None and contact.incarnation > report.incarnation
+        if contact.rumour is State.LEFT and report.state is DeviceState.DEAD:
+            is_outdated = report.was_missed or self.log.sighting(report.index).round > report.round
+            # A node of an earlier release tells no incarnation.
+            if is_outdated and (is_later or report.incarnation is None):
+                return report.model_copy(update={"state": DeviceState.LEFT, "since": None})
+        has_run_again = report.state is DeviceState.LEFT and is_later
+        if contact.rumour is State.DEAD and (report.was_missed or has_run_again):
+            condition = report.condition and report.condition.model_copy(update={"ending": None})
+            death = {"state": DeviceState.DEAD, "since": None, "was_missed": None}
+            return report.model_copy(update=death | {"condition": condition})
+        return report
 
     async def _ask_for_members(self, address: str) -> None:
         """Take in whom a node knows, and what it believes of them. Raises as a request does."""
@@ -325,6 +350,7 @@ class FederationObserver:
     def _reported(self, index: int) -> tuple[Presence | None, float | None]:
         if (report := self._reports.get(index)) is None:
             return None, None
+        report = self._with_members_word(report)
         return presence_in(self.log.plan, report, is_current=self._are_reports_current)
 
     def _is_worth_asking(self, index: int, contact: _Contact) -> bool:
@@ -353,12 +379,6 @@ class FederationObserver:
         answers = contact.answered is not None and not contact.silences
         if answers and self.log.sighting(index).refusal and self._has_path(index):
             reported = Presence.JOINING
-        is_outdated = report is not None and (
-            report.was_missed or self.log.sighting(index).round > report.round
-        )
-        if reported is Presence.DEAD and is_outdated and contact.rumour is State.LEFT:
-            # The members have heard it later than the node, as after a restored backup.
-            reported, since = Presence.LEFT, None
         is_final = reported in (*GONE, *NO_MEMBER, Presence.FINISHED)
         if reported is not None and is_final and (self._are_reports_current or not answers):
             return reported, since
@@ -413,6 +433,12 @@ class FederationObserver:
         if why != contact.oddity:
             contact.oddity = why
             log.warning("%s: %s", peer_title(self.log.plan, index), why)
+
+
+def _has_missed_end(report: DeviceReport, own: DeviceReport) -> bool:
+    """Tell whether a device's `own` record has an end that the node's `report` of it lacks."""
+    has_failed_since_stop = report.ending is Ending.STOPPED and own.ending in FAILED
+    return own.state is DeviceState.LEFT and (bool(report.was_missed) or has_failed_since_stop)
 
 
 def _plan_in(toml: str) -> Plan:

@@ -48,6 +48,7 @@ FORMER = frozenset({Presence.REVOKED, Presence.WITHDRAWN})
 HERE = frozenset({Presence.ALIVE, Presence.JOINING, Presence.FINISHED})
 GONE = frozenset({Presence.DEAD, Presence.LEFT, *FORMER})
 NO_MEMBER = frozenset({Presence.INVITED, Presence.EXPIRED, *FORMER})
+FAILED = frozenset({Ending.ERROR, Ending.DISK_FULL})
 
 
 @dataclass
@@ -81,7 +82,7 @@ class Sighting:
     def failure(self) -> Ending | None:
         """The error that has ended a stopped peer; None if the stop was wanted."""
         ending = None if self.condition is None else self.condition.ending
-        has_failed = self.presence is Presence.LEFT and ending in (Ending.ERROR, Ending.DISK_FULL)
+        has_failed = self.presence is Presence.LEFT and ending in FAILED
         return ending if has_failed else None
 
     @property
@@ -114,9 +115,11 @@ def silence_text(seen: Sighting) -> str:
     return f"{seen.presence.word}{since}{last}"
 
 
-def change_text(before: Presence, now: Presence) -> str:
+def change_text(before: Presence, now: Sighting) -> str:
     """Return the rest of a sentence about a peer whose state has changed; empty if none is due."""
-    return _CHANGES.get((before, now)) or _CHANGES.get((None, now), "")
+    if now.failure:
+        return "has failed"
+    return _CHANGES.get((before, now.presence)) or _CHANGES.get((None, now.presence), "")
 
 
 _CHANGES: dict[tuple[Presence | None, Presence], str] = {

@@ -23,7 +23,7 @@ from peer.base.condition import Cause, Ending
 from peer.base.home import Home
 from peer.base.logs import warn_once
 from peer.base.rng import Purpose, generator
-from peer.base.tasks import Start, background, in_own_task
+from peer.base.tasks import Start, background, errors_beside, in_own_task
 from peer.errors import (
     BeganApart,
     InitialTaken,
@@ -69,7 +69,7 @@ from peer.runtime.health.slow_start import (
     await_last_step,
     watching_start,
 )
-from peer.runtime.health.telling import LAST_WORD, Teller, ending_by, tell_of_copy
+from peer.runtime.health.telling import LAST_WORD, Teller, ending_by, tell_of_copy, tell_of_error
 from peer.runtime.health.vitals import Health, HealthFile, stored_fit, stored_status
 from peer.runtime.module.initial import InitialWeights
 from peer.runtime.owner.daily_bytes import BytesSpent, DailyBytes
@@ -86,6 +86,7 @@ from peer.settings import PeerSettings
 from peer.storage.checkpoint import FROZEN_HINT, Checkpoint, completed
 from peer.storage.generations import earlier_models, finish_retiring, is_behind
 from peer.storage.recorder import Recorder
+from peer.storage.run_directory import LEFT
 from peer.storage.state import StateDirectory
 
 log = logging.getLogger(__name__)
@@ -278,10 +279,16 @@ class Peer:
     async def _place(
         self, joining: Joining, state: StateDirectory, checkpoint: Checkpoint | None
     ) -> tuple[Plan, int]:
-        """Return the plan and an index. A device that has redeemed its ticket and is stopped
-        meanwhile still tries to say so, or the node would show it as dead."""
+        """Return the plan and an index. A device that has redeemed its ticket, and is refused or
+        stopped meanwhile, still tries to say so, or the node would show it as dead."""
         try:
             return await joining.place(self._plan, checkpoint)
+        except PlanChanged:
+            raise
+        except Exception as error:
+            if self._settings.is_invited and not self._is_copy(joining):
+                await tell_of_error(joining.transport, joining.settings.bootstrap, error)
+            raise
         except asyncio.CancelledError:
             if self._settings.is_invited and self._is_stopping():
                 with suppress(TimeoutError, PanmeshError, PlanChanged):
@@ -467,13 +474,17 @@ class Peer:
             start(_remember(state, swarm), "remember")
             start(self._reporter.run(), "reporter")
             start(rounds.service.run(), "service")
+            has_failed = False
             try:
                 result = await rounds.run()
                 await swarm.rendezvous.report()
                 await self._reporter.end(result)
                 return result
-            except (asyncio.CancelledError, PlanChanged):
-                if rounds.plan.pace and not (self._is_stopping() or self._is_copy(joining)):
+            except BaseException as error:
+                has_failed = _has_failed(error, state)
+                is_passing = isinstance(error, asyncio.CancelledError | PlanChanged)
+                is_interrupted = is_passing and not (self._is_stopping() or self._is_copy(joining))
+                if is_interrupted and rounds.plan.pace:
                     # A device that is lost right after its farewell would else seem stopped.
                     await teller.end(Ending.INTERRUPTED)
                 raise
@@ -482,7 +493,7 @@ class Peer:
                 with suppress(TimeoutError, PanmeshError):
                     async with asyncio.timeout(2):
                         if not self._is_copy(joining):
-                            await swarm.rendezvous.leave()
+                            await swarm.rendezvous.leave(has_failed=has_failed)
 
     def _after_round(self, recorder: Recorder, row: MetricRow) -> None:
         if self._preparation is not None:
@@ -536,6 +547,14 @@ class Peer:
         """Run long work in a thread, so that the event loop answers pings meanwhile."""
         loop = asyncio.get_running_loop()
         return await loop.run_in_executor(self._worker, self._home.run, work, *arguments)
+
+
+def _has_failed(error: BaseException, state: StateDirectory) -> bool:
+    """Tell whether the rounds end against anybody's wish, by an `error` in them or beside them."""
+    if (state.path / LEFT).exists():  # `peer leave` ends the device by an error
+        return False
+    wanted = asyncio.CancelledError | KeyboardInterrupt | PlanChanged
+    return not all(isinstance(cause, wanted) for cause in (error, *errors_beside()))
 
 
 def _resume(rounds: Rounds, checkpoint: Checkpoint) -> None:

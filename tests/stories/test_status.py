@@ -162,7 +162,7 @@ async def test_a_broken_table_is_a_fault_until_it_is_mended(tmp_path, words):
 
 @simulated
 async def test_the_advised_change_brings_in_a_class_and_a_column(tmp_path):
-    async with World(tmp_path) as world:
+    async with World(tmp_path, keys={"rounds": 2, "final": {"sums": False}}) as world:
         await learning(world, "ab")
         for name in "cde":
             rows = [row | {"height": row["age"] % 7} for row in tables.rows_of(name, 120)]

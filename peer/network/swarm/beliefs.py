@@ -326,7 +326,7 @@ class Beliefs:
         ahead = progress_of(update.status) > progress_of(own.status)
         if (same and not ahead) or weight_of(update) < weight_of(own):
             return
-        if own.state is State.LEFT:
+        if own.state is not State.ALIVE:
             return
         # Suspected, declared dead, forged, or a record of an earlier life of this peer.
         incarnation = max(own.record.incarnation, update.record.incarnation) + 1
@@ -454,10 +454,11 @@ class Beliefs:
         """Set the first round in which this peer takes part."""
         self._set_own(incarnation=self.own.record.incarnation + 1, first_round=t)
 
-    def leave(self) -> None:
-        """Mark this peer as leaving."""
+    def leave(self, *, has_failed: bool = False) -> None:
+        """Mark this peer as leaving. One that `has_failed` calls itself dead, which every release
+        believes and passes on, so that nobody takes its end for a wanted stop."""
         self._set_own(incarnation=self.own.record.incarnation + 1)
-        self.own = self.own.model_copy(update={"state": State.LEFT})
+        self.own = self.own.model_copy(update={"state": State.DEAD if has_failed else State.LEFT})
 
     def _set_own(self, **fields: int) -> None:
         record = self._signed(self.own.record.model_copy(update=fields))

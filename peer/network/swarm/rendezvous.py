@@ -132,14 +132,14 @@ class Rendezvous:
             async with asyncio.timeout(LAST_WORD):
                 await asyncio.gather(*map(tell, self.nodes), return_exceptions=True)
 
-    async def leave(self) -> None:
-        """Tell the others that this peer leaves; takes a second at most.
+    async def leave(self, *, has_failed: bool = False) -> None:
+        """Tell the others that this peer leaves, or that it `has_failed`; takes a second at most.
 
         A copy of a running peer says nothing: the original stays.
         """
         if self._view.duplicates.found:
             return
-        self._membership.leave()
+        self._membership.leave(has_failed=has_failed)
         message = Leave(update=self._view.own)
         told = self._view.dependants | {record.peer for record in self._view.watched()}
         living = self._membership.living()
@@ -167,7 +167,7 @@ class Rendezvous:
         """Announce this peer to a bootstrap node at intervals, and take in whom the node knows."""
         pause, present, lost, refused = QUICK, 0, False, False
         node = node_title(address)
-        while self._view.own.state is not State.LEFT:
+        while self._view.own.state is State.ALIVE:
             was_lost = lost
             began = time.monotonic()
             try:
@@ -230,7 +230,7 @@ class Rendezvous:
         """Exchange the membership with live peers, and look for those named, remembered or lost."""
         pause, complained = QUICK, False
         compared = time.monotonic()
-        while self._view.own.state is not State.LEFT:
+        while self._view.own.state is State.ALIVE:
             await self._mismatches.check_foreign()
             living = [record.control for record in self._membership.living()]
             # The membership forgets the dead; a partition may last for longer than that.

@@ -7,6 +7,7 @@ from typing import Annotated, Final
 
 from pydantic import BaseModel, ConfigDict, Field, TypeAdapter
 
+from peer.base.condition import Ending
 from peer.base.files.checksummed import Checksummed
 from peer.metrics.difference import Overall
 from peer.metrics.verdict import OMITTED_IF_NONE, Score, Verdict
@@ -23,7 +24,7 @@ class DeviceState(StrEnum):
     """A device's state at the bootstrap node.
 
     invited: its ticket is unused, and expired: too old by now. joining: it has a place, but has
-    not announced a model yet. dead: silent without having left.
+    not announced a model yet. dead: silent without having left, or failed without saying how.
     """
 
     INVITED = "invited"
@@ -46,7 +47,8 @@ class DeviceReport(BaseModel):
     Under `share = "sums"` it tells only the `overall` verdict. A revoked device `has_left` if that
     was its own wish. `condition` is the last that it told; a device of release 0.4.0 tells none.
     A dead device `was_missed` if it fell silent while the node was off, so it may have stopped.
-    `copied_at`: when a second process with its state has last ended as a copy.
+    `copied_at`: when a second process with its state has last ended as a copy. `incarnation` is the
+    highest that the node has heard from the device; members who know a higher one know more.
     """
 
     model_config = ConfigDict(extra="ignore", frozen=True)
@@ -67,6 +69,12 @@ class DeviceReport(BaseModel):
     condition: Annotated[ToldCondition | None, OMITTED_IF_NONE] = None
     was_missed: Annotated[bool | None, OMITTED_IF_NONE] = None
     copied_at: Annotated[Annotated[float, Field(ge=0, le=1e11)] | None, OMITTED_IF_NONE] = None
+    incarnation: Annotated[Annotated[int, Field(ge=0, lt=2**53)] | None, OMITTED_IF_NONE] = None
+
+    @property
+    def ending(self) -> Ending | None:
+        """How the device has said that its last start ended."""
+        return None if self.condition is None else self.condition.ending
 
 
 REPORTS = TypeAdapter(list[DeviceReport])

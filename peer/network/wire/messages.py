@@ -188,7 +188,7 @@ class Done(Reply):
 
 
 class Leave(Request[Done]):
-    """I am going on purpose: do not suspect me."""
+    """I am going: do not wait for me. The state is left, or dead if an error ends the sender."""
 
     kind: Literal["leave"] = "leave"
     update: Update

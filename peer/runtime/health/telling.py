@@ -40,7 +40,19 @@ def ending_by(error: BaseException) -> Ending:
 
 async def tell_of_copy(transport: Transport, bootstrap: Sequence[str]) -> None:
     """Try to tell the `bootstrap` nodes that this process ends as the copy of another."""
-    text = ToldCondition(is_copy=True).model_dump_json(exclude_defaults=True)
+    await _tell_last_word(transport, bootstrap, ToldCondition(is_copy=True), LAST_WORD_OF_COPY)
+
+
+async def tell_of_error(transport: Transport, bootstrap: Sequence[str], error: Exception) -> None:
+    """Try to tell the `bootstrap` nodes that an error ends this device before it has a plan."""
+    await _tell_last_word(transport, bootstrap, ToldCondition(ending=ending_by(error)), LAST_WORD)
+
+
+async def _tell_last_word(
+    transport: Transport, bootstrap: Sequence[str], told: ToldCondition, seconds: float
+) -> None:
+    """Try for some `seconds` to tell a condition to those nodes that take one."""
+    text = told.model_dump_json(exclude_defaults=True)
 
     async def tell(address: str) -> None:
         while True:
@@ -53,7 +65,7 @@ async def tell_of_copy(transport: Transport, bootstrap: Sequence[str]) -> None:
             await asyncio.sleep(LOOK / 4)
 
     with suppress(TimeoutError):
-        async with asyncio.timeout(LAST_WORD_OF_COPY):
+        async with asyncio.timeout(seconds):
             await asyncio.gather(*map(tell, map(dial_address, bootstrap)), return_exceptions=True)
 
 

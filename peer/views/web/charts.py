@@ -165,7 +165,7 @@ def _node(
 ) -> Options:
     seen = log.sighting(index)
     presence = seen.presence
-    said = [peer_title(log.plan, index), presence.word]
+    said = [peer_title(log.plan, index), seen.word]
     if seen.round:
         said.append(f"round {seen.round}")
     style: Options = {"color": GREY if presence in GONE else cluster_colour(cluster)}
