@@ -32,9 +32,9 @@ from tests.releases.archives import (
     forget_ports,
     unpack,
 )
-from tests.releases.kill_moments import left_by_kills
 from tests.releases.write import simulate
 from tests.releases.write_first import CASES, compare, federate, plan_of, settings_of, sweep
+from tests.support.kill_moments import distinct, left_by_kills
 
 pytestmark = pytest.mark.simulated
 
@@ -199,14 +199,6 @@ def _start_coordinator(path):
     asyncio.run(start())
 
 
-def _all_in(folder):
-    """Return every folder and file below a folder with its content, unfinished ones included."""
-    return frozenset(
-        (path.relative_to(folder), path.read_bytes() if path.is_file() else None)
-        for path in folder.rglob("*")
-    )
-
-
 @pytest.mark.parametrize(
     ("node", "start"), [("peer-0", _start_peer), ("bootstrap", _start_coordinator)]
 )
@@ -217,8 +209,7 @@ def test_kill_9_at_any_step_of_an_upgrade_loses_nothing(node, start, tmp_path):
     before = files_in(source)
     moments = left_by_kills(lambda: start(state), state, tmp_path / "moments")
     theirs = None if node == "bootstrap" else load_model(source)
-    # Most operations only read, so many moments leave the very same files.
-    for moment in {_all_in(moment): moment for moment in moments}.values():
+    for moment in distinct(moments):
         now, kept = files_in(moment), files_in(moment / ORIGINAL)
         assert kept == before or (not kept and now.items() >= before.items())
         start(moment)

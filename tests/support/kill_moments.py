@@ -25,6 +25,19 @@ def left_by_kills(work, directory, folder):
     return sorted(folder.iterdir())
 
 
+def distinct(moments):
+    """Return one of each set of equal copies. Most operations only read, so many are equal."""
+    return [*{_all_in(moment): moment for moment in moments}.values()]
+
+
+def _all_in(folder):
+    """Return every folder and file below a folder with its content, unfinished ones included."""
+    return frozenset(
+        (path.relative_to(folder), path.read_bytes() if path.is_file() else None)
+        for path in folder.rglob("*")
+    )
+
+
 def _work_and_copy(work, directory, folder):
     moments = count()
     one_thread = threading.RLock()
