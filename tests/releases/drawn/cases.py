@@ -1,0 +1,92 @@
+"""Programs of 0.6.0 that 0.7.0 has broken. They keep their choices, whatever a seed draws later.
+
+When a fault is mended, remove its `fault` and `signs`, and keep the case.
+"""
+
+from typing import NamedTuple
+
+from tests.releases.drawn.choices import Choices
+from tests.releases.drawn.comparing import EXCEPTION, FILES, MISSING, NONE, SCORE
+
+
+class Case(NamedTuple):
+    """A program that is written for a release."""
+
+    choices: Choices
+    fault: str = ""
+    """What the checkout is known to do wrong."""
+    signs: tuple = ()
+    """The kinds of difference by which that fault shows. Any other kind fails the test."""
+    release: str = "44079994"
+
+
+CASES = {
+    "a step that adds noise": Case(
+        Choices(
+            code="step",
+            call="simulate_sites",
+            method="auto",
+            sites=4,
+            rounds=6,
+            keys={"training.epochs": 1},
+            labels="conflicting",
+            samples=96,
+            augmentation="noise",
+        ),
+        fault="a step that adds noise to its inputs loses its scores, its groups and its accuracy",
+        signs=(EXCEPTION, MISSING, NONE, SCORE),
+    ),
+    # In 0.7.0 this fleet also fell from 78 to 46 % at its renewal, since all peers came back.
+    "a stored fleet whose step adds noise": Case(
+        Choices(
+            code="step",
+            call="run",
+            method="auto",
+            sites=4,
+            rounds=8,
+            keys={"tailored": True, "final.sums": False, "final.groups": False},
+            labels="conflicting",
+            samples=96,
+            augmentation="noise",
+            is_resumed=True,
+        ),
+        fault="a stored fleet whose step adds noise to its inputs has None for its scores",
+        signs=(NONE,),
+    ),
+    "a step with a pair of loaders and a blend": Case(
+        Choices(
+            code="step",
+            call="simulate_sites",
+            method="fedavg",
+            rounds=4,
+            keys={"final.blend": True},
+            labels="conflicting",
+            samples=96,
+        ),
+        fault="with a step and (train, test), a site cannot fall back on its own model",
+        signs=(SCORE,),
+    ),
+    "a step and a plan without epochs": Case(
+        Choices(code="step", call="simulate_topology", method="dpsgd", rounds=6, samples=24),
+        fault="a step whose plan has no epochs gets half the training, without a warning",
+        signs=(SCORE,),
+    ),
+    "an app that saves its model": Case(
+        Choices(
+            code="flower",
+            call="run",
+            method="auto",
+            sites=4,
+            rounds=4,
+            samples=24,
+            app_saves="after training",
+        ),
+        fault="the model alone overwrites the file in which a Flower app saves its model",
+        signs=(SCORE,),
+    ),
+    "an app with arrays in its state": Case(
+        Choices(code="flower", call="run", method="fedavg", app_state="arrays", export="npz"),
+        fault="the export of a Flower app has the arrays of context.state among those of the model",
+        signs=(EXCEPTION, FILES),
+    ),
+}
