@@ -27,9 +27,18 @@ WAITS = {
 """What the reader waits for before a command, and in whose log."""
 
 
-@pytest.mark.ci
+def shorten_training(plan: Path, rounds: int) -> None:
+    """Edit the rounds until a first model. `init --rounds` would end the federation after them."""
+    text = plan.read_text(encoding="utf-8")
+    assert 'rounds = "open"' in text
+    shorter = text.replace('rounds = "open"', f'rounds = {rounds}\nuntil = "open"')
+    plan.write_text(shorter, encoding="utf-8")
+
+
+@pytest.mark.ci("four rounds")
+@pytest.mark.parametrize("rounds", [4, None], ids=["four rounds", "as written"])
 @pytest.mark.timeout(1200)
-def test_every_command_of_the_guide_runs(tmp_path: Path) -> None:
+def test_every_command_of_the_guide_runs(tmp_path: Path, rounds: int | None) -> None:
     (tmp_path / "hospitals.py").write_text(SCRIPT, encoding="utf-8")
     variables = os.environ | {
         "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
@@ -72,6 +81,8 @@ def test_every_command_of_the_guide_runs(tmp_path: Path) -> None:
                 done = subprocess.run(words, stdout=subprocess.PIPE, check=False, **how)
                 assert done.returncode == 0, f"{line}\n{done.stdout}"
                 said[line + " again" * (line in said)] = " ".join(done.stdout.split())
+            if rounds and line.startswith("bootstrap init"):
+                shorten_training(tmp_path / "clinics" / "plan.toml", rounds)
         wait_for("west", "resuming after round")
         wait_for("clinics", "west joined")
 
