@@ -50,7 +50,9 @@ def test_the_common_model_is_the_same_file_at_every_site(noise, tmp_path):
 
 
 @pytest.mark.ci
-def test_the_common_model_of_a_logarithm_answers_in_the_labels_unit(tmp_path):
+@pytest.mark.usefixtures("small_forests")
+def test_the_common_model_of_a_logarithm_answers_in_the_labels_unit(tmp_path, monkeypatch):
+    monkeypatch.setattr("peer.tables.common.trees.ROUNDS", 4)  # on a line, boosting never stalls
     data = str(tmp_path / "{}.csv")
     out = tmp_path / "common.safetensors"
     for site in range(3):

@@ -24,6 +24,7 @@ from simulations.running.run import changed, run_population
 from tests.support.bootstrapped import federate, power_cut
 from tests.support.invited import federation
 from tests.support.mosquitto import PASSWORD, mosquitto, needs_mosquitto
+from tests.support.simulator.light import lighten
 from tests.support.summed import frame, summed_plan
 from tests.support.wiretap import WHO, Wiretap
 
@@ -81,6 +82,8 @@ async def at_broker(folder, plan, data):
 async def test_only_the_stated_list_leaves_and_the_audit_has_every_byte(
     run, keys, tmp_path, monkeypatch
 ):
+    if run is at_broker:  # a fit sends the same by either way, and `by_ticket` taps a whole one
+        lighten(monkeypatch)
     tap, data = Wiretap(monkeypatch), write(tmp_path, 3)
     plan = private_plan(data) if keys is None else summed_plan(share="sums", **keys)
     for i, result in enumerate(await run(tmp_path, plan, data)):
@@ -152,6 +155,7 @@ def test_live_peers_have_the_bits_of_the_laboratory_also_after_a_restart(noise, 
 
 @pytest.mark.ci
 async def test_rounds_go_on_after_a_dropout_and_a_newcomer_takes_the_mean(tmp_path, monkeypatch):
+    lighten(monkeypatch)
     plan = summed_plan(n=0, min_peers=4, share="sums", pace=0.2, renew=4, until="open")
     data, post, ended = write(tmp_path, 5), Board.post, []
 
