@@ -5,8 +5,10 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+from typer.testing import CliRunner
 
 from panmesh import Plan, load_model
+from simulations.cli.main import app
 from simulations.running.launcher import free_port
 from tests.support.bases import (
     LANGUAGE,
@@ -80,16 +82,22 @@ def test_invited_devices_agree_on_the_classes_of_their_texts(base, terminal, tmp
 
 
 @pytest.mark.ci
-def test_live_language_models_have_the_bits_of_the_laboratory(base, terminal, tmp_path):
+@pytest.mark.usefixtures("engine_in_this_process")
+def test_live_language_models_have_the_bits_of_the_laboratory(
+    base, terminal, tmp_path, monkeypatch
+):
     from safetensors.numpy import load_file
 
     Path("plan.toml").write_text(base_plan(**LANGUAGE, n=3, method="panm-loss").to_toml())
     given = ["plan.toml", "--model", base("gpt2"), "--data", write_texts(tmp_path / "a.csv")]
-    for out, how in (("live", ["processes"]), ("lab", ["laboratory", "--exact"])):
-        assert (
-            "perplexity"
-            in terminal.run("simulations", "run", *given, "--backend", *how, "--out", out).stdout
-        )
+    told = terminal.run("simulations", "run", *given, "--backend", "processes", "--out", "live")
+    assert "perplexity" in told.stdout
+    # This process has the model's libraries already, and the live run has drawn the pictures.
+    monkeypatch.setattr("simulations.reports.report.save_pictures", lambda *_: ([], []))
+    exactly = ["run", *given, "--backend", "laboratory", "--exact", "--out", "lab"]
+    told = CliRunner().invoke(app, exactly, catch_exceptions=False)
+    assert told.exit_code == 0
+    assert "perplexity" in told.stdout
     live, lab = (load_file(f"{out}/models/peer-002.safetensors") for out in ("live", "lab"))
     assert live.keys() == lab.keys()
     assert all(np.array_equal(own, lab[name]) for name, own in live.items())

@@ -19,7 +19,8 @@ from peer.plan.tables.protection import UNDEFENDED
 from peer.runtime.node import LearnerFactory
 from peer.storage.runs.rows import read_metrics, read_topology
 from simulations.populations.central import CentralPopulation
-from simulations.reports.report import write_report
+from simulations.reports import report
+from simulations.reports.gallery import pictures_of_run
 from simulations.scenarios.spec.scenario import Scenario
 from simulations.scenarios.virtual.coordinated_federation import CoordinatedFederation
 from tests.support.coordinated_federation import (
@@ -113,13 +114,20 @@ async def test_cfl(tmp_path: Path, secret: str | None) -> None:
 
 
 @pytest.mark.ci
-async def test_cfl_with_sampled_participation_and_weights(tmp_path: Path) -> None:
+async def test_cfl_with_sampled_participation_and_weights(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def only_clustering(*run):
+        return (picture for picture in pictures_of_run(*run) if picture.name == "clustering")
+
+    # To write the other pictures would take longer than the run.
+    monkeypatch.setattr(report, "pictures_of_run", only_clustering)
     plan = small("cfl", rounds=9, central={"fraction": 0.75}, matching={"weighting": "samples"})
     rows = await check(plan, tmp_path)
     assert len(splits(rows)) == 1
     payloads = {row["payload_sent"] for row in rows}
     assert len(payloads) > 2  # somebody was away at the split, and was routed
-    assert tmp_path / "boot" / "plots" / "clustering.png" in write_report(tmp_path / "boot")
+    assert tmp_path / "boot" / "plots" / "clustering.png" in report.write_report(tmp_path / "boot")
 
 
 async def test_ifca_with_a_redraw_and_sampled_participation(tmp_path: Path) -> None:

@@ -322,7 +322,8 @@ def test_a_tracker_that_is_not_installed_names_its_extra(monkeypatch: pytest.Mon
 def test_a_run_is_tracked_while_it_runs_and_exported_after(tmp_path: Path) -> None:
     pytest.importorskip("tensorboard")
     plan = tmp_path / "plan.toml"
-    plan.write_text(small(n=4, rounds=8).to_toml(), encoding="utf-8")
+    # Without partners, the run's report has two pictures to draw in place of seven.
+    plan.write_text(small(n=4, rounds=8, method="local", matching={}).to_toml(), encoding="utf-8")
 
     def simulate(*words: str) -> subprocess.CompletedProcess[str]:
         return subprocess.run(
