@@ -5,6 +5,7 @@ import time
 
 import pytest
 
+from bootstrap.tickets.directory import Addresses, FederationDirectory
 from peer.storage.checkpoint import USABLE
 from peer.storage.state import stored_spent
 from peer.storage.sums import HELD
@@ -22,14 +23,12 @@ def write(terminal, name, rows):
 
 def start(terminal, rows, **wishes):
     plan = short_plan(terminal.folder, wishes, {"pace": 2, "renew": 2, "min_peers": len(rows)})
-    (terminal.folder / "plan.toml").write_text(plan)
-    listen = f"127.0.0.1:{free_port()}"
-    terminal.run("bootstrap", "init", "node", "--plan", "plan.toml", "--listen", listen)
+    listen = Addresses(listen=f"127.0.0.1:{free_port()}")
+    directory = FederationDirectory.found(terminal.folder / "node", plan, listen)
     terminal.start("node", "bootstrap", "--state", "node")
     for name, count in rows.items():
         write(terminal, name, count)
-        terminal.run("bootstrap", "invite", name, "--out", f"{name}.ticket")
-        joining = "--bootstrap", f"{name}.ticket", "--data", f"{name}.csv"
+        joining = "--bootstrap", directory.invite(name, 600).text(), "--data", f"{name}.csv"
         terminal.start(name, "peer", "--state", name, *joining)
 
 

@@ -5,6 +5,7 @@ import re
 import pytest
 from typer.testing import CliRunner
 
+from bootstrap.tickets.directory import Addresses, FederationDirectory
 from peer.cli.main import app
 from peer.errors import UserError
 from peer.storage.checkpoint import USABLE
@@ -45,16 +46,15 @@ def test_a_code_confirms_only_the_loss_that_it_was_shown_for(tmp_path):
 
 @pytest.mark.ci
 def test_real_processes_learn_from_a_stump_only_after_peer_agree(tmp_path):
-    (tmp_path / "plan.toml").write_text(table_plan(until="open", pace=0.5, renew=2).to_toml())
+    plan = table_plan(until="open", pace=0.5, renew=2).to_toml()
+    listen = Addresses(listen=f"127.0.0.1:{free_port()}")
+    directory = FederationDirectory.found(tmp_path / "node", plan, listen)
     model = tmp_path / "a" / USABLE
     with Terminal(tmp_path) as terminal:
-        listen = f"127.0.0.1:{free_port()}"
-        terminal.run("bootstrap", "init", "node", "--plan", "plan.toml", "--listen", listen)
         terminal.start("node", "bootstrap", "--state", "node")
         for seed, name in enumerate("ab"):
-            terminal.run("bootstrap", "invite", name, "--out", f"{name}.ticket")
             write_site(tmp_path / f"{name}.csv", seed)
-            joining = "--bootstrap", f"{name}.ticket", "--data", f"{name}.csv"
+            joining = "--bootstrap", directory.invite(name, 600).text(), "--data", f"{name}.csv"
             terminal.start(name, "peer", "--state", name, *joining)
         terminal.wait(model.exists)
         write_site(tmp_path / "a.csv", 0, first=20)
