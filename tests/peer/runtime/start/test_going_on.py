@@ -132,7 +132,7 @@ async def test_a_newcomer_gets_a_model_while_a_paced_federation_rests(tmp_path, 
 async def test_new_rows_are_learned_between_rounds_and_stay_on_their_side(tmp_path, sites, caplog):
     caplog.set_level(logging.INFO)
     file, split = tmp_path / "grows.csv", tmp_path / "a" / "split.safetensors"
-    plan = table_plan(until="open", pace=0.05, renew=2, final={"verdict": True})
+    plan = table_plan(until="open", pace=0.5, renew=2, final={"verdict": True})
     async with federation(tmp_path, plan) as made:
         made.peer("a", data=write_site(file, 0, 200, first=100))
         made.peer("b", data=sites.format(1))
