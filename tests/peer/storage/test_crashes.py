@@ -9,16 +9,16 @@ from __future__ import annotations
 import asyncio
 import os
 import random
-import resource
 import signal
 import socket
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
-from itertools import count, pairwise
+from functools import partial
+from itertools import pairwise
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, Self
@@ -48,8 +48,11 @@ from peer.storage.run_directory import read_json
 from peer.storage.runs.rows import read_metrics
 from peer.storage.runs.writer import RunWriter
 from peer.storage.state import Checkpoint, Identity, StateDirectory, newest_checkpoint
+from simulations.engine import children
 from tests.support.coordinated_federation import Target
 from tests.support.faults import copied, damage, damages, killed
+from tests.support.kill_moments import distinct, left_by_kills
+from tests.support.warm.client import WARM_PROGRAM
 
 PLAN = Plan.model_validate(
     {
@@ -111,17 +114,15 @@ def life(directory: Path) -> None:
 
 @pytest.mark.ci
 def test_killed_before_any_file_operation_a_peer_goes_on(tmp_path: Path) -> None:
-    lives = 0
-    for operation in count():
-        directory = tmp_path / f"{operation}"
-        if not killed(operation, directory, lambda: life(directory)):  # noqa: B023
-            break
-        lives += 1
+    (state := tmp_path / "state").mkdir()
+    *moments, _ = left_by_kills(partial(life, state), state, tmp_path / "moments")
+    for directory in distinct(moments):
+        operation = moments.index(directory)
         held = newest_checkpoint(directory)
         written = directory / "identity.json"
         before = Identity.load(written) if written.exists() else None
         # Killed in its second life, too.
-        killed(operation // 2, directory, lambda: life(directory))  # noqa: B023
+        killed(operation // 2, directory, partial(life, directory))
         newest = newest_checkpoint(directory)
         assert (newest.t if newest else 0) >= (held.t if held else 0)
         life(directory)
@@ -133,7 +134,7 @@ def test_killed_before_any_file_operation_a_peer_goes_on(tmp_path: Path) -> None
         assert before is None or (before.peer, after.learned) == (after.peer, True)
         assert [row.t for row in read_metrics(directory)] == [1, 2, 3, 4]
         assert not list(directory.rglob("*.new"))
-    assert lives > 30
+    assert len(moments) > 30
 
 
 # A peer whose files are damaged.
@@ -280,17 +281,21 @@ def two_peers(plan: Path, state: Path) -> list[str]:
 
 
 def whole_run(
-    plan: Path, state: Path, prepare: Callable[[], None] | None = None, *, text: str = WHOLE
+    plan: Path, state: Path, script: str | None = None, *, text: str = WHOLE
 ) -> subprocess.CompletedProcess[str]:
-    """Run both to the end; `prepare` is done by their process first."""
+    """Run both to the end; a `script` beside the plan stands in for the command `peer`."""
     plan.write_text(text)
+    command = two_peers(plan, state)
+    if script is not None:
+        command[1:3] = [script]
     return subprocess.run(
-        two_peers(plan, state),
+        command,
+        cwd=plan.parent,
+        env=children.environment(),
         capture_output=True,
         text=True,
         timeout=300,
         check=False,
-        preexec_fn=prepare,
     )
 
 
@@ -314,14 +319,25 @@ def says_one_line(ended: subprocess.CompletedProcess[str], reason: str) -> None:
     assert not [line for line in lines if "ignored" in line]
 
 
+ON_A_FULL_DISK = """
+import resource
+import sys
+
+sys.dont_write_bytecode = True  # Python would store the start of a file, and break later imports
+resource.setrlimit(resource.RLIMIT_FSIZE, (4000, 4000))
+
+from peer.cli.main import main
+
+main()
+"""
+"""The command `peer` with what a full disk is, for its process alone."""
+
+
 @pytest.mark.ci
 def test_a_disk_that_takes_no_more_ends_a_peer_and_loses_nothing(tmp_path: Path) -> None:
     plan = tmp_path / "plan.toml"
-
-    def limit() -> None:  # what a full disk is, for this process alone
-        resource.setrlimit(resource.RLIMIT_FSIZE, (4000, 4000))
-
-    says_one_line(whole_run(plan, tmp_path / "ill", limit), "File too large")
+    (tmp_path / WARM_PROGRAM).write_text(ON_A_FULL_DISK)
+    says_one_line(whole_run(plan, tmp_path / "ill", WARM_PROGRAM), "File too large")
     # Neither waits for the other by this method: which of them comes to its limit first is open.
     rows = [row for i in (0, 1) for row in read_metrics(tmp_path / "ill" / f"replica-{i}")]
     assert 1 <= max(row.t for row in rows) < 12
@@ -588,13 +604,9 @@ def opened(plan: Plan, directory: Path) -> tuple[Registry, Saved | None]:
 def test_killed_before_any_file_operation_a_coordinator_goes_on(
     tmp_path: Path, method: str
 ) -> None:
-    lives = 0
-    for operation in count():
-        directory = tmp_path / f"{operation}"
-        work: Callable[[], None] = lambda: office(method, directory)  # noqa: B023, E731
-        if not killed(operation, directory, work):
-            break
-        lives += 1
+    (state := tmp_path / "state").mkdir()
+    *moments, _ = left_by_kills(partial(office, method, state), state, tmp_path / "moments")
+    for directory in distinct(moments):
         with hold_directory(directory):
             _, before = opened(central(method), directory)
         office(method, directory)
@@ -602,7 +614,7 @@ def test_killed_before_any_file_operation_a_coordinator_goes_on(
         assert after is not None
         assert after.method.version == 3
         assert before is None or before.method.version <= 3
-    assert lives > 25
+    assert len(moments) > 25
 
 
 @pytest.fixture(scope="module")
