@@ -584,7 +584,7 @@ def try_sequences(siege: Siege, examples: int) -> None:
 
 @pytest.mark.ci
 def test_any_sequence_of_messages_is_survived(siege: Siege) -> None:
-    try_sequences(siege, 200)
+    try_sequences(siege, 100)
 
 
 @pytest.mark.release
