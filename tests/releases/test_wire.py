@@ -162,7 +162,7 @@ def test_a_peer_of_5db6c07_and_a_new_one_finish_an_old_plan(node, method, start,
         assert [(row.t, row.neighbours) for row in rows] == [(t, [1 - index]) for t in range(1, 5)]
 
 
-@pytest.mark.ci
+@pytest.mark.ci("4d309dc-auto", "None-fedavg")
 @pytest.mark.parametrize(
     ("node", "method"), [("4d309dc", "auto"), ("4d309dc", "fedavg"), (None, "fedavg")]
 )
@@ -301,7 +301,7 @@ def released(code_of, tmp_path_factory):
     ("method", "tickets", "node", "commits"),
     [
         # Peer 0 leads the agreement on the encoding, so each release takes both parts.
-        ("auto", False, TICKETS, (TICKETS, None)),
+        pytest.param("auto", False, TICKETS, (TICKETS, None), marks=pytest.mark.release),
         ("auto", True, TICKETS, (None, TICKETS)),
         ("auto", True, None, (TICKETS, None)),
         # auto compares losses, and sends no sketches.
@@ -351,7 +351,7 @@ def test_peers_of_both_releases_blend_images_as_two_of_4d309dc(method, node, cod
     assert any(len(verdict["parts"]) > 1 for verdict in ours.values())
 
 
-@pytest.mark.ci
+@pytest.mark.ci("sums", "epsilon", "adaptive", "adaptive-4b47d8a9")
 @pytest.mark.parametrize(
     ("commits", "keys"),
     [
@@ -359,8 +359,9 @@ def test_peers_of_both_releases_blend_images_as_two_of_4d309dc(method, node, cod
         ([None, "e5623d9", None], 'epsilon = 4\nencoding.columns = [{name = "age", scale = 50}]'),
         (["a03253c9", None, None], 'share = "sums"\nadaptive = true\nfinal.groups = true'),
         ([None, "44079994", None], 'share = "sums"\nadaptive = true\nfinal.groups = true'),
+        ([None, "4b47d8a9", None], 'share = "sums"\nadaptive = true\nfinal.groups = true'),
     ],
-    ids=["sums", "epsilon", "adaptive", "adaptive-44079994"],
+    ids=["sums", "epsilon", "adaptive", "adaptive-44079994", "adaptive-4b47d8a9"],
 )
 def test_earlier_peers_and_new_ones_fit_the_same_common_models(commits, keys, start, tmp_path):
     label = f'class_names = ["ill", "well"]\n{TABLES}'
@@ -431,16 +432,15 @@ def test_a_paced_fleet_of_a03253c9_takes_in_new_devices(node, start, tmp_path, m
     await_partners(tmp_path, devices, 0, 2)
 
 
-@pytest.mark.ci
-@pytest.mark.parametrize(
-    ("node", "commits"),
-    [("44079994", [None, "44079994", None]), (None, ["44079994", None, "44079994"])],
-    ids=["old node", "new node"],
-)
-def test_devices_of_44079994_and_new_ones_share_a_ticket_a_module_and_a_step(
-    node, commits, start, tmp_path
+@pytest.mark.ci("44079994-auto-old node", "4b47d8a9-fedavg-new node")
+@pytest.mark.parametrize("has_old_node", [True, False], ids=["old node", "new node"])
+@pytest.mark.parametrize(("release", "method"), [("44079994", "auto"), ("4b47d8a9", "fedavg")])
+def test_earlier_devices_and_new_ones_share_a_ticket_a_module_and_a_step(
+    release, method, has_old_node, start, tmp_path
 ):
     """Each release founds the model once, and joins late once."""
+    node, other = (release, None) if has_old_node else (None, release)
+    commits = [other, node, other]
 
     def join(index):
         write_samples(tmp_path / f"{index}.npz", "bytes", index)
@@ -458,7 +458,8 @@ def test_devices_of_44079994_and_new_ones_share_a_ticket_a_module_and_a_step(
     options = f"--model custom --pace 1s --listen 127.0.0.1:{free_port()}"
     output_of(start(node, f"bootstrap init fleet {options}"))
     plan = tmp_path / "fleet/plan.toml"
-    plan.write_text(re.sub(r"(?m)^rounds = \d+", "rounds = 4", plan.read_text()))
+    text = re.sub(r"(?m)^rounds = \d+", "rounds = 4", plan.read_text())
+    plan.write_text(text.replace('method = "auto"', f'method = "{method}"'))
     output_of(start(node, "bootstrap invite image --uses 3 --out image.ticket"))
     serving = start(node, "bootstrap --state fleet")
     join(0)
@@ -476,19 +477,62 @@ def test_devices_of_44079994_and_new_ones_share_a_ticket_a_module_and_a_step(
     assert "unknown kind" not in serving.communicate()[0]
 
 
-@pytest.mark.ci
-def test_a_peer_of_44079994_and_a_new_one_run_a_flower_app(start, tmp_path):
+@pytest.mark.ci("4b47d8a9")
+@pytest.mark.parametrize("release", ["44079994", "4b47d8a9"])
+def test_an_earlier_peer_and_a_new_one_run_a_flower_app(release, start, tmp_path):
     write_code(tmp_path)
     (tmp_path / "plan.toml").write_text(f'{PLAN}model = "flower"\n')
     address = f"127.0.0.1:{free_port()}"
     flags = "--plan plan.toml --flower app"
-    old = start("44079994", f"peer {flags} --index 0 --state s0 --listen {address}")
+    old = start(release, f"peer {flags} --index 0 --state s0 --listen {address}")
     new = start(None, f"peer {flags} --index 1 --state s1 --peer {address}")
     for index, process in enumerate([old, new]):
         output_of(process)
         assert [row.neighbours for row in read_topology(tmp_path / f"s{index}")] == [
             [1 - index]
         ] * 4
+
+
+LOADERS = """
+import numpy as np
+import torch
+from torch.utils.data import DataLoader
+
+def loaders(file):
+    arrays = np.load(file)
+    pairs = list(zip(torch.from_numpy(arrays["x"]), arrays["y"]))
+    return tuple(DataLoader(pairs[first : first + 20], 10) for first in (0, 20, 40))
+
+def site_0():
+    return loaders("0.npz")
+
+def site_1():
+    return loaders("1.npz")
+"""
+
+
+@pytest.mark.ci("auto")
+@pytest.mark.parametrize("method", ["auto", "released-momentum"])
+def test_a_peer_of_4b47d8a9_and_a_new_one_learn_by_the_users_measure(method, start, tmp_path):
+    write_code(tmp_path)
+    (tmp_path / "sites.py").write_text(LOADERS)
+    plan = f'n = 2\nrounds = 4\ndata = "own"\nmodel = "custom"\nmethod = "{method}"\n'
+    plan += 'tailored = true\ntask = {metric = "surprise", direction = "min"}\n'
+    (tmp_path / "plan.toml").write_text(plan)
+    address = f"127.0.0.1:{free_port()}"
+    code = "--import released_algorithm --model released_measured:Scaled"
+    code += " --train released_measured:step --evaluate released_measured:evaluate"
+    peers = []
+    for index, (commit, contact) in enumerate([("4b47d8a9", "--listen"), (None, "--peer")]):
+        write_samples(tmp_path / f"{index}.npz", "signals", index)
+        flags = f"--plan plan.toml --index {index} --state s{index} --data sites:site_{index}"
+        peers.append(start(commit, f"peer {flags} {code} {contact} {address}"))
+    for index, process in enumerate(peers):
+        output_of(process)
+        state = tmp_path / f"s{index}"
+        assert [row.neighbours for row in read_topology(state)] == [[1 - index]] * 4
+        assert read_metrics(state)[-1].metrics["hits"] > 0.9
+        assert json.loads((state / "traffic.json").read_bytes())["faults"].keys() <= {"late"}
 
 
 @pytest.mark.ci
