@@ -17,8 +17,8 @@ from peer.cli import table_options
 from peer.errors import UserError
 from peer.storage.checkpoint import newest_checkpoint
 from simulations.cli.main import app
-from simulations.running.launcher import free_port
 from tests.releases.archives import TOLERANCE, assert_same_weights, files_in, forget_ports, unpack
+from tests.releases.stored_node import stored_node
 from tests.releases.write import simulate
 from tests.releases.write_tickets import (
     CUT,
@@ -28,7 +28,6 @@ from tests.releases.write_tickets import (
     SITES,
     answers_of,
     bootstrap,
-    serving,
     take_part,
     verdicts_of,
     write_keys,
@@ -148,15 +147,16 @@ def test_an_interrupted_federation_ends_with_the_same_network_and_the_corrected_
 
 
 @pytest.fixture
-def address():
-    """Serve the federation with tickets at a free address, and return that."""
+async def address():
+    """Serve the federation with tickets in the simulator, and return its address."""
     write_keys(Path("invited"))
-    own = f"127.0.0.1:{free_port()}"
-    with serving(Path("invited"), own):
-        yield own
+    async with stored_node(Path("invited"), "127.0.0.1:7700"):
+        yield "127.0.0.1:7700"
 
 
 @pytest.mark.ci
+@pytest.mark.simulated
+@pytest.mark.usefixtures("small_forests")
 async def test_members_go_on_and_only_the_unused_ticket_admits_a_device(address, answers):
     folder = Path("invited")
     for name, ticket, refusal in (
