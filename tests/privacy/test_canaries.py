@@ -15,9 +15,10 @@ from peer.storage.state import stored_card
 from tests.privacy.devices import has_learned, learned, sent_by, serve_next, start
 from tests.privacy.drawn import KEYS, ZIPS, drawn_change, first_plan, seeds, values_of
 from tests.support.invited import federation
+from tests.support.simulator.light import lighten
 from tests.support.wiretap import Wiretap
 
-pytestmark = [pytest.mark.simulated, pytest.mark.usefixtures("small_forests")]
+pytestmark = pytest.mark.simulated
 
 CHANGES = 5
 FLOORS = {
@@ -57,6 +58,7 @@ def test_every_key_can_be_drawn():
 @pytest.mark.ci
 @pytest.mark.parametrize("seed", seeds(6))
 async def test_no_forbidden_canary_leaves(seed, tmp_path, monkeypatch):
+    lighten(monkeypatch)
     rng, tap, refused = random.Random(seed), Wiretap(monkeypatch), []
     level = (2, 3, 2, 3, 1)[seed % 5]
     floors, options = rng.choice(FLOORS[level]), rng.choice(OPTIONS)

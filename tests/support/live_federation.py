@@ -116,7 +116,12 @@ def log(worker: ManagedProcess) -> str:
 
 
 def kill_at_random(
-    run: FederationProcesses, victim: ManagedProcess, times: int, rng: random.Random
+    run: FederationProcesses,
+    victim: ManagedProcess,
+    times: int,
+    rng: random.Random,
+    *,
+    longest_life: float = 3.0,
 ) -> int:
     """Kill a peer so many times, whatever it is doing, letting it resume each time.
 
@@ -127,7 +132,7 @@ def kill_at_random(
     for number in range(times):
         if number % 5 == 4:
             wait_for(partial(_past, victim, reached), 60)
-        time.sleep(rng.uniform(0.0, 3.0))
+        time.sleep(rng.uniform(0.0, longest_life))
         run.poll()
         if not victim.running:
             return number

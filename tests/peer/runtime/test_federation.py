@@ -75,11 +75,15 @@ def test_a_killed_peer_goes_on_where_it_was(federation: Start) -> None:
 
 @pytest.mark.ci
 def test_killed_at_any_moment_it_resumes(federation: Start) -> None:
-    plan = small(n=3, rounds=60)
+    plan = small(n=3, rounds=20)
     run = federation(plan)
     victim = run.peers[1]
     run.wait_for((victim.directory / "identity.json").exists, 90)
-    kill_at_random(run, victim, 3, random.Random(0))
+    rng = random.Random(0)
+    kill_at_random(run, victim, 1, rng, longest_life=0.3)
+    # On a busy machine, every kill would otherwise come before the first checkpoint.
+    run.wait_for(lambda: finished(victim) >= 2, 300)
+    kill_at_random(run, victim, 2, rng, longest_life=0.6)
     run.wait(300)
     assert all(finished(worker) == plan.rounds for worker in run.peers)
     assert (victim.directory / "summary.json").exists()

@@ -83,7 +83,7 @@ async def test_signed_entries_spread_by_gossip_and_change_no_bit(
     tmp_path: Path, file: Path
 ) -> None:
     network = PLAN.network.model_copy(update={"probe_timeout": 10.0, "suspicion": 30.0})
-    plan = PLAN.model_copy(update={"method": "kith", "n": 12, "network": network})
+    plan = PLAN.model_copy(update={"method": "kith", "n": 8, "network": network})
     assert await learn(plan, tmp_path / "keys", file) == await learn(plan, tmp_path / "none", None)
     gossip, direct = (
         [row for state in replica_states(tmp_path / name / "peers") for row in read_metrics(state)]

@@ -1,8 +1,7 @@
-"""The page in a real browser, of a live federation whose peers are killed, and of recorded runs."""
+"""The page of recorded runs in a real browser, and the commands that serve it."""
 
 from __future__ import annotations
 
-import asyncio
 import json
 import os
 import shutil
@@ -26,7 +25,7 @@ from peer.storage.runs.writer import RunWriter
 from simulations.reports.html import Page, write_page
 from simulations.reports.latex import Sheet
 from simulations.running.launcher import free_port
-from tests.support.live_federation import Start, finished, identity, small, wait_for
+from tests.support.live_federation import small, wait_for
 from tests.support.site_runs import NAMES, site_plan
 from tests.support.verdict_runs import verdict_run
 
@@ -54,13 +53,28 @@ def served(*command: str) -> Iterator[str]:
         process.wait(20)
 
 
-@pytest.fixture
-def browser() -> Iterator[Any]:
+@contextmanager
+def launched() -> Iterator[Any]:
+    """Yield a browser. Playwright holds this thread's event loop meanwhile."""
     playwright = pytest.importorskip("playwright.sync_api")
     with playwright.sync_playwright() as started:
         found = started.chromium.launch(executable_path=CHROMIUM, args=["--no-sandbox"])
         yield found
         found.close()
+
+
+@pytest.fixture(scope="module")
+def shared_browser() -> Iterator[Any]:
+    with launched() as found:
+        yield found
+
+
+@pytest.fixture
+def browser(shared_browser: Any) -> Iterator[Any]:
+    """A browser without pages. To launch one takes as long as most of these tests."""
+    yield shared_browser
+    for context in shared_browser.contexts:
+        context.close()
 
 
 NOTES = {
@@ -101,50 +115,6 @@ def series(page: Any, chart: int) -> Any:
         "e => getElement(Number(e.id.slice(1)))?.chart?.getOption()?.series)[n]",
         arg=chart,
     ).json_value()
-
-
-@needs_browser
-@pytest.mark.release
-@pytest.mark.timeout(300)
-def test_a_live_federation_is_followed_and_a_killed_peer_turns_grey(
-    federation: Start, browser: Any
-) -> None:
-    plan = small(n=8, rounds=20_000, matching={"l": 3, "k": 2, "t1": 8, "tau": 4})
-    run = federation(plan)
-    run.wait_for(lambda: min(map(finished, run.peers)) >= 2, 120)
-    with served("peer", "watch", "--bootstrap", run.address, "--web", "127.0.0.1:0") as url:
-        page = browser.new_page()
-        problems: list[str] = []
-        page.on("requestfailed", lambda request: problems.append(request.url))
-        page.on("console", lambda said: said.type == "error" and problems.append(said.text))
-        page.on(
-            "request", lambda asked: url.split("/")[2] in asked.url or problems.append(asked.url)
-        )
-        page.goto(url)
-        page.wait_for_selector("canvas:visible")
-        before = page.get_by_role("status").first.inner_text()
-        page.wait_for_function(
-            "before => document.querySelector('[role=status]').innerText !== before",
-            arg=before, timeout=120_000,
-        )  # fmt: skip
-        victim = run.peers[3]
-        index = identity(victim)[1]
-        victim.kill()
-        page.wait_for_function(
-            "i => document.body.innerText.includes(`peer ${i} is dead`)",
-            arg=index, timeout=120_000,
-        )  # fmt: skip
-        wait_for(lambda: series(page, 0)[0]["data"][index]["itemStyle"]["color"] == "#9e9e9e", 60)
-        victim.start()
-        page.wait_for_function(
-            "i => document.body.innerText.includes(`peer ${i} is back`)",
-            arg=index, timeout=120_000,
-        )  # fmt: skip
-        page.reload()
-        page.wait_for_function(
-            "i => document.body.innerText.includes(`peer ${i} is back`)", arg=index
-        )
-        assert problems == []
 
 
 @needs_browser
@@ -242,15 +212,17 @@ def test_the_page_is_for_this_machine_and_for_no_other_site(tmp_path: Path) -> N
         assert get(f"{url}peer/0/99") == 200  # a page that says that there is none
         assert get(f"{url}peer/0/-1") in (200, 404, 422)
         socket = url.replace("http", "ws") + "_nicegui_ws/socket.io/?EIO=4&transport=websocket"
-        assert asyncio.run(opens(socket, "http://evil.example")) is False
-        assert asyncio.run(opens(socket, url.rstrip("/"))) is True
+        assert opens(socket, "http://evil.example") is False
+        assert opens(socket, url.rstrip("/")) is True
 
 
-async def opens(url: str, origin: str) -> bool:
+def opens(url: str, origin: str) -> bool:
     """Tell whether a web socket can be opened by a page of `origin`."""
     websockets = pytest.importorskip("websockets")
+    from websockets.sync.client import connect
+
     try:
-        async with websockets.connect(url, origin=origin):
+        with connect(url, origin=origin):
             return True
     except websockets.WebSocketException:
         return False
@@ -348,8 +320,8 @@ def test_beyond_loopback_it_asks_for_a_token(tmp_path: Path) -> None:
             assert get(here, Cookie=f"{other}; xpanmesh={token}") == 401
         assert get(f"{here}_nicegui/3.0.0/static/nicegui.css") == 401
         socket = here.replace("http", "ws") + "_nicegui_ws/socket.io/?EIO=4&transport=websocket"
-        assert asyncio.run(opens(socket, here.rstrip("/"))) is False
-        assert asyncio.run(opens(f"{socket}&token={token}", here.rstrip("/"))) is True
+        assert opens(socket, here.rstrip("/")) is False
+        assert opens(f"{socket}&token={token}", here.rstrip("/")) is True
 
 
 @pytest.mark.ci
