@@ -176,6 +176,9 @@ def _exported_score(choices):
         return f"score_of(np.load({path}).values(), 0)"
     if choices.code == "flower":
         return f'score_of([load_file({path})[name] for name in "01"], 0)'
+    if choices.export == "pt2" and choices.task == "two classes":  # it has two outputs for one
+        outputs = f"torch.export.load({path}).module()(torch.as_tensor(x))"
+        return f"score_of(lambda x: {outputs}.argmax(1), 0)"
     if choices.export == "pt2":
         return f"network_score(torch.export.load({path}).module(), 0)"
     if _has_module(choices):
