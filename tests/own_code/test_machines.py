@@ -121,9 +121,10 @@ every_call = pytest.mark.parametrize("call", [by_sites, by_topology, by_run])
 assert_close = partial(np.testing.assert_allclose, atol=1e-4)
 
 
-@every_call
+@pytest.mark.parametrize("call", [by_topology, by_run])
 @pytest.mark.parametrize("code", CODE)
 def test_a_gpu_learns_what_the_cpu_does(call, code):
+    """`tests/promises` asks the same of `simulate_sites`."""
     expected = call(loaders(), **CODE[code])
     SEEN_ON.clear()
     assert_close(call(loaders(), device="cuda", **CODE[code]), expected)

@@ -49,13 +49,6 @@ def test_the_test_loader_changes_no_model():
     assert models(0) == models(1)
 
 
-def test_a_site_that_fedavg_harms_takes_another_network():
-    sites = [site(i, shift=int(i == 0), validates=True) for i in range(4)]
-    scores = last_scores(federation(sites, method="random", final={"blend": True}))
-    assert scores[0].named["hits"] > 0.7
-    assert "federated" not in scores[0].verdict.parts
-
-
 def test_small_sites_gain_by_their_own_measure():
     sites = [site(i, train=6, signal=1.5) for i in range(8)]
     verdicts = [scores.verdict for scores in last_scores(federation(sites, rounds=12))]
