@@ -47,7 +47,7 @@ def facts():
     return surface()
 
 
-@pytest.mark.ci
+@pytest.mark.quick
 @pytest.mark.parametrize("file", RECORDED, ids=lambda file: file.stem)
 def test_names_signatures_flags_keys_and_variables_stay(file, facts):
     recorded = set(file.read_text(encoding="utf-8").splitlines())
