@@ -71,6 +71,60 @@ CASES = {
         fault="a step whose plan has no epochs gets half the training, without a warning",
         signs=(SCORE,),
     ),
+    "Lightning that adds noise": Case(
+        Choices(
+            code="lightning",
+            call="simulate_sites",
+            method="local",
+            samples=96,
+            augmentation="noise",
+        ),
+        fault="a LightningModule that adds noise to its inputs loses its scores",
+        signs=(EXCEPTION, MISSING, NONE),
+    ),
+    "a regression on a graph that adds noise": Case(
+        Choices(
+            code="step",
+            call="simulate_topology",
+            method="dpsgd",
+            task="number",
+            augmentation="noise",
+            has_out=True,
+        ),
+        fault="the rows and files of a study lose their scores if the step adds noise",
+        signs=(MISSING, NONE),
+    ),
+    "Lightning with a pair of loaders and a blend": Case(
+        Choices(
+            code="lightning",
+            call="simulate_sites",
+            method="panm-grad",
+            rounds=3,
+            keys={"final.blend": True, "training.epochs": 3, "tailored": False},
+            labels="conflicting",
+        ),
+        fault="with Lightning and (train, test), a site cannot fall back on its own model",
+        signs=(SCORE,),
+    ),
+    "Lightning and a plan without epochs": Case(
+        Choices(code="lightning", call="run", method="fedavg", rounds=4, samples=24),
+        fault="Lightning gets half the training if its plan has no epochs, without a warning",
+        signs=(SCORE,),
+    ),
+    "a tailored module with few samples and a blend": Case(
+        Choices(
+            code="module",
+            call="run",
+            method="panm-loss",
+            rounds=3,
+            keys={"final.blend": True, "tailored": True},
+            labels="conflicting",
+            samples=24,
+            batching="sampler",
+        ),
+        fault="after three rounds with 24 samples, the blend of two sites in conflict is worse",
+        signs=(SCORE,),
+    ),
     "an app that saves its model": Case(
         Choices(
             code="flower",

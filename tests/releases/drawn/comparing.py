@@ -16,8 +16,8 @@ SCORE = "a clearly worse score"
 
 SCORE_MARGIN = 0.06
 """The loss that luck may explain, when a release draws other batches or other partners."""
-OPTIONAL = re.compile(r"\['(parts|learned_with)'\]\[|\['(warnings|rows_needed)'\]")
-"""The places that a verdict fills or leaves empty by its result, in every release."""
+OPTIONAL = re.compile(r"\['(parts|learned_with|neighbours|bag)'\]\[|\['(warnings|rows_needed)'\]")
+"""The places that a verdict or a round fills or leaves empty by its result, in every release."""
 
 
 class Difference(NamedTuple):
