@@ -138,6 +138,8 @@ def _draw_torch_code(rng, code, task):
         "is_instance": rng.random() < 0.2,
         "network": _weighted(rng, {"convolution": 3, "batch norm": 1, "dropout": 1, "frozen": 1}),
     }
+    if code == "both" and chosen["data"] == "arrays":
+        chosen["data"] = "pair"  # panmesh cannot tell (x, y) from (train, test) there
     augmentations = {None: 4, "noise in the loader": 1}
     if code in WITH_LOSS:
         augmentations |= {"noise": 3, "mixup": 1}
