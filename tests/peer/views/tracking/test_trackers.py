@@ -300,7 +300,7 @@ def test_a_table_has_a_row_a_peer_and_round(tmp_path: Path) -> None:
         ("mlflow:nowhere", "names no MLflow store"),
         ("mlflow:http://", "names no MLflow store"),
         ("wandb:a b", "names no project"),
-        (f"tensorboard:{__file__}", "is a file"),
+        pytest.param(f"tensorboard:{__file__}", "is a file", id="a file"),
     ],
 )
 def test_what_is_no_tracker_is_refused(text: str, message: str, wandb: list[Any]) -> None:
