@@ -59,6 +59,9 @@ def meant_key(error: ValidationError, model: type[BaseModel]) -> str:
     for item in error.errors():
         if item["type"] == "extra_forbidden":
             given = [*map(str, item["loc"])]
+            table, _, name = given[0].rpartition(".")
+            if table and given[0] in keys:
+                return f"give {name} within the table {table}"
             near = [key for key in keys if key.rpartition(".")[2] == given[-1]]
             if near := near or get_close_matches(".".join(given), keys, 1, cutoff=0.9):
                 return f"did you mean {' or '.join(near)}?"

@@ -110,6 +110,9 @@ def test_peers_with_the_same_rows_are_warned_of():
     ("plan", "arguments", "told"),
     [
         (houses(), {}, "plan must be a Plan"),
+        pytest.param(
+            {"n": 2, "final.blend": True}, {}, "blend within the table final", id="dotted"
+        ),
         (Plan(n=2), {"data": sites()}, "data has 4 sites.*n=4"),
         (Plan(n=2), {"data": houses(), "label": "price", "site": "city"}, "data has 3 sites"),
         (Plan(n=4), {"data": sites(), "index": 0}, "a device is one"),
