@@ -18,6 +18,7 @@ from tests.releases.drawn.writing import files_of, write_program
 
 COMMAND = "python -m tests.releases.drawn"
 CHECKOUT = "checkout"
+SIMULATOR = "tests/support/hosted.py"
 INTERRUPTED = 130
 
 
@@ -69,6 +70,10 @@ def main(arguments=None):
     for commit in (options.old, options.new):
         if commit != CHECKOUT and _git("cat-file", "-e", f"{commit}^{{commit}}").returncode:
             parser.error(f"the history lacks {commit}; give a commit of `git log`, or {CHECKOUT}")
+        if commit != CHECKOUT and _git("cat-file", "-e", f"{commit}:{SIMULATOR}").returncode:
+            parser.error(f"{commit} has no {SIMULATOR}, which runs the programs; give a later one")
+    if options.out and options.out.is_file():
+        parser.error(f"{options.out} is a file; give --out a folder")
     findings = Findings()
     try:
         _compare(options, findings)

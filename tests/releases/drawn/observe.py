@@ -10,6 +10,7 @@ import re
 import traceback
 from collections import defaultdict
 from collections.abc import Mapping
+from functools import partial
 from pathlib import Path
 
 import numpy as np
@@ -23,6 +24,20 @@ DIGEST = re.compile(r"\b[0-9a-f]{12}\b")
 def value(name, read):
     """Print the keys and types of a value that a program would use. Its numbers do not count."""
     _print("types", name, lambda: types_in(read()))
+
+
+def attributes(name, owner):
+    """Print the type of each public attribute. A class of panmesh's may change its name."""
+
+    def types_of(attribute):
+        part = getattr(owner, attribute)
+        is_plain = type(part).__module__ in ("builtins", "numpy", "pathlib") and not callable(part)
+        return {"": [_type_name(part) if is_plain else "object"]}
+
+    for attribute in dir(owner):
+        if not attribute.startswith("_"):
+            _print("types", f"{name}.{attribute}", partial(types_of, attribute))
+    value(f"{name} as text", lambda: str(owner))
 
 
 def score(name, read):

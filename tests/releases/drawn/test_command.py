@@ -43,10 +43,13 @@ def test_show_prints_the_choices_and_the_files(capsys):
         ("no-such-commit", "the history lacks no-such-commit"),
         ("checkout --seeds 5:5", "names no seed"),
         ("checkout --seeds many", "names no seed"),
+        ("f270cb2", "give a later one"),
+        ("checkout --out README.md", "give --out a folder"),
     ],
-    ids=["no commit", "unknown commit", "empty range", "word"],
+    ids=["no commit", "unknown commit", "empty range", "word", "early commit", "file"],
 )
-def test_bad_arguments_are_refused_with_their_cause(arguments, cause, capsys):
+def test_bad_arguments_are_refused_with_their_cause(arguments, cause, capsys, monkeypatch):
+    monkeypatch.chdir(ROOT)
     with pytest.raises(SystemExit, match="2"):
         main(arguments.split())
     assert cause in capsys.readouterr().err

@@ -5,7 +5,7 @@ import re
 import pytest
 
 from tests.releases.drawn.cases import CASES
-from tests.releases.drawn.choices import CODES, draw
+from tests.releases.drawn.choices import CODES, Choices, draw
 from tests.releases.drawn.comparing import failure_in
 from tests.releases.drawn.corrections import ROOT, breaks_in, corrections_since
 from tests.releases.drawn.observe import observations_in
@@ -46,6 +46,17 @@ def breaks_since(code_of, tmp_path_factory):  # noqa: F811
 @pytest.mark.parametrize("seed", sorted({*CI_SEEDS, *RELEASE_SEEDS}))
 def test_a_drawn_program_of_the_last_release_still_works(seed, breaks_since):
     breaks = breaks_since(last_release(), draw(seed))
+    assert not breaks, "\n".join(map(str, breaks))
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("code", CODES)
+def test_sites_with_few_samples_gain_as_much_as_under_the_last_release(code, breaks_since):
+    """Most drawn programs would score as well if their sites stopped learning together."""
+    keys = {} if code == "flower" else {"training.epochs": 3, "final.blend": False}
+    rounds = 18 if code == "both" else 6  # whose step gets its loader once a round
+    choices = Choices(code, "run", "panm-grad", sites=6, rounds=rounds, keys=keys, samples=16)
+    breaks = breaks_since(last_release(), choices)
     assert not breaks, "\n".join(map(str, breaks))
 
 

@@ -48,17 +48,20 @@ observe.value("predictions", lambda: result.predictions[:5])
 observe.value("verdicts", lambda: [*result.verdicts.values()])
 observe.value("verdict", lambda: result.verdict)
 observe.value("groups", lambda: result.groups)
+observe.attributes("result", result)
 """
 TOPOLOGY = """\
 result = panmesh.simulate_topology(nx.cycle_graph(SITES), plan, {arguments})
 observe.value("rows", lambda: result.rows)
 observe.value("summary", lambda: result.summary)
+observe.attributes("result", result)
 """
 RUN = """\
 results = panmesh.run(panmesh.Plan(**plan), state="states", {arguments})
 observe.exactly("rounds", lambda: [peer.rounds for peer in results])
 observe.value("score", lambda: [peer.score for peer in results])
 observe.value("scores", lambda: [peer.scores[:2] for peer in results])
+observe.attributes("peer", results[0])
 """
 REPORTED = {
     "simulate_sites": '[row["accuracy"] for row in rows]',
@@ -84,6 +87,7 @@ LOADING = "models = [panmesh.load_model(peer.state{model}) for peer in results]\
 USING = """\
 observe.score("predict", lambda: [model_score(models[site], site) for site in SITES])
 observe.value("answers", lambda: models[0].predict({inputs}))
+observe.attributes("model", models[0])
 """
 USING_NETWORKS = """\
 observe.value("class", lambda: models[0].network())
