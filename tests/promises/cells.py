@@ -34,6 +34,7 @@ def entries_in(table):
             case [row]:
                 pass
             case ["pair" | "triple" as loaders, *names]:
+                assert len(names) <= len(KINDS), f"the table has too long a line: {line}"
                 for kind, name in zip(KINDS, names, strict=False):
                     entries[row, Column(kind, has_validation=loaders == "triple")] = name
             case ["loaders", *kinds]:
@@ -54,7 +55,7 @@ def marks_of(entry):
 def run_cell(check, column, entry):
     """Run a row's `check` for a column, as its `entry` says. That is None if it is missing."""
     if entry is None:
-        pytest.fail(f"table.py has no entry for {check.__name__} and {column}")
+        pytest.fail(f"table.py has no known entry for {check.__name__} and {column}")
     if isinstance(entry, Refusal):
         with pytest.raises(UserError, match=entry.pattern):
             check(column)

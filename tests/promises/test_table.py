@@ -55,7 +55,7 @@ def test_a_cell_without_an_entry_fails_although_its_promise_holds():
     header = TABLE.strip().splitlines()[0]
     entries = entries_in(f"{header}\nholds\n  pair ok ok")
     run_cell(holds, COLUMNS[0], entries.get(("holds", COLUMNS[0])))
-    with pytest.raises(pytest.fail.Exception, match="no entry for holds and flower-pair"):
+    with pytest.raises(pytest.fail.Exception, match="no known entry for holds and flower-pair"):
         run_cell(holds, COLUMNS[-2], entries.get(("holds", COLUMNS[-2])))
 
 
