@@ -137,10 +137,10 @@ class Pretrained(Plain):
 
 
 class FrozenBase(Plain):
-    """Has a frozen base of the 16 MiB from which on it is to be held once. `copies` is the most
-    of it that the memory of a stand-in `gpu` has held during a training."""
+    """Has a frozen base. `copies` is the most of it that the memory of a stand-in `gpu` has held
+    during a training."""
 
-    MEBIBYTES = 16
+    MEBIBYTES = 1
 
     def __init__(self, gpu):
         super().__init__()

@@ -12,6 +12,7 @@ import tempfile
 from pathlib import Path
 from typing import NamedTuple
 
+import pytest
 import torch
 
 from panmesh import UserError
@@ -178,8 +179,10 @@ def with_attribute(column, place):
 @shared
 def with_frozen_base(column):
     """Return the most copies of the base that were on the GPU at once."""
-    with _gpu() as gpu:
+    with _gpu() as gpu, pytest.MonkeyPatch.context() as patch:
         parts = habits.FrozenBase(gpu)
+        # A base of the real 16 MiB would take a fifth of the whole table's time.
+        patch.setattr("peer.compute.originals.LARGE_BASE", parts.MEBIBYTES * 2**20)
         column.program(parts, task.alike_sites(), device="cuda").simulate("auto", 1)
         return parts.copies
 
