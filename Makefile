@@ -73,9 +73,10 @@ release: $(DEV)
 docker: $(DEV)
 	$(PYTEST) tests/docker -m 'docker and not release'
 
+# The manual's commands run once here, with the lowest versions. `newest` runs them with the others.
 installs: $(DEV)
 	UV_EXCLUDE_NEWER=$(LOCKED_ON)T00:00:00Z $(PYTEST) tests/deploy/test_installs.py -m install \
-		--numprocesses $(WORKERS) --dist loadgroup
+		-k 'not (newest and as_written)' --numprocesses $(WORKERS) --dist loadgroup
 
 newest: $(DEV)
 	$(PYTEST) tests/deploy/test_installs.py -m install -k newest
