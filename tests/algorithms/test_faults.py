@@ -80,6 +80,7 @@ def test_the_state_survives_the_kill_of_a_real_process():
     assert weights[2][0] > 3
 
 
+@pytest.mark.ci("push-sum")
 @pytest.mark.usefixtures("examples")
 @pytest.mark.parametrize("name", ["push-sum", "gradient-tracking", "choco-sgd"])
 def test_the_examples_still_learn_under_churn(name):

@@ -71,7 +71,7 @@ def test_the_mean_of_all_equals_flower_s_fedavg(app, driver, method):
     assert [call["server-round"] for call in calls(app, "train", 1)] == [1, 2, 3, 4]
 
 
-@pytest.mark.ci("auto", "cfl", "fedavg", "panm-grad", "panm-loss")
+@pytest.mark.ci("auto", "cfl", "panm-loss")
 @pytest.mark.parametrize("method", sorted(METHODS.keys() - {"ditto"}))
 def test_all_drivers_agree(tmp_path, method):
     app = write_app(tmp_path)
@@ -95,6 +95,7 @@ def test_a_peer_that_has_not_trained_evaluates_in_the_right_round(app, driver):
         assert [call["server-round"] for call in calls(app, "evaluate", index)][:4] == [1, 2, 3, 4]
 
 
+@pytest.mark.ci("messages-panm-loss", "numpy-client-cfl")
 @pytest.mark.parametrize("method", ["panm-loss", "cfl"])
 def test_a_power_cut_changes_nothing_and_the_app_is_remembered(app, tmp_path, method):
     plan = Plan(n=4, rounds=5, method=method, data="own", matching={"k": 1, "l": 2})

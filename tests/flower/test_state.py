@@ -145,6 +145,7 @@ def test_only_a_training_that_changes_the_state_is_stored(tmp_path, state):
         assert not (result.state / LAST_TRAINING).exists()
 
 
+@pytest.mark.ci("fedavg-3", "panm-grad-1", "sums-3")
 @pytest.mark.parametrize("t", [1, 3])
 @pytest.mark.parametrize("kind", ["fedavg", "panm-grad", "sums"])
 @simulated

@@ -56,6 +56,7 @@ def test_bytes_that_are_codes_stay_codes(cast):
     assert reported(federated(sites, Calls(lambda net, x: net(cast(x)), of_tokens()))) > 0.95
 
 
+@pytest.mark.ci("False-shape0", "True-shape1", "False-shape2")
 @pytest.mark.parametrize("shape", [(1, 6, 6), (6, 6), (6, 6, 3)])
 @pytest.mark.parametrize("as_images", [False, True])
 def test_a_convolution_gets_bytes_as_pixels(shape, as_images):

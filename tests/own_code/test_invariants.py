@@ -130,6 +130,7 @@ def check(seed, folder):
             check_plain_loop(program)
 
 
+@pytest.mark.ci("0", "1", "4", "5", "6", "7")
 @pytest.mark.parametrize("seed", range(12))
 def test_drawn_code_runs_as_it_was_written(seed, tmp_path):
     check(seed, tmp_path / "out")

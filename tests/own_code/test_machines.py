@@ -121,6 +121,7 @@ every_call = pytest.mark.parametrize("call", [by_sites, by_topology, by_run])
 assert_close = partial(np.testing.assert_allclose, atol=1e-4)
 
 
+@pytest.mark.ci("our step-by_topology", "own step-by_run", "lightning-by_run")
 @pytest.mark.parametrize("call", [by_topology, by_run])
 @pytest.mark.parametrize("code", CODE)
 def test_a_gpu_learns_what_the_cpu_does(call, code):

@@ -160,7 +160,7 @@ def check(seed, folder):
             check_method(program, method, folder)
 
 
-@pytest.mark.ci("0", "1", "2")
+@pytest.mark.ci("1")
 @pytest.mark.parametrize("seed", range(48))
 def test_a_drawn_step_and_measure_run_as_they_were_written(seed, tmp_path):
     check(seed, tmp_path)

@@ -296,7 +296,11 @@ def released(code_of, tmp_path_factory):
     return states
 
 
-@pytest.mark.ci
+@pytest.mark.ci(
+    "auto-True-4d309dc-None+4d309dc",
+    "panm-grad-False-None-None+4d309dc",
+    "fedavg-True-None-4d309dc+None",
+)
 @pytest.mark.parametrize(
     ("method", "tickets", "node", "commits"),
     [
@@ -330,7 +334,7 @@ def test_a_peer_of_4d309dc_and_a_new_one_learn_what_two_of_4d309dc_learn(
         assert sum(ours[-1].verdict.parts.values()) == pytest.approx(1)
 
 
-@pytest.mark.ci
+@pytest.mark.ci("auto-None")
 @pytest.mark.parametrize(("method", "node"), [("auto", None), ("fedavg", TICKETS)])
 def test_peers_of_both_releases_blend_images_as_two_of_4d309dc(method, node, code_of, tmp_path):
     runs = {"released": (TICKETS, [TICKETS] * 2), "mixed": (node, [TICKETS, None])}
@@ -408,7 +412,7 @@ def await_partners(folder, devices, one, other):
         time.sleep(0.5)
 
 
-@pytest.mark.ci
+@pytest.mark.ci("a03253c9")
 @pytest.mark.parametrize("node", ["a03253c9", None])
 def test_a_paced_fleet_of_a03253c9_takes_in_new_devices(node, start, tmp_path, monkeypatch):
     def join(commit, index):
@@ -535,7 +539,7 @@ def test_a_peer_of_4b47d8a9_and_a_new_one_learn_by_the_users_measure(method, sta
         assert json.loads((state / "traffic.json").read_bytes())["faults"].keys() <= {"late"}
 
 
-@pytest.mark.ci
+@pytest.mark.ci("old node")
 @pytest.mark.timeout(400)
 @pytest.mark.parametrize(
     ("node", "commits"),

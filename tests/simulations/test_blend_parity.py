@@ -30,7 +30,7 @@ def verdicts(folder):
     return {row.index: row.verdict for run in runs for row in read_metrics(run) if row.verdict}
 
 
-@pytest.mark.ci("auto", "cfl", "fedavg", "panm-grad", "panm-loss")
+@pytest.mark.ci("auto", "panm-loss", "cfl")
 @pytest.mark.parametrize("method", METHODS)
 @pytest.mark.usefixtures("small_forests")
 def test_every_method_has_prior_blend_and_verdict(method, tmp_path):

@@ -210,7 +210,7 @@ def test_live_peers_reach_what_the_laboratory_computes(tmp_path: Path, method: s
     check(eight(method), tmp_path)
 
 
-@pytest.mark.ci("fedfomo-changes0", "panm-grad-changes2", "panm-loss-changes6")
+@pytest.mark.ci("fedfomo-changes0", "panm-grad-changes2")
 @pytest.mark.parametrize(
     ("method", "changes"),
     [

@@ -96,7 +96,7 @@ def test_every_method_has_personal_tensors(method, tmp_path):
         np.testing.assert_array_equal(first["2.weight"], twin["2.weight"])
 
 
-@pytest.mark.ci("panm-loss-changes0", "panm-grad-changes2", "cfl-changes6")
+@pytest.mark.ci("panm-loss-changes0", "cfl-changes6")
 @pytest.mark.parametrize(
     ("method", "changes"),
     [

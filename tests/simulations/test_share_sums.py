@@ -112,7 +112,7 @@ def test_virtual_means_go_on_without_a_member_and_take_it_back(tmp_path):
     assert [(row.t, row.bag_size) for row in rows.values()] == [(16, 3)] * 4
 
 
-@pytest.mark.ci
+@pytest.mark.ci("3-flags1-told1")
 @pytest.mark.parametrize(
     ("count", "flags", "told"),
     [

@@ -37,7 +37,7 @@ def test_only_plans_that_can_find_groups_get_the_key(
     assert wants_groups(planned.plan, changes) == ("final.groups" not in changes)
 
 
-@pytest.mark.ci
+@pytest.mark.ci("1-models")
 @pytest.mark.parametrize(("sign", "share"), [(1, "models"), (-1, "sums")])
 def test_opposed_sites_have_groups_and_dealt_ones_no_kin(
     tmp_path: Path, sign: int, share: str

@@ -95,7 +95,7 @@ def check(plan: Plan, data: str, out: Path) -> dict[Any, Any]:
     return expected
 
 
-@pytest.mark.ci
+@pytest.mark.ci("auto", "panm-grad", "panm-loss", "fedavg", "cfl", "local")
 @pytest.mark.parametrize("method", EVERY)
 def test_every_method_runs_regression(method: str, data: str, tmp_path: Path) -> None:
     found = check(sites(method, kind="regression"), data, tmp_path)

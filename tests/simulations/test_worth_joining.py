@@ -52,7 +52,7 @@ def test_a_peer_unlike_all_loses_nothing(seed):
     assert sorted(gains(last))[0] == 0 < sorted(gains(last))[1]
 
 
-@pytest.mark.ci
+@pytest.mark.ci("auto", "cfl")
 @pytest.mark.parametrize("method", ["auto", "fedavg", "cfl"])
 def test_sign_flips_and_false_summaries_cost_no_honest_peer_a_point(method):
     plan, threat = (

@@ -17,12 +17,7 @@ OF_APPS = (4000024, 4000105, 4000146, 4000194)
 """These have a Flower app with a state, under masked sums, a coordinator, or gossip."""
 SEEDS = [*WITHOUT_FLEET, *OF_FLEETS, *OF_BOARDS, *OF_APPS]
 QUICK_SEED = 2
-CI_SEEDS = (
-    *(0, 1, 4, 6, 7, 9, 41, 108, 2315, 954740486),
-    *(10001, 10005, 10034, 920008, 931359, 960268, 975081),
-    *(2000006, 2000015, 2000034, 3000013),
-    *(4000105, 4000146),
-)
+CI_SEEDS = (6, 10001, 10034, 920008, 931359, 2000006, 2000015, 2000034, 3000013, 4000146)
 """`make test` runs the quick seed, `make ci` also these, and `make release` the others."""
 
 

@@ -28,6 +28,7 @@ async def test_the_others_agree_without_a_leader_that_hangs(tmp_path, way):
         assert await named(world) == (0, {})
 
 
+@pytest.mark.ci("stop-auto", "kill-cfl")
 @pytest.mark.parametrize("way", ["auto", "cfl"])
 @pytest.mark.parametrize("ending", ["stop", "kill"])
 @simulated

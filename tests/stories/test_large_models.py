@@ -145,6 +145,7 @@ async def test_the_transfers_of_others_get_as_long_again_as_ones_own_took():
     assert not condition.others_may_move
 
 
+@pytest.mark.ci("auto", "rounded cfl")
 @pytest.mark.parametrize("method", ["auto", "rounded fedavg", "rounded cfl"])
 @simulated
 async def test_steady_partners_get_changes_of_under_three_bits_a_weight(tmp_path, method):

@@ -59,7 +59,7 @@ def test_conflicting_labels_are_found_with_few_samples(task):
     assert Fleet([40] * 6, 0, task, conflicting={1, 2, 5}).final_groups() == ((0, 3, 4), (1, 2, 5))
 
 
-@pytest.mark.ci
+@pytest.mark.ci("classification-0", "regression-0")
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("task", TASKS)
 def test_a_site_that_is_like_nobody_leaves_all_others(task, seed):

@@ -226,7 +226,7 @@ async def test_others_on_digits(tmp_path: Path, method: str) -> None:
     await check(digits(method), tmp_path, trained)
 
 
-@pytest.mark.ci
+@pytest.mark.ci("cfl")
 @pytest.mark.parametrize("method", ["cfl", "ifca", "fedavg"])
 async def test_rounded_changes_give_the_same_bits_and_bytes_everywhere(tmp_path, method):
     network = {"request_timeout": 60.0, "linger": 1.0, "probe_interval": 30.0}
