@@ -32,7 +32,10 @@ def attributes(name, owner):
     def types_of(attribute):
         part = getattr(owner, attribute)
         is_plain = type(part).__module__ in ("builtins", "numpy", "pathlib") and not callable(part)
-        return {"": [_type_name(part) if is_plain else "object"]}
+        types = {"": [_type_name(part) if is_plain else "object"]}
+        if isinstance(part, Mapping) and part:  # a program would look something up in it
+            types["[*]"] = ["entry"]
+        return types
 
     for attribute in dir(owner):
         if not attribute.startswith("_"):
