@@ -1,6 +1,6 @@
 # Everything a checkout needs, given Python 3.11 or later, make and git.
 #   make demo     8 peers in 2 hidden clusters find each other, live, on this machine
-#   make check    ruff, mypy, the reference
+#   make check    ruff, mypy, the order of imports, the reference
 #   make docs     the documentation as a site, in site/
 #   make dist     wheel and source archive
 #   make dev      only install what tests and checks need
@@ -8,8 +8,8 @@
 #
 # The three tiers of tests:
 #   make test     the quick ones, in three minutes
-#   make ci       the others that every commit must pass
-#   make release  the rest, and 500 new stories; it takes hours
+#   make ci       the others that every commit must pass; one downloads a pretrained model
+#   make release  the rest, and 500 new stories; it takes hours, and needs a Docker engine
 #
 # Tests that need more than the checkout:
 #   make docker   examples and the demo in containers, from no image to the results
