@@ -458,7 +458,8 @@ class Beliefs:
         """Mark this peer as leaving. One that `has_failed` calls itself dead, which every release
         believes and passes on, so that nobody takes its end for a wanted stop."""
         self._set_own(incarnation=self.own.record.incarnation + 1)
-        self.own = self.own.model_copy(update={"state": State.DEAD if has_failed else State.LEFT})
+        last_state = State.DEAD if has_failed else State.LEFT
+        self.own = self.own.model_copy(update={"state": last_state})
 
     def _set_own(self, **fields: int) -> None:
         record = self._signed(self.own.record.model_copy(update=fields))

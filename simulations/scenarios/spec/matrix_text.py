@@ -103,11 +103,11 @@ def square_in(file: Path, n: int | None) -> Square | None:
     is read.
     """
     with closing(rows_of(file, "the edges")) as all_rows:
-        found = within_matrix_limits(all_rows, n, file)
-        rows = [*islice(found, HEAD)]
+        unread_rows = within_matrix_limits(all_rows, n, file)
+        rows = [*islice(unread_rows, HEAD)]
         width = max((len(row.cells) for row in rows), default=0)
-        rows += islice(found, width)
-        if width < 2 or next(found, None) is not None:
+        rows += islice(unread_rows, width)
+        if width < 2 or next(unread_rows, None) is not None:
             return None
     rows = _table(rows)
     if not rows or any(heads_edges(row.cells) for row in rows[:2]):
