@@ -10,7 +10,6 @@ import torch
 from torch import Tensor, nn
 
 from peer.learning.learner import Manifest
-from peer.learning.modules.plainness import is_hooked, only_chains
 from simulations.engine.layers import (
     BatchNorm,
     Cast,
@@ -26,6 +25,7 @@ from simulations.engine.layers import (
     ReLU,
     Shape,
 )
+from simulations.engine.plainness import is_hooked, only_chains
 
 
 class NotStackableError(Exception):

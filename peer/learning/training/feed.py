@@ -13,7 +13,6 @@ from torch import Tensor
 from torch.utils.data import Subset, TensorDataset
 
 from peer.base.logs import warn_once
-from peer.data.dataset.dataset import Array
 from peer.data.dataset.partition import PeerData
 from peer.data.sources.own_module.passes import has_own_iter
 from peer.learning.modules.calling import Given, unpacked
@@ -102,12 +101,6 @@ class Feed:
         chosen = torch.from_numpy(rows).to(self._y.device)
         inputs = x.read(chosen, draw) if isinstance(x, Streamed) else _rows(x, chosen)
         return inputs, _rows(self._y, chosen)
-
-    def arrays(self) -> tuple[Array, Array] | None:
-        """Return the inputs and labels of all samples, if a batch is simply some of their rows."""
-        if isinstance(self._x, Tensor) and self._x.dtype == torch.float32 and not self._at_once:
-            return self._x.numpy(force=True), self._y.numpy(force=True)
-        return None
 
     def scored(self, rows: Indices) -> tuple[Inputs, Tensor]:
         """Return the inputs and labels of some training or validation samples, in any order."""

@@ -18,7 +18,6 @@ from peer.learning.modules.statistics import learning_norms, measuring
 from peer.learning.training.loader_inputs import LoaderInputs
 from peer.learning.training.optimisation import Loss
 from peer.learning.training.scoring import Scorer
-from peer.learning.training.small_network.network import SmallNetwork
 from peer.learning.training.streamed import Inputs
 from peer.learning.training.tasks import loss_units
 
@@ -101,27 +100,16 @@ class Inference(NamedTuple):
         return loss_units(self.loss.task, y) if weights is None else float(weights[y].sum())
 
     def judged(
-        self,
-        models: list[Vector],
-        x: Inputs,
-        y: torch.Tensor,
-        score: Callable[..., Any],
-        network: SmallNetwork | None,
+        self, models: list[Vector], x: Inputs, y: torch.Tensor, score: Callable[..., Any]
     ) -> list[list[Any]]:
         """Return by model the `score` of each batch's outputs and labels, for which BatchNorm takes
-        that batch's statistics. Only comparisons come of them, so the rounding of a `network` in
-        numpy will do."""
-        found = []
+        that batch's statistics."""
+        scores = []
         for model in models:
             self.flat.load(model)
-            norms = self.norms(model)
-            logits = network.logits(x, norms) if network and len(y) <= self.chunk else None
-            if logits is not None:
-                found.append([score(logits, y)])
-                continue
-            with measuring(norms):
-                found.append([score(*batch) for batch in self._with_labels(x, y)])
-        return found
+            with measuring(self.norms(model)):
+                scores.append([score(*batch) for batch in self._with_labels(x, y)])
+        return scores
 
     def with_own_statistics(self, model: Vector, x: Inputs, y: torch.Tensor) -> Vector:
         """Return a model with BatchNorm's statistics of m samples, if that lowers their loss."""

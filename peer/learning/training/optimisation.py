@@ -160,12 +160,6 @@ class Sgd:
         """Make `flat.velocity` ready for the next gradient to be added."""
         self._flat.velocity.mul_(self._plan.training.momentum)
 
-    def step_by(self, gradient: Tensor, anchor: Tensor | None) -> None:
-        """Take a whole step by a `gradient` [trainable]."""
-        self.prepare()
-        self._flat.velocity.add_(gradient)
-        self.step(anchor)
-
     def step(self, anchor: Tensor | None, damping: Tensor | None = None) -> None:
         """Take a step, with the proximal term towards `anchor` [trainable] if there is one.
 
@@ -223,11 +217,7 @@ class AdamW:
 
     def step(self, anchor: Tensor | None) -> None:
         """Take a step, with the proximal term towards `anchor` [trainable] if there is one."""
-        self.step_by(self._flat.velocity, anchor)
-
-    def step_by(self, gradient: Tensor, anchor: Tensor | None) -> None:
-        """Take a whole step by a `gradient` [trainable], which is overwritten."""
-        w, g, training = self._flat.trained, gradient, self._plan.training
+        w, g, training = self._flat.trained, self._flat.velocity, self._plan.training
         if anchor is not None:
             g.add_(w - anchor, alpha=self._plan.proximal)
         if training.weight_decay:

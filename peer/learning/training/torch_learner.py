@@ -65,7 +65,6 @@ from peer.learning.training.schedule import (
 )
 from peer.learning.training.scoring import Scorer, class_weights
 from peer.learning.training.small_mlp import SmallMlp
-from peer.learning.training.small_network.network import SmallNetwork, small_network
 from peer.learning.training.streamed import Inputs, on_device
 from peer.learning.training.tailoring import (
     Sizes,
@@ -302,18 +301,10 @@ class TorchLearner:
         in_training(self._module, self._resting)
         optimiser = OPTIMISERS[self._plan.training.optimiser](self._flat, self._plan, lr)
         optimiser.go_on(self._beside.optimiser)
-        in_numpy = nullcontext() if self._written_out else self._in_numpy(trains=True)
-        with self._seeded(t), self._flat.momentum(), in_numpy as network:
+        with self._seeded(t), self._flat.momentum():
             written_out = self._written_out and MlpGradient(self._module, self._loss, self._prior)
-            arrays = network and self._feed.arrays()
             for draw, rows in enumerate(self._batches(t), t * STEPS):
-                if network and arrays and network.took_arrays(arrays[0][rows], arrays[1][rows]):
-                    optimiser.step_by(network.gradient, anchor)
-                    continue
                 parts = self._feed.parts(rows, draw, is_private=self._private is not None)
-                if network and network.took(parts):
-                    optimiser.step_by(network.gradient, anchor)
-                    continue
                 optimiser.prepare()
                 if written_out:
                     written_out(first_tensor(parts[0][0]), parts[0][1])
@@ -326,10 +317,6 @@ class TorchLearner:
         if self._frozen is not None:
             self._frozen.check()
         return self._flat.vector()
-
-    def _in_numpy(self, *, trains: bool) -> AbstractContextManager[SmallNetwork | None]:
-        flat, plan = self._flat, self._plan
-        return small_network(flat, plan, self.caller, self._loss, self._prior, trains=trains)
 
     def watching_base(self) -> AbstractContextManager[None]:
         """Return a block after which UserError is raised if a user's step has changed a frozen
@@ -413,8 +400,7 @@ class TorchLearner:
         samples = self._held() if held else loss_sample(self._plan, self._index, t, self.samples)
         x, y = self._feed.scored(samples)
         models = [model, rival, self._initial]
-        with self._in_numpy(trains=False) as network:
-            losses = self._inference().judged(models, x, y, self._loss.of_samples, network)
+        losses = self._inference().judged(models, x, y, self._loss.of_samples)
         return Contrast.of_losses(np.array([*map(np.concatenate, losses)]))
 
     def _losses(self, models: list[Vector], samples: npt.NDArray[np.int64]) -> list[float]:
@@ -423,8 +409,7 @@ class TorchLearner:
         x, y = self._feed.scored(samples)
         inference = self._inference()
         if self._plan.groups_by_gain:
-            with self._in_numpy(trains=False) as network:
-                sums = inference.judged(models, x, y, self._loss.summed, network)
+            sums = inference.judged(models, x, y, self._loss.summed)
             losses = [sum(parts) / inference.units(y) for parts in sums]
         else:
             losses = [inference.mean_loss(model, x, y) for model in models]

@@ -1,1 +1,0 @@
-"""The passes of a small `nn.Sequential` in numpy."""
