@@ -17,8 +17,8 @@ from peer.data.encoding.own import OwnEncoding
 from peer.export.inputs.table_tools import table_tools
 from peer.learning.blend.blend import LEAST_PROBABLE, Blend, encoding_of
 from peer.learning.blend.estimator import Estimator, with_arrays
-from peer.learning.blend.finishing import Finishing
 from peer.learning.blend.networks import Network
+from peer.learning.blend.stage import BlendStage
 from peer.learning.blend.weighing.single import with_prior
 from peer.learning.learner import Vector, local_state, restore
 from peer.learning.modules.calling import Logits
@@ -30,12 +30,12 @@ from peer.plan.tables.data import Encoding, Scale
 
 
 def final_module(
-    learner: TorchLearner | Finishing, model: Vector, *, classifies: bool, on_cpu: bool
+    learner: TorchLearner | BlendStage, model: Vector, *, classifies: bool, on_cpu: bool
 ) -> nn.Module:
     """Return a module in evaluation mode that gives the outputs of `model` [e], with the learner's
     prior, or those of its blend. The learner's next call may change it. Unless it is `on_cpu`, its
     network stays on the learner's device."""
-    whole = learner.whole if isinstance(learner, Finishing) else learner
+    whole = learner.whole if isinstance(learner, BlendStage) else learner
     state = local_state(whole)
     exported, prior = Network(model, state), state.get(PRIOR)
 
@@ -48,7 +48,7 @@ def final_module(
         module = module if is_plain else Logits(module, own.caller).eval()
         return module if prior is None else _Shifted(module, prior).eval()
 
-    if not isinstance(learner, Finishing) or (blend := learner.blend) is None:
+    if not isinstance(learner, BlendStage) or (blend := learner.blend) is None:
         return network(whole, None)
     parts: list[nn.Module] = []
     for name, part in blend.parts.items():
@@ -63,11 +63,11 @@ def final_module(
 
 
 def bare_network(
-    learner: TorchLearner | Finishing, model: Vector, prior_bias: str | None
+    learner: TorchLearner | BlendStage, model: Vector, prior_bias: str | None
 ) -> nn.Module:
     """Return a copy of the network with the weights of `model` [e], which takes and gives what its
     own class does. The tensor `prior_bias` takes in the learner's prior. Raises UserError."""
-    whole = cast(TorchLearner, learner.whole if isinstance(learner, Finishing) else learner)
+    whole = cast(TorchLearner, learner.whole if isinstance(learner, BlendStage) else learner)
     if prior_bias is not None:
         model = with_prior(model, whole.manifest, prior_bias, local_state(whole)[PRIOR])
     network = copied_to_cpu(whole.module(model))
@@ -119,7 +119,7 @@ class _Fitted(nn.Module):
 
 
 class _Blended(nn.Module):
-    """Inputs [m, ...] -> what `Finishing.outputs` returns. `parts` give the scores of the blend's
+    """Inputs [m, ...] -> what `BlendStage.outputs` returns. `parts` give the scores of the blend's
     parts, in their order."""
 
     def __init__(self, blend: Blend, parts: Sequence[nn.Module], *, classifies: bool) -> None:

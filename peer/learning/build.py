@@ -20,8 +20,8 @@ from peer.data.loading.loading import data_key, read_data
 from peer.data.pretrained.base import Base, check_base, uses_base
 from peer.errors import UserError
 from peer.learning.blend.access import with_verdict
-from peer.learning.blend.finishing import Finishing
 from peer.learning.blend.registry import tell_of_limits
+from peer.learning.blend.stage import BlendStage
 from peer.learning.learner import FINAL, MAKING, TRAINED_TWICE, Learner, LocalState
 from peer.learning.measured.training_plan import plan_of_training
 from peer.learning.personal import with_personal
@@ -136,7 +136,7 @@ def prepare(
         return learner, card
     tell_of_limits(plan, dataset, len(share.train_y), card.task)
     if plan.blends or plan.has_verdict:
-        learner = Finishing(whole, plan, index, share, task=task_of(card.sources.task), make=make)
+        learner = BlendStage(whole, plan, index, share, task=task_of(card.sources.task), make=make)
     return with_personal(learner, plan), card
 
 
@@ -350,7 +350,7 @@ def rebuild(card: ModelCard, state: Iterable[str] = (), device: str = "cpu") -> 
     )
     plan, make = Plan(n=2, seed=card.seed), partial(_learner, card, 0, device=device)
     if any(name.startswith((FINAL, MAKING)) for name in state):
-        return Finishing(
+        return BlendStage(
             make(plan, data), plan, 0, data, task=task_of(card.sources.task), make=make
         )
     return make(plan, data)

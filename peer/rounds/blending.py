@@ -66,7 +66,7 @@ class BlendFinisher(Finisher):
         self, learner: Learner, errors: Mean | None, folds: Mean | None
     ) -> ErrorSummary | None:
         """Return the summary in these means, if it is of the learner's candidates."""
-        own = access.at_finishing(learner, attrgetter("progress.summary"))
+        own = access.at_blend_stage(learner, attrgetter("progress.summary"))
         pooled = pooled_errors(errors, own)
         return pooled and own and replace(pooled, folds=pooled_errors(folds, own.folds))
 

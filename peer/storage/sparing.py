@@ -12,8 +12,8 @@ from pathlib import Path
 import numpy as np
 
 from peer.base.files.shelf import is_set_aside
+from peer.learning.ending.renewals import IN_USE, MODEL, STANDING, Standing, stored_model
 from peer.learning.learner import MAKING, LocalState, Vector
-from peer.learning.renewals import IN_USE, MODEL, STANDING, Standing, stored_model
 from peer.metrics.verdict import Verdict
 from peer.plan import Plan
 from peer.storage.checkpoint import (

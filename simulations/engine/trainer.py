@@ -281,7 +281,7 @@ def train_alone(
 ) -> None:
     """Bring the networks of a `track`, which peers train alone beside the rounds, up to round t.
 
-    `Finishing` does this one by one. `progress` and `rows` are by the plan's index;
+    `BlendStage` does this one by one. `progress` and `rows` are by the plan's index;
     `initial` is w_0 [e].
     """
     behind: dict[int, list[int]] = defaultdict(list)

@@ -18,9 +18,9 @@ from peer.data.dataset.partition import PeerData, Ties, blank_inputs, to_inputs
 from peer.errors import UserError
 from peer.learning.blend.blend import encoding_of
 from peer.learning.blend.candidates import NETWORK
-from peer.learning.blend.finishing import Finishing
 from peer.learning.blend.progress import Progress
 from peer.learning.blend.registry import candidates_for
+from peer.learning.blend.stage import BlendStage
 from peer.learning.build import module_of
 from peer.learning.learner import (
     Learner,
@@ -212,8 +212,8 @@ class Worker(Distances, Mixer):
                 self._put("models", i, self.at_learner(i, step, self.fetch("models", i)))
 
     def _keep_up(self, own: Sequence[int], t: int) -> None:
-        """Do for stacked peers what `Finishing.fit` does before the training of round t."""
-        # A network on a site's own inputs fits into no stack: `Finishing` catches up on it.
+        """Do for stacked peers what `BlendStage.fit` does before the training of round t."""
+        # A network on a site's own inputs fits into no stack: `BlendStage` catches up on it.
         stacked = [i for i in own if not encoding_of(NETWORK, self._job.own[self._job.first + i])]
         progress = {self._job.first + i: self._progress[i] for i in stacked}
         rows = {self._job.first + i: self._rows[i] for i in own}
@@ -423,7 +423,7 @@ class Worker(Distances, Mixer):
         learner: Learner = (whole := make(plan, data))
         if plan.blends or plan.has_verdict:
             own = self._progress[i]
-            learner = Finishing(whole, plan, index, data, task=self._task, make=make, progress=own)
+            learner = BlendStage(whole, plan, index, data, task=self._task, make=make, progress=own)
         learner = with_personal(learner, plan)
         if not job.stacked:
             check_same_model(index, digest(learner), job.digest)

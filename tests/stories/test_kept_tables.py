@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 
 from peer.base.condition import Cause
-from peer.learning.renewals import IN_USE, LONGEST_STAY, STANDING
+from peer.learning.ending.renewals import IN_USE, LONGEST_STAY, STANDING
 from peer.learning.training.sklearn_learner import EstimatorLearner
 from peer.metrics.verdict import KEPT_MODEL
 from peer.storage.checkpoint import newest_checkpoint

@@ -11,8 +11,8 @@ from device_modules import module_for
 from device_sites import Array, Samples, Site, Sites
 from torch.utils.data import DataLoader, TensorDataset
 
-from peer.learning.blend.access import finishing_in
-from peer.learning.blend.finishing import Finishing
+from peer.learning.blend.access import blend_stage_in
+from peer.learning.blend.stage import BlendStage
 from peer.matching.auto.gated_panm import GatedPanm
 from peer.metrics.bag_groups import LastBag, groups_of_bags
 from peer.plan.tables.data import TablePlan
@@ -43,7 +43,7 @@ def matched(sites: Sites, seed: int) -> Matched:
     plan = trial.plan_of("auto")
     learners = [trial.prepare(plan, index)[0] for index in range(plan.n)]
     without_ending = mock.patch.multiple(
-        Finishing,
+        BlendStage,
         fit=lambda self, model, t: self.whole.fit(model, t),
         conclude=lambda _self, model, *_: model,
     )
@@ -54,7 +54,7 @@ def matched(sites: Sites, seed: int) -> Matched:
     last_bags = []
     answers = []
     for index, peer in enumerate(population.peers):
-        finishing = finishing_in(peer.learner)
+        finishing = blend_stage_in(peer.learner)
         assert isinstance(peer.matcher, GatedPanm) and finishing is not None
         bag, apart = tuple(sorted(peer.matcher.bag)), tuple(sorted(peer.matcher.apart))
         last_bags.append(LastBag(index, plan.rounds, bag, apart))

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from peer.data.dataset.dataset import Array
-from peer.learning.blend.finishing import Finishing
 from peer.learning.blend.loaded import LoadedNetworks
 from peer.learning.blend.networks import Network, Networks
+from peer.learning.blend.stage import BlendStage
 from peer.learning.learner import Learner, Vector
 from peer.learning.personal import PartlyPersonal
 from peer.learning.training.torch_learner import TorchLearner
@@ -15,7 +15,7 @@ class LoadedModel:
     """Gives the answers of a `whole` learner for a `model` [e], or those of the `blending` around
     it. The caller must hold the learner's lock."""
 
-    def __init__(self, whole: TorchLearner, model: Vector, blending: Finishing | None) -> None:
+    def __init__(self, whole: TorchLearner, model: Vector, blending: BlendStage | None) -> None:
         self._whole = whole
         self._model = model
         self._blending = blending
@@ -46,9 +46,9 @@ def loaded_model(learner: Learner, model: Vector) -> LoadedModel | None:
     if isinstance(learner, PartlyPersonal):
         model = learner.joined(model)
         learner = learner.whole
-    whole = learner.whole if isinstance(learner, Finishing) else learner
+    whole = learner.whole if isinstance(learner, BlendStage) else learner
     if not isinstance(whole, TorchLearner):
         return None
-    if not isinstance(learner, Finishing) or learner.blend is None:
+    if not isinstance(learner, BlendStage) or learner.blend is None:
         return LoadedModel(whole, model, None)
     return None if learner.blend.own else LoadedModel(whole, model, learner)

@@ -9,7 +9,7 @@ from peer.data.dataset.card import ModelCard
 from peer.errors import UserError
 from peer.export.formats import programs
 from peer.export.formats.endings import FORMATS
-from peer.learning.blend.finishing import Finishing
+from peer.learning.blend.stage import BlendStage
 from peer.learning.learner import Learner, Vector
 from peer.learning.personal import PartlyPersonal
 
@@ -97,7 +97,7 @@ class TorchForms:
         # An adapter is never traced, and its base is too large for a copy.
         return final_module(learner, model, classifies=classifies, on_cpu=not self.has_adapter)
 
-    def _torch_model(self) -> tuple[TorchLearner | Finishing, Vector]:
+    def _torch_model(self) -> tuple[TorchLearner | BlendStage, Vector]:
         """Return the learner of the whole network, and its vector [e]."""
         from peer.learning.training.torch_learner import TorchLearner
 
@@ -105,10 +105,10 @@ class TorchForms:
         if isinstance(learner, PartlyPersonal):
             model = learner.joined(model)
             learner = learner.whole
-        whole = learner.whole if isinstance(learner, Finishing) else learner
+        whole = learner.whole if isinstance(learner, BlendStage) else learner
         if not isinstance(whole, TorchLearner):
             raise UserError(f"{self.card.model} is not a torch model", "export it as safetensors")
-        return (learner if isinstance(learner, Finishing) else whole), model
+        return (learner if isinstance(learner, BlendStage) else whole), model
 
     def _check_no_adapter(self) -> None:
         if self.has_adapter:

@@ -1,4 +1,4 @@
-"""How rounds reach the `Finishing` learner of a peer, whatever stands for it or is around it."""
+"""How rounds reach the `BlendStage` learner of a peer, whatever stands for it or is around it."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from itertools import accumulate
 from operator import attrgetter, methodcaller
 from typing import Any, Protocol, TypeVar, cast, runtime_checkable
 
-from peer.learning.blend.finishing import Finishing
 from peer.learning.blend.progress import CommonModels
+from peer.learning.blend.stage import BlendStage
 from peer.learning.blend.summary import ErrorSummary
 from peer.learning.blend.weighing.weights import Advice
 from peer.learning.learner import Learner, Vector, has_own_measure, has_own_step
@@ -29,15 +29,14 @@ class Proxy(Protocol):
         ...
 
 
-def finishing_in(learner: Learner) -> Finishing | None:
-    """Return the `Finishing` that a learner is or has; None of a proxy, too."""
+def blend_stage_in(learner: Learner) -> BlendStage | None:
+    """Return the `BlendStage` that a learner is or has; None of a proxy, too."""
     whole = learner.whole if isinstance(learner, PartlyPersonal) else learner
-    return whole if isinstance(whole, Finishing) else None
+    return whole if isinstance(whole, BlendStage) else None
 
 
 class Concluding(Protocol):
-    """A learner that ends a period with a final model: a `Finishing`, or one that chooses a network
-    by the user's measure."""
+    """A learner that ends a period with a final model."""
 
     @property
     def validates(self) -> bool:
@@ -58,7 +57,7 @@ class Concluding(Protocol):
         ...
 
 
-def concluding_in(learner: Learner) -> Concluding | None:
+def final_stage_in(learner: Learner) -> Concluding | None:
     """Return the `Concluding` that a learner is or has; None of a proxy, too."""
     whole = learner.whole if isinstance(learner, PartlyPersonal) else learner
     return cast(Concluding, whole) if hasattr(type(whole), "conclude") else None
@@ -66,7 +65,7 @@ def concluding_in(learner: Learner) -> Concluding | None:
 
 def can_finish(learner: Learner) -> bool:
     """Tell whether a learner of a plan with a blend makes one. A user's own learner does not."""
-    return isinstance(learner, Proxy) or concluding_in(learner) is not None
+    return isinstance(learner, Proxy) or final_stage_in(learner) is not None
 
 
 def validates(learner: Learner) -> bool:
@@ -74,7 +73,7 @@ def validates(learner: Learner) -> bool:
     if isinstance(learner, Proxy):  # only with the user's step or measure can a site lack them
         has_users_code = has_own_measure(learner) or has_own_step(learner)
         return not has_users_code or learner.at_learner(validates)
-    concluding = concluding_in(learner)
+    concluding = final_stage_in(learner)
     return concluding is not None and concluding.validates
 
 
@@ -82,26 +81,26 @@ def verdict_of(learner: Learner) -> Verdict | None:
     """Return the verdict of a learner's final model, if it has one."""
     if isinstance(learner, Proxy):
         return learner.at_learner(verdict_of)
-    concluding = concluding_in(learner)
+    concluding = final_stage_in(learner)
     return None if concluding is None else concluding.verdict
 
 
-def at_finishing(learner: Learner, function: Callable[[Finishing], Item]) -> Item | None:
-    """Return `function` of a learner's `Finishing`, wherever that is; None if it has none."""
+def at_blend_stage(learner: Learner, function: Callable[[BlendStage], Item]) -> Item | None:
+    """Return `function` of a learner's `BlendStage`, wherever that is; None if it has none."""
     if isinstance(learner, Proxy):
-        return learner.at_learner(at_finishing, function)
-    finishing = finishing_in(learner)
+        return learner.at_learner(at_blend_stage, function)
+    finishing = blend_stage_in(learner)
     return None if finishing is None else function(finishing)
 
 
 def summary_of(learner: Learner) -> ErrorSummary | None:
     """Return the summary that a learner's peer gives out, if it has one."""
-    return at_finishing(learner, methodcaller("summary"))
+    return at_blend_stage(learner, methodcaller("summary"))
 
 
 def head_of(learner: Learner) -> list[slice]:
     """Return where a learner's vector has its last layer. If that is not known, all of it is."""
-    names = (at_finishing(learner, methodcaller("groups")) or {}).get(HEAD)
+    names = (at_blend_stage(learner, methodcaller("groups")) or {}).get(HEAD)
     if not names:
         return [slice(None)]
     entries = learner.manifest.entries
@@ -111,19 +110,19 @@ def head_of(learner: Learner) -> list[slice]:
 
 def common_of(learner: Learner) -> CommonModels | None:
     """Return the models from sums that a learner's peer has, if any."""
-    return at_finishing(learner, attrgetter("progress.common"))
+    return at_blend_stage(learner, attrgetter("progress.common"))
 
 
 def gives_rows(learner: Learner) -> bool:
     """Tell whether a learner's peer takes part in fits from sums."""
-    return bool(at_finishing(learner, attrgetter("candidates.gives_rows")))
+    return bool(at_blend_stage(learner, attrgetter("candidates.gives_rows")))
 
 
 def concluded(learner: Learner, model: Vector, advice: Advice, t: int | None = None) -> Vector:
-    """Return the vector [e] to export after `Finishing.conclude` of the federated `model` [e]."""
+    """Return the vector [e] to export after `BlendStage.conclude` of the federated `model` [e]."""
     if isinstance(learner, Proxy):
         return learner.at_learner(concluded, model, advice, t)
-    if (finishing := concluding_in(learner)) is None:
+    if (finishing := final_stage_in(learner)) is None:
         return model
     if isinstance(learner, PartlyPersonal):
         return learner.kept(finishing.conclude(learner.joined(model), advice, t))
@@ -131,10 +130,10 @@ def concluded(learner: Learner, model: Vector, advice: Advice, t: int | None = N
 
 
 def adopted(learner: Learner, model: Vector) -> Vector:
-    """Return another peer's `model` [e] as `Finishing.adopted` makes it; else as it is."""
+    """Return another peer's `model` [e] as `BlendStage.adopted` makes it; else as it is."""
     if isinstance(learner, Proxy):
         return learner.at_learner(adopted, model)
-    if (finishing := finishing_in(learner)) is None:
+    if (finishing := blend_stage_in(learner)) is None:
         return model
     if isinstance(learner, PartlyPersonal):
         return learner.kept(finishing.adopted(learner.joined(model)))
@@ -143,7 +142,7 @@ def adopted(learner: Learner, model: Vector) -> Vector:
 
 def reopen(learner: Learner) -> None:
     """Let a learner evaluate the federated model again, after it has been `concluded`."""
-    if (concluding := concluding_in(learner)) is not None:
+    if (concluding := final_stage_in(learner)) is not None:
         concluding.reopen()
 
 
@@ -156,4 +155,4 @@ def with_verdict(plan: Plan) -> Plan:
 
 def as_finished_by(learner: Learner, plan: Plan) -> Plan:
     """Return the plan as a live peer's learner finishes it: see `peer.learning.build.prepare`."""
-    return plan if concluding_in(learner) is None else with_verdict(plan)
+    return plan if final_stage_in(learner) is None else with_verdict(plan)

@@ -1,7 +1,7 @@
 """Compares a renewed blend or network with the one in use, by their errors on a site's own rows.
 
 The parts of a blend that a site makes itself have learned the validation rows, and trees know them
-by heart. So where `Finishing.weigh` has just measured the same candidates without these rows,
+by heart. So where `BlendStage.weigh` has just measured the same candidates without these rows,
 those *fair* errors count.
 """
 
@@ -25,8 +25,7 @@ from peer.learning.blend.blend import LEAST_PROBABLE, Blend, Inputs
 from peer.learning.blend.comparison import row_errors
 from peer.learning.blend.networks import Network
 from peer.learning.blend.progress import Progress
-from peer.learning.learner import has_own_step
-from peer.learning.renewals import (
+from peer.learning.ending.renewals import (
     IN_USE,
     UNITS_OF_LEARNING,
     Standing,
@@ -34,6 +33,7 @@ from peer.learning.renewals import (
     standing_in,
     stored_model,
 )
+from peer.learning.learner import has_own_step
 from peer.learning.training.schedule import Indices
 from peer.learning.training.scoring import Scorer
 from peer.learning.training.tasks import CLASSIFICATION, REGRESSION, output_count

@@ -13,8 +13,8 @@ from peer.data.encoding.own import OwnEncoding
 from peer.learning.blend.blend import Blend, NetworksOf, as_tensor, under, within
 from peer.learning.blend.networks import Network
 from peer.learning.blend.summary import ErrorSummary
+from peer.learning.ending.renewals import IN_USE
 from peer.learning.learner import MAKING, LocalState
-from peer.learning.renewals import IN_USE
 from peer.metrics.groups import Place
 from peer.metrics.verdict import Verdict
 from peer.plan import FinalPlan, Plan, PrivacyPlan

@@ -22,7 +22,6 @@ from peer.data.dataset.schema import NO_SCHEMA
 from peer.errors import UserError
 from peer.learning.blend.access import with_verdict
 from peer.learning.learner import TRAINED_TWICE, Learner, LocalState
-from peer.learning.measured.choosing import Choosing
 from peer.learning.measured.learner import Measured
 from peer.learning.measured.measure import Measure
 from peer.learning.measured.samples import divided, only_training
@@ -32,6 +31,7 @@ from peer.learning.modules.untouched import copied_with_base
 from peer.learning.opaque.learner import OpaqueLearner
 from peer.learning.opaque.loaders import Loaders, datamodule_of, site_loaders
 from peer.learning.personal import with_personal
+from peer.learning.selection.stage import SelectionStage
 from peer.learning.task_check import check_measured_plan
 from peer.learning.training.own_step.step import check_plan_for_step
 from peer.learning.training.torch_learner import TorchLearner
@@ -130,7 +130,7 @@ def measured_learner(
     measured = Measured(make(), make_module, measure, loaders, plan)
     _check_choices(plan, measured)
     finishes = plan.blends or plan.has_verdict
-    return with_personal(Choosing(measured, make, plan) if finishes else measured, plan)
+    return with_personal(SelectionStage(measured, make, plan) if finishes else measured, plan)
 
 
 def _check_choices(plan: Plan, measured: Measured) -> None:

@@ -21,7 +21,7 @@ from peer.learning.blend.networks import Network
 from peer.learning.learner import ATTRIBUTES, Manifest
 from peer.learning.measured.measure import Measure, Result
 from peer.learning.measured.parts import jackknives
-from peer.learning.opaque.weights import Weights
+from peer.learning.modules.weights import Weights
 from peer.learning.training.own_step.attributes import Attributes
 from peer.metrics.difference import LEAST_UNITS
 

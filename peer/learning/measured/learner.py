@@ -15,6 +15,7 @@ from peer.base.logs import warn_once
 from peer.base.names import shown
 from peer.errors import EvaluationError, UserError
 from peer.learning.blend.networks import Network
+from peer.learning.ending.renewals import UNITS_OF_LEARNING
 from peer.learning.learner import (
     MAKING,
     UNTESTED,
@@ -30,10 +31,9 @@ from peer.learning.measured.ignored import Ignored
 from peer.learning.measured.judge import Judge
 from peer.learning.measured.measure import Measure, Result
 from peer.learning.measured.parts import beginning_of
+from peer.learning.modules.weights import model_part
 from peer.learning.opaque.learner import OpaqueLearner
 from peer.learning.opaque.loaders import Loaders, length_of, samples_in
-from peer.learning.opaque.weights import model_part
-from peer.learning.renewals import UNITS_OF_LEARNING
 from peer.plan import Plan
 
 LEAST_LOSS: Final = 0.1

@@ -16,8 +16,8 @@ from peer.compute.steps import Step
 from peer.compute.tensor_memory import fingerprint, traces_of_writes
 from peer.errors import UserError
 from peer.learning.learner import ATTRIBUTES, STEP, THAWED, UNTESTED, LocalState, Scores, Vector
+from peer.learning.modules.weights import UNROUNDED, Weights, manifest_of
 from peer.learning.opaque.loaders import is_keyed, length_of, samples_in
-from peer.learning.opaque.weights import UNROUNDED, Weights, manifest_of
 from peer.learning.training.own_step.attributes import Attributes
 from peer.learning.training.own_step.step import OwnStep
 from peer.plan import Plan

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple, TypeVar, cast
 
 from peer.base.files.shelf import LARGE
 from peer.base.memory import peak_memory
-from peer.learning.blend.access import concluding_in
+from peer.learning.blend.access import final_stage_in
 from peer.learning.learner import STEP, Learner, Vector, innermost, local_state, tensors_of
 from peer.network.wire.changes import Packed
 from peer.network.wire.vectors import WIDTH
@@ -102,7 +102,7 @@ def timed(learner: Learner, plan: Plan, *, has_trained: bool) -> Timed | None:
     sent, rounding = _with_seconds(lambda: _bytes_sent(plan, trainer, model))
     _, evaluation = _with_seconds(lambda: learner.evaluate(learner.initial()))
     kept = sum(own.nbytes for name, own in local_state(trainer).items() if name.startswith(STEP))
-    concluding = concluding_in(learner)
+    concluding = final_stage_in(learner)
     chooses = plan.blends and concluding is not None and concluding.validates
     has_verdict = concluding is not None and plan.has_verdict
     return Timed(

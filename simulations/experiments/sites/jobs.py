@@ -20,11 +20,11 @@ from peer.data.dataset.dialect import Dialect
 from peer.data.dataset.lazy_rows import unread
 from peer.data.dataset.partition import to_inputs
 from peer.export.model import LearnedModel, model_of_tensors
-from peer.learning.blend.access import finishing_in
+from peer.learning.blend.access import blend_stage_in
 from peer.learning.blend.alone.own_models import OwnModels
 from peer.learning.blend.alone.reuse import Store, reusing
-from peer.learning.blend.finishing import Finishing
 from peer.learning.blend.progress import OWN, TRIAL, plan_alone
+from peer.learning.blend.stage import BlendStage
 from peer.learning.blend.weighing.single import checked_samples, fold_prior
 from peer.learning.build import prepare, rebuild
 from peer.learning.learner import Learner, LocalState, take_tensors
@@ -333,7 +333,7 @@ def _with_prior_in_bias(
     Programs give the files of `local` to `load_state_dict`, which refuses a further tensor."""
     learner = rebuild(card, tensors, trial.compute.device)
     vector = take_tensors(learner, tensors)
-    assert isinstance(learner, Finishing)
+    assert isinstance(learner, BlendStage)
     networks = learner.alone.networks(None)
     dataset = trial.dataset
     rows = np.flatnonzero(np.asarray(dataset.train_group) == index)
@@ -348,7 +348,7 @@ def _with_prior_in_bias(
 def _own_models(trial: Trial, index: int, store: Store | None) -> OwnModels:
     with reusing(store):
         learner, _ = trial.prepare(changed(trial.plan, {"final.verdict": True}), index)
-    finishing = finishing_in(learner)
+    finishing = blend_stage_in(learner)
     assert finishing is not None
     return finishing.alone
 

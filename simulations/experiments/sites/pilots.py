@@ -19,12 +19,12 @@ from peer.base.contrast import Contrast
 from peer.base.rng import Purpose, generator
 from peer.data.dataset.calling import is_uncertain
 from peer.data.dataset.dataset import Array
-from peer.learning.blend.access import finishing_in
+from peer.learning.blend.access import blend_stage_in
 from peer.learning.blend.blend import Blend
 from peer.learning.blend.candidates import FEDERATED
-from peer.learning.blend.finishing import Finishing
 from peer.learning.blend.networks import Network
 from peer.learning.blend.progress import TRIAL, plan_of_track
+from peer.learning.blend.stage import BlendStage
 from peer.plan import Plan
 from peer.plan.module_settings import STEPS
 from simulations.experiments.sites.jobs import Trial, with_notes
@@ -144,7 +144,7 @@ def _pilots(trial: Trial, plan: Plan, settings: Sequence[Setting]) -> dict[Setti
     matching = plan.matching.model_copy(update={"t1": None})  # it may be more than these rounds
     update = {"rounds": ROUNDS, "until": None, "rolling": True, "matching": matching}
     short = plan.model_copy(update=update)
-    learners = (finishing_in(trial.prepare(short, index)[0]) for index in range(plan.n))
+    learners = (blend_stage_in(trial.prepare(short, index)[0]) for index in range(plan.n))
     sites = [site for site in learners if site is not None]
     turns = generator(plan.seed, Purpose.PARTICIPANTS).permutation(len(sites))
     in_turn = [sites[index] for index in turns]
@@ -158,7 +158,7 @@ def _pilots(trial: Trial, plan: Plan, settings: Sequence[Setting]) -> dict[Setti
     return found
 
 
-def _trained(sites: Sequence[Finishing], short: Plan, whole: Plan) -> Network:
+def _trained(sites: Sequence[BlendStage], short: Plan, whole: Plan) -> Network:
     """Return the network of a pilot, which FedAvg with momentum trains by the `short` plan."""
     network = sites[0].alone.networks(None).initial()
     trainable = sites[0].manifest.trainable
@@ -188,7 +188,7 @@ def _compressed(plan: Plan, rounds: int) -> Plan:
     return plan.model_copy(update={"training": training.model_copy(update=update)})
 
 
-def _errors(site: Finishing, network: Network) -> Array:
+def _errors(site: BlendStage, network: Network) -> Array:
     """Return the squared errors [m] of a site's validation samples, as its blend counts them."""
     rows = site.alone.validation
     if not len(rows):

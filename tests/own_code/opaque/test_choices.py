@@ -7,7 +7,7 @@ import torch
 
 from peer.compute.lightning.datamodules import loaders_in
 from peer.errors import UserError
-from peer.learning.blend.access import concluding_in
+from peer.learning.blend.access import final_stage_in
 from peer.learning.measured.measure import Measure
 from peer.plan import Plan
 from tests.own_code.opaque.programs import federation, hits, last_scores, site, step
@@ -147,7 +147,7 @@ def test_the_interval_allows_for_the_runner_up_of_the_model_alone():
     for learner, scores, model in zip(
         population.learners, last_scores(population), population.exported, strict=True
     ):
-        choosing = concluding_in(learner)
+        choosing = final_stage_in(learner)
         judge, tests = choosing.whole.judge, choosing.whole.loaders.test
         alone, runner_up = choosing.alone.network(), choosing.alone.runner_up
         assert choosing.whole.merit_of(runner_up) <= choosing.whole.merit_of(alone)

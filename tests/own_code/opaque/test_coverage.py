@@ -8,7 +8,7 @@ from torch import nn
 from peer.learning.blend.networks import Network
 from peer.learning.measured.judge import Judge
 from peer.learning.measured.measure import Measure
-from peer.learning.opaque.weights import manifest_of
+from peer.learning.modules.weights import manifest_of
 from peer.metrics.verdict import Verdict
 from peer.metrics.verdict_figures import federation_verdict
 from tests.own_code.opaque.programs import plan_for

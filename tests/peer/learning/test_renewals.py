@@ -2,7 +2,7 @@
 
 import pytest
 
-from peer.learning.renewals import Standing
+from peer.learning.ending.renewals import Standing
 from peer.plan import Plan
 
 

@@ -2,7 +2,7 @@
 
 from collections import defaultdict
 
-from peer.learning.blend.finishing import Finishing
+from peer.learning.blend.stage import BlendStage
 from peer.learning.training.budget import SharedBudget
 from peer.masking.masks import Masks
 from peer.network.security.member_list import ListedCredentials
@@ -45,7 +45,7 @@ class Invariants:
         self._owners = {}  # the name of each public key of masks
         self._before(Masks, "masked", self._sum_has_three)
         self._before(Holding, "take", self._no_worse_models)
-        self._before(Finishing, "fit", self._no_stump)
+        self._before(BlendStage, "fit", self._no_stump)
         self._before(SummedCandidates, "site", self._no_stump)
         self._before(pulls, "check_digest", self._bases_agree)
         self._after(SharedBudget, "__init__", self._spent_stays)

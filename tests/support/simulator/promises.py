@@ -5,7 +5,7 @@ import time
 
 from peer.base.condition import Cause
 from peer.base.tasks import background
-from peer.learning.blend.access import finishing_in
+from peer.learning.blend.access import blend_stage_in
 from peer.storage.admission import Admission
 from peer.tables.common.live.service import LiveSums, Phase
 from peer.tables.common.paid import MOST_SUMS
@@ -226,7 +226,7 @@ class Promises:
                 continue
             if not site.rounds:
                 return False
-            data = finishing_in(site.rounds.learner)._data
+            data = blend_stage_in(site.rounds.learner)._data
             sums = site.rounds.service
             rows = self._events.rows[site.name]
             if site.name in self._events.widened and data.classes == 2:

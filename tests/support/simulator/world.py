@@ -37,7 +37,7 @@ from panmesh import Peer, PeerSettings, Plan, load_model
 from peer.errors import UnreachableError
 from peer.export.formats.app_arrays import app_arrays
 from peer.joining.leaving import mark_left, tell_node
-from peer.learning.blend.access import common_of, finishing_in
+from peer.learning.blend.access import blend_stage_in, common_of
 from peer.learning.flower.running import import_flower
 from peer.learning.training.sklearn_learner import EstimatorLearner
 from peer.network.reach.calls import DeniedError
@@ -276,7 +276,7 @@ class Site(Machine):
     @property
     def rows_in_use(self):
         """How many rows it trains and tests on. It must have come to its rounds."""
-        data = finishing_in(self.rounds.learner)._data
+        data = blend_stage_in(self.rounds.learner)._data
         return len(data.train_y) + len(data.test_y)
 
     @property

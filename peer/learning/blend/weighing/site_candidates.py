@@ -54,7 +54,7 @@ class SiteCandidates:
     """The candidates of peer `index`, which has the `data`. This form has the networks only.
 
     A subclass adds others from `CANDIDATES`, and `peer.learning.blend.registry` chooses the class.
-    `Finishing` first measures them: it makes those that are `measured`, and adds `further_errors`
+    `BlendStage` first measures them: it makes those that are `measured`, and adds `further_errors`
     and `folds` to its summary in `progress`. When a period ends, it asks for the `shares` by that
     summary, and then for their `blend`. What must outlast a restart belongs into `progress`.
 

@@ -7,7 +7,7 @@ from dataclasses import replace
 from operator import attrgetter
 
 from peer.data.dataset.dataset import Array
-from peer.learning.blend.access import at_finishing
+from peer.learning.blend.access import at_blend_stage
 from peer.learning.blend.blend import Blend
 from peer.learning.blend.candidates import CANDIDATES, FROM_SUMS, MEAN
 from peer.learning.blend.networks import Network
@@ -180,5 +180,5 @@ class SummedCandidates(TableCandidates):
 
 def summed_in(learner: Learner) -> SummedCandidates | None:
     """Return the candidates of a learner in this process, if they include models from sums."""
-    candidates = at_finishing(learner, attrgetter("candidates"))
+    candidates = at_blend_stage(learner, attrgetter("candidates"))
     return candidates if isinstance(candidates, SummedCandidates) else None

@@ -14,13 +14,13 @@ from peer.base.sources import UNMEASURED
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Dataset
 from peer.export.model import LearnedModel, model_of_tensors
-from peer.learning.blend.access import concluding_in
+from peer.learning.blend.access import final_stage_in
 from peer.learning.blend.networks import Network
 from peer.learning.blend.progress import plan_alone
 from peer.learning.build import prepare
 from peer.learning.learner import Learner, columns_of, take_tensors
-from peer.learning.measured.choosing import Choosing
 from peer.learning.opaque.loaders import Loaders, site_loaders
+from peer.learning.selection.stage import SelectionStage
 from peer.metrics.rows import MetricRow
 from peer.plan import Plan
 from peer.plan.methods import ALONE
@@ -82,7 +82,7 @@ class MeasuredTrial(BaseTrial):
             plan, index, dealt=True, dataset=self.dataset, sources=sources, device=device
         )
 
-    def choosing(self, index: int) -> Choosing:
+    def choosing(self, index: int) -> SelectionStage:
         """Return an unused learner of a site, whose model alone serves all methods. It is that of
         a method with a blend, which may hold out samples that no candidate has trained on."""
         plans = [*map(self.plan_of, self.methods)]
@@ -187,9 +187,9 @@ def _baseline(trial: MeasuredTrial, index: int) -> Baseline:
     return Baseline(network, row, choosing.alone.runner_up)
 
 
-def _choosing_in(learner: Learner) -> Choosing:
-    choosing = concluding_in(learner)
-    assert isinstance(choosing, Choosing)
+def _choosing_in(learner: Learner) -> SelectionStage:
+    choosing = final_stage_in(learner)
+    assert isinstance(choosing, SelectionStage)
     return choosing
 
 

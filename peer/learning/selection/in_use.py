@@ -7,10 +7,10 @@ import math
 from peer.base.files.shelf import kept
 from peer.learning.blend.candidates import FEDERATED
 from peer.learning.blend.networks import Network
+from peer.learning.ending.renewals import Standing, model_in, standing_in, stored_model
 from peer.learning.learner import LocalState
 from peer.learning.measured.learner import Measured
-from peer.learning.opaque.weights import model_part
-from peer.learning.renewals import Standing, model_in, standing_in, stored_model
+from peer.learning.modules.weights import model_part
 from peer.plan import Plan
 
 

@@ -39,6 +39,7 @@ from peer.learning.blend.taking_turns import TakingTurns
 from peer.learning.blend.weighing import weights
 from peer.learning.blend.weighing.single import NetworkChoice, for_others
 from peer.learning.blend.weighing.site_candidates import Made
+from peer.learning.ending.renewals import renewal_warnings, standing_in
 from peer.learning.learner import (
     MAKING,
     LocalState,
@@ -49,7 +50,6 @@ from peer.learning.learner import (
     restore,
     step_failure,
 )
-from peer.learning.renewals import renewal_warnings, standing_in
 from peer.learning.training.budget import spent_by
 from peer.learning.training.scoring import Scorer
 from peer.learning.training.tallied_tasks import Tallied, task_of_labels
@@ -71,7 +71,7 @@ def _heaviest_network(blend: Blend) -> tuple[str, Network] | None:
     return None
 
 
-class Finishing(Wrapper):
+class BlendStage(Wrapper):
     """A `Learner` around the built-in learner `whole` of peer `index`, which has the `data`.
 
     Once `conclude` has made a blend, `evaluate`, `predict` and `outputs` are the blend's, of the

@@ -16,7 +16,7 @@ from peer.learning.blend.candidates import TUNED_HEAVILY
 from peer.learning.blend.networks import Network
 from peer.learning.learner import Learner, LocalState, Manifest, Vector, local_state, restore
 from peer.learning.measured.learner import Measured, rest
-from peer.learning.opaque.weights import model_part
+from peer.learning.modules.weights import model_part
 from peer.plan import Plan
 
 TUNED_LIGHTLY: Final = "tuned-lightly"

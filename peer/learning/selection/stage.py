@@ -17,6 +17,7 @@ from peer.learning.blend.blend import under, within
 from peer.learning.blend.candidates import FEDERATED, NETWORK
 from peer.learning.blend.networks import Network, is_turn_alone
 from peer.learning.blend.taking_turns import with_federated_attributes
+from peer.learning.ending.renewals import renewal_warnings
 from peer.learning.learner import (
     MAKING,
     THAWED,
@@ -29,13 +30,12 @@ from peer.learning.learner import (
     restore,
     step_failure,
 )
-from peer.learning.measured.alone import Alone, BestRound, tuned_forms
 from peer.learning.measured.chance import with_chance
-from peer.learning.measured.in_use import InUse
 from peer.learning.measured.learner import Measured
+from peer.learning.modules.weights import model_part
 from peer.learning.opaque.loaders import samples_in
-from peer.learning.opaque.weights import model_part
-from peer.learning.renewals import renewal_warnings
+from peer.learning.selection.in_use import InUse
+from peer.learning.selection.model_alone import Alone, BestRound, tuned_forms
 from peer.metrics.difference import MAX_SCORE, student
 from peer.metrics.headline import headline_of
 from peer.metrics.verdict import Flaw, Verdict
@@ -48,7 +48,7 @@ _FEDERATED_PART: Final = "federated/"
 """While a chosen network is exported, the state has the federated one's attributes under this."""
 
 
-class Choosing(Wrapper):
+class SelectionStage(Wrapper):
     """A `Learner` around a `Measured` one. `make` returns an unused learner of the same module.
 
     Once `conclude` has chosen a network, `evaluate` and the state are that network's.
