@@ -115,8 +115,8 @@ def _logged_measure(settings: PeerSettings, plan: Plan) -> dict[str, Any]:
     if settings.model is None or settings.data is None or began_without:
         return {}
     # These import torch.
-    from peer.learning.measured.deciding import with_measure
-    from peer.learning.measured.own_methods import deciding_number
+    from peer.learning.kinds.decision import with_measure
+    from peer.learning.kinds.own_methods import deciding_number
 
     task, device = plan.task, settings.device
     sources = with_measure(settings.sources, metric=task.metric, device=device, names_metric=True)

@@ -19,7 +19,7 @@ _IN_USE: ContextVar[Home | None] = ContextVar("home", default=None)
 
 @dataclass
 class Home:
-    """The `shelf` for idle networks, and the `original` of `peer.compute.originals`.
+    """The `shelf` for idle networks, and the `original` of `peer.compute.frozen_base`.
 
     A factory may make another module at the next start, so nothing is kept for a whole process.
     """

@@ -12,8 +12,8 @@ from torch.nn.parameter import is_lazy
 from peer.base.rng import Purpose, integer_seed
 from peer.base.user_code import BARE, import_callable, takes, user_code_errors
 from peer.compute.architectures import Factory, Shape
+from peer.compute.frozen_base import built_once
 from peer.compute.lightning.trainers import make_layers
-from peer.compute.originals import built_once
 from peer.compute.seeding import seeded
 from peer.compute.surroundings import plain_torch
 from peer.errors import UserError
@@ -25,7 +25,7 @@ MOST_WEIGHTS: Final = 4_000_000_000
 def instantiate(factory: Factory, shape: Shape, classes: int, seed: int) -> nn.Module:
     """Call `factory` with the generators seeded for the initial weights; their state is kept.
 
-    A large frozen base may be that of an earlier call: see `peer.compute.originals`. Raises
+    A large frozen base may be that of an earlier call: see `peer.compute.frozen_base`. Raises
     UserError when the factory fails, does not return a module, or returns too large a one.
     """
     is_bare = isinstance(factory, _Bare)

@@ -134,7 +134,7 @@ def sites(
         options = {"size": size, "colour": colour}
         sources = sources_of(data, options, model=model, task=task, step=train, evaluate=evaluate)
         with on_ctrl_c(lambda: planning.kept_in(out)), table.in_terms_of_flags() as notes:
-            from peer.learning.measured.deciding import with_measure
+            from peer.learning.kinds.decision import with_measure
             from simulations.experiments.sites.experiment import Experiment
             from simulations.experiments.sites.measured.experiment import MeasuredExperiment
 

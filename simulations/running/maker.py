@@ -76,7 +76,7 @@ class ComputeOptions:
     def with_measure(self, plan: Plan) -> Self:
         """Return the options with the step and the `evaluate` that the user's code implies under a
         plan. A command asks once, before it runs anything. Raises UserError."""
-        from peer.learning.measured.deciding import with_measure
+        from peer.learning.kinds.decision import with_measure
 
         given = self.sources
         if given.model is None:
@@ -89,7 +89,7 @@ class ComputeOptions:
         plan leaves that open. Raises UserError."""
         if self.evaluate != LOGGED:
             return {}
-        from peer.learning.measured.own_methods import deciding_number  # it imports torch
+        from peer.learning.kinds.own_methods import deciding_number  # it imports torch
 
         task = plan.task
         return measure_keys(

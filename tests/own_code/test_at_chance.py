@@ -7,8 +7,8 @@ from torch.nn import functional
 from torch.utils.data import DataLoader, TensorDataset
 
 import panmesh
-from peer.learning.measured.chance import is_next_to_nothing
 from peer.learning.measured.judge import _jackknife
+from peer.learning.selection.chance import is_next_to_nothing
 from tests.own_code.made_up import clouds, network, pretrained
 
 pytestmark = pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")

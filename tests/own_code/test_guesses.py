@@ -16,8 +16,8 @@ from peer.base.sources import UNMEASURED, Sources
 from peer.data.dataset.card import card_text
 from peer.learning.blend.weighing.weights import Advice
 from peer.learning.build import prepare
-from peer.learning.measured.deciding import with_measure
-from peer.learning.measured.fall_back import guess_of, is_certain
+from peer.learning.kinds.decision import with_measure
+from peer.learning.kinds.guess import guess_of, is_certain
 from simulations.running.maker import ComputeOptions, PopulationMaker
 from tests.own_code.made_up import Calls, clouds, federated, loaders, network, pretrained
 

@@ -17,7 +17,7 @@ from torch import nn
 from torch.nn import functional
 from torch.utils.data import DataLoader, TensorDataset
 
-from peer.learning.measured.deciding import with_measure
+from peer.learning.kinds.decision import with_measure
 from peer.plan.catalog import CUSTOM
 from peer.plan.tables.data import TablePlan
 from peer.runtime.python.calls import python_call

@@ -182,7 +182,7 @@ def with_frozen_base(column):
     with _gpu() as gpu, pytest.MonkeyPatch.context() as patch:
         parts = habits.FrozenBase(gpu)
         # A base of the real 16 MiB would take a fifth of the whole table's time.
-        patch.setattr("peer.compute.originals.LARGE_BASE", parts.MEBIBYTES * 2**20)
+        patch.setattr("peer.compute.frozen_base.LARGE_BASE", parts.MEBIBYTES * 2**20)
         column.program(parts, task.alike_sites(), device="cuda").simulate("auto", 1)
         return parts.copies
 

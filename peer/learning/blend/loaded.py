@@ -17,7 +17,7 @@ import torch
 from torch import Tensor, nn
 from torch.utils._pytree import tree_flatten, tree_unflatten
 
-from peer.compute.originals import with_same_base
+from peer.compute.frozen_base import with_same_base
 from peer.compute.tensor_memory import fingerprint, traces_of_writes
 from peer.data.dataset.dataset import Array
 from peer.data.sources.own_module.batches import has_forward

@@ -156,7 +156,7 @@ class OpenApp:
         Raises UserError if the plan lacks a protection that the app has.
         """
         from peer.learning.flower.by_gradients import with_gradients
-        from peer.learning.flower.comparing import with_model_alone
+        from peer.learning.flower.scored import with_model_alone
 
         make = partial(self._plain_learner, index, threads=threads, is_device=is_device)
         return with_model_alone(

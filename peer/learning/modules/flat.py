@@ -22,7 +22,7 @@ from torch.nn.parameter import is_lazy
 
 from peer.base.files.shelf import release
 from peer.base.user_code import user_code_errors
-from peer.compute.originals import in_float32
+from peer.compute.frozen_base import in_float32
 from peer.data.dataset.calling import Calling
 from peer.data.sources.own_module.batches import moved
 from peer.errors import UserError

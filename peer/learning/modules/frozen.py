@@ -11,7 +11,7 @@ import torch
 from torch import Tensor, nn
 
 from peer.base.rng import GLOBAL_RNG
-from peer.compute.originals import base_of
+from peer.compute.frozen_base import base_of
 from peer.compute.tensor_memory import fingerprint, written_by
 from peer.errors import UserError
 from peer.learning.learner import Entry, LocalState

@@ -14,7 +14,7 @@ from torch.nn.parameter import is_lazy
 
 from peer.base.rng import generators_kept
 from peer.base.user_code import user_code_errors
-from peer.compute.originals import base_of, with_same_base
+from peer.compute.frozen_base import base_of, with_same_base
 from peer.compute.seeding import torch_generators_kept
 
 _DEEPEST = 4

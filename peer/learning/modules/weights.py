@@ -15,7 +15,7 @@ from peer.base.files.shelf import is_idle_on_disk, release
 from peer.base.files.tensor_file import reads_complex
 from peer.base.logs import warn_once
 from peer.base.names import shown
-from peer.compute.originals import is_shared
+from peer.compute.frozen_base import is_shared
 from peer.compute.tensor_memory import drop_values, fingerprint
 from peer.data.dataset.dataset import Array
 from peer.errors import UserError

@@ -30,10 +30,10 @@ from peer.learning.learner import (
     restore,
     step_failure,
 )
-from peer.learning.measured.chance import with_chance
 from peer.learning.measured.learner import Measured
 from peer.learning.modules.weights import model_part
 from peer.learning.opaque.loaders import samples_in
+from peer.learning.selection.chance import with_chance
 from peer.learning.selection.in_use import InUse
 from peer.learning.selection.model_alone import Alone, BestRound, tuned_forms
 from peer.metrics.difference import MAX_SCORE, student

@@ -40,7 +40,7 @@ def app_learner(
     learner = opened.learner(index, threads=settings.threads, is_device=is_device)
     # These import Flower, which only `OpenApp` may be the first to do.
     from peer.learning.flower.by_gradients import check_losses
-    from peer.learning.flower.comparing import Comparing
+    from peer.learning.flower.scored import Comparing
 
     check_losses(learner, plan)
     if condition is not None and isinstance(learner, Comparing):

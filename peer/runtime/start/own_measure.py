@@ -18,7 +18,7 @@ def with_own_measure(settings: PeerSettings, plan: Plan) -> PeerSettings:
 
     Raises UserError.
     """
-    from peer.learning.measured.deciding import with_measure
+    from peer.learning.kinds.decision import with_measure
 
     if settings.data is None:  # the plan's data come without loaders
         return settings

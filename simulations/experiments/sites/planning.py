@@ -72,7 +72,7 @@ def measure_changes(
     metric = changes.get("task.metric")
     direction = direction or changes.get("task.direction")
     if sources.texts.evaluate == LOGGED:
-        from peer.learning.measured.own_methods import deciding_number  # it imports torch
+        from peer.learning.kinds.own_methods import deciding_number  # it imports torch
 
         metric, direction = deciding_number(sources, metric, direction, device)
     if sources.texts.evaluate not in (None, UNMEASURED):

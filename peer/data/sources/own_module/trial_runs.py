@@ -19,7 +19,7 @@ from peer.base.user_code import user_code_errors
 from peer.compute.device import find_device
 from peer.compute.dry_step import Seen, begin_step, dry_step, left_as_it_is
 from peer.compute.factories import instantiate, load_factory, takes_no_shape
-from peer.compute.originals import base_of, has_narrow_base, in_float32
+from peer.compute.frozen_base import base_of, has_narrow_base, in_float32
 from peer.compute.seeding import seeded
 from peer.data.dataset.calling import Calling
 from peer.data.sources.own_module import batches

@@ -26,7 +26,7 @@ from peer.data.pretrained.base import planned_model
 from peer.data.sources.objects import IMAGE_OPTIONS
 from peer.data.sources.spec import encoded
 from peer.errors import UserError
-from peer.learning.measured.deciding import with_measure
+from peer.learning.kinds.decision import with_measure
 from peer.learning.training.schedule import samples_per_round
 from peer.learning.training.tasks import Task
 from peer.metrics import METRICS

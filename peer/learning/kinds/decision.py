@@ -31,8 +31,8 @@ def with_measure(
         return sources
     # These import torch.
     from peer.compute.lightning.datamodules import is_datamodule
-    from peer.learning.measured import own_methods
-    from peer.learning.measured.fall_back import why_opaque
+    from peer.learning.kinds import own_methods
+    from peer.learning.kinds.guess import why_opaque
 
     module = own_methods.module_with_methods(sources)
     if module is None and sources.step is None:

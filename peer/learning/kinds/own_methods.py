@@ -19,7 +19,7 @@ from peer.compute.module_step import trainer_in
 from peer.compute.seeding import generators_left, seeded
 from peer.compute.steps import has_training_step, is_users
 from peer.errors import UserError
-from peer.learning.measured.fall_back import given_sites, is_certain
+from peer.learning.kinds.guess import given_sites, is_certain
 from peer.learning.opaque.loaders import datamodule_of, loaders_once
 from peer.learning.task_check import metric_name, nearest_name
 from peer.metrics.headline import has_known_direction
