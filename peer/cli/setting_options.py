@@ -50,7 +50,7 @@ _HELP = {
         "--evaluate MODULE:FUNCTION": "Your own measure: evaluate(module, loader) returns a number "
         "or named numbers, of which the plan's metric decides.",
         "--import MODULE": "Module with methods or metrics of your own; repeatable.",
-        "--device": "Where to train: cpu, cuda or auto.",
+        "--device": "Where to train: cpu, cuda, mps or auto.",
         "--threads": "Threads of one training step.",
         "--secret-file": "File with the peers' common secret, if the plan sets cfl.permute.",
         "--share-frozen": "Send untrained weights too; only for federations that an earlier "

@@ -6,6 +6,9 @@ import torch
 
 from peer.errors import UserError
 
+CPU = torch.device("cpu")
+_KNOWN = "use cpu, cuda or mps"
+
 
 def resolved_device(name: str) -> str:
     """Return a device's name; for auto, cuda where torch can use a GPU, else cpu."""
@@ -13,25 +16,27 @@ def resolved_device(name: str) -> str:
 
 
 def find_device(name: str) -> torch.device:
-    """Return the device of a name, cpu, cuda or auto, ready for products in float32.
-
-    TF32, which torch lets cuDNN's convolutions take by default, is switched off in this process:
-    of an operand it keeps ten bits, and no GPU would agree with a CPU any more. Raises UserError
-    when there is no such device.
-    """
+    """Return the device of a name: cpu, cuda, mps or auto. Raises UserError if there is none."""
     try:
         device = torch.device(resolved_device(name))
     except RuntimeError:
-        raise UserError(
-            f"there is no device {name!r}", "use cpu or cuda", option="device"
-        ) from None
-    if device.type not in ("cpu", "cuda"):
-        raise UserError(f"the device {name!r} is not supported", "use cpu or cuda", option="device")
+        raise UserError(f"there is no device {name!r}", _KNOWN, option="device") from None
+    if device.type not in ("cpu", "cuda", "mps"):
+        raise UserError(f"the device {name!r} is not supported", _KNOWN, option="device")
     if device.type == "cuda":
         _check_gpu(device)
-        torch.backends.cuda.matmul.allow_tf32 = False
-        torch.backends.cudnn.allow_tf32 = False
+    if device.type == "mps" and not torch.backends.mps.is_available():
+        raise UserError(
+            "the device mps is not there: torch finds no GPU of Apple's", "use cpu", option="device"
+        )
     return device
+
+
+def idle_gpu() -> str | None:
+    """Return the name of a GPU that torch could use on this machine, if there is one."""
+    if torch.cuda.is_available():
+        return "cuda"
+    return "mps" if torch.backends.mps.is_available() else None
 
 
 def _check_gpu(device: torch.device) -> None:

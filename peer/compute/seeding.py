@@ -41,15 +41,18 @@ def torch_generators_kept() -> Iterator[None]:
     """Put back, at the end, every generator that `seed_torch` seeds. Hold `GLOBAL_RNG`."""
     on_cpu = torch.get_rng_state()
     on_gpus = torch.cuda.get_rng_state_all() if _can_draw_on_gpus() else []
+    on_mps = torch.mps.get_rng_state() if torch.backends.mps.is_available() else None
     try:
         yield
     finally:
         torch.set_rng_state(on_cpu)
         torch.cuda.set_rng_state_all(on_gpus)
+        if on_mps is not None:
+            torch.mps.set_rng_state(on_mps)
 
 
 def seed_torch(number: int) -> None:
-    """Seed the CPU and CUDA's GPUs, within `torch_generators_kept`.
+    """Seed the CPU and the GPUs, within `torch_generators_kept`.
 
     A user's code may draw on a GPU whatever our device is. `torch.manual_seed` would also seed
     other accelerators, and spend milliseconds on absent ones.
@@ -57,6 +60,8 @@ def seed_torch(number: int) -> None:
     torch.default_generator.manual_seed(number)
     if _can_draw_on_gpus():
         torch.cuda.manual_seed_all(number)
+    if torch.backends.mps.is_available():
+        torch.mps.manual_seed(number)
 
 
 def _can_draw_on_gpus() -> bool:

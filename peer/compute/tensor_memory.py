@@ -18,6 +18,8 @@ from torch.utils._python_dispatch import TorchDispatchMode
 def fingerprint(tensor: Tensor) -> str:
     """Return what differs once a tensor has changed, also through `.data`."""
     values = tensor.detach()
+    if values.device.type == "mps":  # it has no float64 for the sum
+        values = values.cpu()
     is_plain = type(values) is Tensor and values.layout == torch.strided and not values.is_quantized
     if is_plain and values.is_cpu:
         # numpy would keep the storage from ever being resized, so the bytes are read by address.

@@ -49,7 +49,7 @@ def load_model(
     probability `threshold` on, which replaces the one that an export has stored.
 
     A `task` of your own may be given as its object or class. The network computes on `device`,
-    which is cpu, cuda or auto.
+    which is cpu, cuda, mps or auto.
 
     Raises UserError when there is no model, when the threshold does not fit it, and when its module
     computes other outputs than the code that it was trained with. Raises StateError when the model

@@ -175,8 +175,8 @@ class SettingValues(BaseSettings):
         default=None, description="the secret itself; keep it off command lines"
     )
     replicas: int = Field(default=1, ge=1, le=1000, description="peers in this process")
-    device: Literal["cpu", "cuda", "auto"] = Field(
-        default="cpu", description="where to train; auto: on a GPU if there is one"
+    device: Literal["cpu", "cuda", "mps", "auto"] = Field(
+        default="cpu", description="where to train; auto: on a GPU of CUDA's if there is one"
     )
     threads: int = Field(default=1, ge=1, le=1024, description="threads of one training step")
     share_frozen: bool = Field(

@@ -45,11 +45,12 @@ class ComputeDevice(StrEnum):
 
     CPU = "cpu"
     CUDA = "cuda"
+    MPS = "mps"
     AUTO = "auto"
 
     @property
     def resolved(self) -> str:
-        """cpu or cuda: auto is a GPU if this machine has one."""
+        """The name of a device: auto is a GPU of CUDA's if this machine has one."""
         if self is not ComputeDevice.AUTO:
             return self.value
         from peer.compute.device import resolved_device

@@ -22,7 +22,7 @@ Pretrained = Annotated[
     str | None,
     typer.Option(help="Where the model is: MODULE:CLASS, hf:FOLDER, or hf:NAME to download it."),
 ]
-OnDevice = Annotated[str, typer.Option(help="Where the network computes: cpu, cuda or auto.")]
+OnDevice = Annotated[str, typer.Option(help="Where the network computes: cpu, cuda, mps or auto.")]
 OwnTask = Annotated[
     str | None, typer.Option(help="The model's custom task, MODULE:NAME, to allow its import.")
 ]

@@ -175,7 +175,9 @@ def _by_sample(p: nn.Parameter, count: int) -> torch.Tensor:
 
 def _generator_state(device: torch.device) -> torch.Tensor:
     """Return the state of what modules on a device draw from."""
-    return torch.cuda.get_rng_state(device) if device.type == "cuda" else torch.get_rng_state()
+    if device.type == "cpu":
+        return torch.get_rng_state()
+    return (torch.cuda if device.type == "cuda" else torch.mps).get_rng_state(device)  # type: ignore[no-any-return]
 
 
 def _alike(one: torch.Tensor, other: torch.Tensor) -> bool:

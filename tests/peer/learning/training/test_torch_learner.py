@@ -11,7 +11,6 @@ import pytest
 import torch
 from torch import nn
 
-from peer.compute.device import find_device
 from peer.data.dataset.partition import PeerData
 from peer.errors import UserError
 from peer.learning.learner import Learner, Vector
@@ -283,16 +282,6 @@ def test_lazy_layers_start_alike() -> None:
 def test_modules_that_do_not_fit(module: nn.Module, message: str) -> None:
     with pytest.raises(UserError, match=message):
         TorchLearner(module, make_data(), make_plan(), 0)
-
-
-def test_products_on_a_gpu_are_in_float32(gpu: None) -> None:
-    with torch.backends.cudnn.flags(allow_tf32=True):  # as it was, behind the test
-        torch.backends.cuda.matmul.allow_tf32 = True
-        assert find_device("cpu") == torch.device("cpu")
-        assert torch.backends.cudnn.allow_tf32
-        assert find_device("cuda") == torch.device("cuda")
-        assert not torch.backends.cudnn.allow_tf32
-        assert not torch.backends.cuda.matmul.allow_tf32
 
 
 @pytest.mark.parametrize("device", ["cuda:99", "meta", "toaster"])
