@@ -86,7 +86,7 @@ class Attributes:
         room = MOST_BYTES
         changed = [pair for pair in self._changed_places() if not pair[1].is_of_trainer]
         for number, (path, place) in enumerate(changed):
-            writer = TreeWriter(f"{number}.", self._names)
+            writer = self._writer(f"{number}.")
             try:
                 room -= self._note(found, path, place, writer, room)
             except NotStorableError:
@@ -155,10 +155,14 @@ class Attributes:
     def _device(self) -> torch.device:
         return next(self._module.parameters()).device
 
+    def _writer(self, prefix: str = "") -> TreeWriter:
+        return TreeWriter(prefix, self._names, beside_gpu=self._is_on_gpu)
+
     def _look_up_names(self) -> None:
         """An attribute may list layers or weights, which must stay the module's own. A step may
         have replaced some tensors since the last time."""
         self._named = self._places.named()
+        self._is_on_gpu = not all(weights.is_cpu for weights in self._module.parameters())
         self._names = {id(own): name for name, own in self._named.items()}
 
     def _changed_places(self) -> list[tuple[str, Place]]:
@@ -185,7 +189,7 @@ class Attributes:
 
     def _as_it_is(self, place: Place) -> _Initial:
         value = place.get()
-        writer = TreeWriter(names=self._names)
+        writer = self._writer()
         copy = None
         if not _is_huge(value):
             with suppress(NotStorableError):
@@ -288,7 +292,7 @@ def _signature_of_numbers(value: Any) -> Any:
     if _is_huge(value):
         counts_changes = isinstance(value, Tensor) and not value.is_inference()
         return id(value), value._version if counts_changes else None
-    writer = TreeWriter()
+    writer = TreeWriter(beside_gpu=True)  # so that a move to another device is a change
     try:
         tree = writer.tree(value)
     except NotStorableError:

@@ -26,7 +26,7 @@ _NO_PLACES: Final = (_OF_EVERY_MODULE - HOOKS) | {
 }
 _NO_ATTRIBUTES: Final = _NO_PLACES | HOOKS
 _OF_TRAINERS: Final = frozenset(
-    {"_trainer", "_current_fx_name", "_metric_attributes"}  # Lightning's
+    {"_trainer", "_device", "_current_fx_name", "_metric_attributes"}  # Lightning's
     | {"_is_accelerate_prepared", "_original_forward"}
 )
 _DEEPEST_OBJECT: Final = 3

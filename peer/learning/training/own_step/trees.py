@@ -22,6 +22,8 @@ _DICTS: Final[dict[str, Any]] = {"dict": dict, "ordered": OrderedDict, "counter"
 _DEFAULTS: Final = {"list": list, "set": set, "dict": dict, "int": int, "float": float}
 _DTYPES: Final = {str(own): own for own in vars(torch).values() if type(own) is torch.dtype}
 _DEEPEST: Final = 12
+_ON_CPU: Final = "cpu "
+"""Comes before the kind of a tensor that stays on the CPU, although its module is on a GPU."""
 
 
 class NotStorableError(TypeError):
@@ -32,10 +34,14 @@ class TreeWriter:
     """Makes trees, which name copies of their `arrays` by a `prefix` and a number.
 
     An object whose id is among the `names` is not copied: its tree has only that name. `learned`
-    lists the copied tensors that have gradients of their own, which an optimiser may hold.
+    lists the copied tensors that have gradients of their own, which an optimiser may hold. A
+    `TreeReader` puts all tensors on its device, but for those that were on the CPU `beside_gpu`.
     """
 
-    def __init__(self, prefix: str = "", names: Mapping[int, str] | None = None) -> None:
+    def __init__(
+        self, prefix: str = "", names: Mapping[int, str] | None = None, *, beside_gpu: bool = False
+    ) -> None:
+        self._beside_gpu = beside_gpu
         self._prefix = prefix
         self._names = names or {}
         self.arrays: dict[str, Array] = {}
@@ -99,6 +105,8 @@ class TreeWriter:
                 kind, values = "bfloat16", values.float()
             elif values.is_complex():
                 kind, values = "complex", torch.view_as_real(values.resolve_conj())
+            if self._beside_gpu and tensor.is_cpu:
+                kind = _ON_CPU + kind
             tree = [kind, self._stored(values.numpy(force=True))]
         except (TypeError, RuntimeError):  # it is sparse or quantised, say
             raise NotStorableError from None
@@ -161,7 +169,7 @@ class TreeReader:
             raise ValueError("a stored value is no tree, or too deep")
         kind, content = tree
         if isinstance(content, str):
-            return self._leaf(kind, content)
+            return self._leaf(str(kind), content)
         if kind in ("learned", "parameter"):
             return self._with_gradient(kind, self._value(content, depth + 1))
         return self._container(kind, content, depth)
@@ -184,7 +192,8 @@ class TreeReader:
         array = self._arrays.pop(name)
         if kind in ("array", "number"):
             return array.copy() if kind == "array" else array[()]
-        tensor = torch.tensor(array, device=self._device)
+        tensor = torch.tensor(array, device="cpu" if kind.startswith(_ON_CPU) else self._device)
+        kind = kind.removeprefix(_ON_CPU)
         if kind == "complex":
             return torch.view_as_complex(tensor)
         return tensor.bfloat16() if kind == "bfloat16" else tensor
