@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from functools import partial
 from statistics import fmean
 from typing import Any, Final
 
 import torch
 
 from peer.base.logs import warn_once
-from peer.compute.lightning.library import library_of
+from peer.compute.device import idle_gpu
+from peer.compute.lightning.library import lent, library_of
 from peer.compute.lightning.stored import load_trainer, trainer_state
 from peer.compute.lightning.trainers import (
     Setting,
@@ -20,6 +22,7 @@ from peer.compute.lightning.trainers import (
     set_up,
 )
 from peer.compute.steps import ONLY_MAKES, is_users
+from peer.wording import flag
 
 KEPT: Final = "_fit"
 """The attribute under which a module has its `Fit`."""
@@ -42,6 +45,26 @@ def _is_users_checkpoint(callback: Any, kinds: Any) -> bool:
     return any(getattr(callback, name) != getattr(usual, name) for name in options)
 
 
+def _leaving_trainable(module: Any, validate: Callable[[], Any]) -> Any:
+    """Run a validation, and undo what of it no training could go on from: layers that it has
+    replaced, as by fusing them, and tensors that it has converted in inference mode."""
+    layers = [(part, dict(part._modules)) for part in module.modules()]
+    buffers = [(part, dict(part._buffers)) for part in module.modules()]
+    parameters = [(weights, weights.data, weights.grad) for weights in module.parameters()]
+    result = validate()
+    for part, children in layers:
+        for name, child in children.items():
+            if part._modules.get(name) is not child and child is not None and [*child.parameters()]:
+                part._modules[name] = child
+    if any(weights.is_inference() for weights, *_ in parameters):
+        for weights, values, gradient in parameters:
+            weights.data = values
+            weights.grad = None if gradient is None else gradient.clone()
+        for part, tensors in buffers:
+            part._buffers.update(tensors)
+    return result
+
+
 class Fit:
     """Making it runs all that `Trainer.fit` does before the first epoch, but the sanity check.
 
@@ -54,6 +77,14 @@ class Fit:
         self._trainer = trainer = new_trainer(module, setting)
         if getattr(setting.trainer, "max_epochs", None) not in (None, -1, setting.rounds):
             warn_once(f"a round is an epoch, so the Trainer's max_epochs becomes {setting.rounds}")
+        is_on_cpu = trainer.strategy.root_device.type == "cpu"
+        # A Trainer of Lightning would take the GPU by itself. The user's own says what it wants.
+        if is_on_cpu and setting.trainer is None and (gpu := idle_gpu()):
+            warn_once(
+                "the LightningModule trains on the CPU, although this machine has a GPU; for that, "
+                "give " + flag("device", gpu)
+            )
+        self._rounds = setting.rounds
         self._batches = batches
         self._has_trained = False
         self._losses: list[float] = []
@@ -99,7 +130,7 @@ class Fit:
             vars(counts).update(dict.fromkeys(vars(counts), t - 1))
         for part, mode in zip(module.modules(), self._modes, strict=False):
             part.training = mode
-        is_planned = t <= trainer.max_epochs
+        is_planned = t <= self._rounds
         trainer.should_stop = trainer.should_stop and is_planned
         with attached(trainer, module, self._datamodule):
             if is_planned and loop.done:
@@ -109,6 +140,9 @@ class Fit:
                 )
                 return
             self._run_epoch(batches, t)
+            # A callback may add epochs, as weight averaging does for BatchNorm's statistics.
+            while t == self._rounds and not loop.done:
+                self._run_epoch(batches, loop.epoch_progress.current.processed + 1)
             if is_planned and loop.done:
                 self._end()
         self._modes = [part.training for part in module.modules()]
@@ -125,7 +159,11 @@ class Fit:
         self._losses.clear()
         trainer.training = True
         try:
-            with torch.autograd.set_detect_anomaly(trainer._detect_anomaly):
+            validation = loop.epoch_loop.val_loop
+            with (
+                torch.autograd.set_detect_anomaly(trainer._detect_anomaly),
+                lent(validation, run=partial(_leaving_trainable, self._module, validation.run)),
+            ):
                 loop.on_advance_start()
                 loop.advance()
                 loop.on_advance_end()

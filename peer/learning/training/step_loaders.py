@@ -49,7 +49,9 @@ class Changed(_Forwarding):
         self._change = change
 
     def __iter__(self) -> Iterator[Any]:
-        return map(self._change, self._original)
+        # A Trainer of Lightning begins a pass only to see that it can, which must draw nothing.
+        for batch in self._original:
+            yield self._change(batch)
 
     def __len__(self) -> int:
         return len(self._original)
