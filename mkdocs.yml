@@ -76,7 +76,6 @@ nav:
           - The check of the data: reference/data/checks.md
           - Long tails and far values: reference/data/adaptive.md
           - Training and test rows: reference/data/splits.md
-          - Tasks: reference/data/tasks.md
           - Models: reference/data/models.md
           - Your step and your measure: reference/data/own-code.md
           - Your module on loaders: reference/data/own-modules.md

@@ -45,7 +45,7 @@ def folder(tmp_path: Path) -> Path:
 
 def test_a_method_is_one_short_file() -> None:
     scripts = {"remember.py", "blobs.py", "wide.py", "balanced.py", "softmax.py"}
-    assert set(FILES) == {*scripts, "closeness.py", "plan.toml"}
+    assert set(FILES) == {*scripts, "closeness.py", "plan.toml", "faults.py", "faults.toml"}
     assert FILES["remember.py"].count("\n") < 60
 
 
