@@ -91,7 +91,6 @@ nav:
           - Upgrades and releases: releasing.md
       - Methods:
           - auto: reference/methods/auto.md
-          - your own module: reference/methods/tailored.md
           - Models from masked sums: reference/methods/sums.md
           - Groups of sites: reference/methods/groups.md
           - Algorithms: reference/methods/algorithms.md
