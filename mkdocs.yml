@@ -51,7 +51,6 @@ nav:
       - Tutorial: guides/tutorial.md
       - How it works: guides/how-it-works.md
       - One peer per site: guides/sites.md
-      - From Python: guides/python.md
       - Your PyTorch code: guides/own-code.md
       - Flower apps: guides/flower.md
       - Setting up a consortium: guides/consortium.md
