@@ -75,9 +75,7 @@ nav:
           - The check of the data: reference/data/checks.md
           - Long tails and far values: reference/data/adaptive.md
           - Training and test rows: reference/data/splits.md
-          - Models: reference/data/models.md
-          - Your step and your measure: reference/data/own-code.md
-          - Your module on loaders: reference/data/own-modules.md
+          - Your module, step and measure: reference/data/own-code.md
           - Pretrained models: reference/data/pretrained.md
       - Running a federation:
           - Running peers: reference/running/peers.md

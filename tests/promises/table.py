@@ -145,7 +145,7 @@ NOT_OK = {
     ),
     "base-copied": Fault("each network takes its frozen base to the GPU", AssertionError, "copies"),
     "MASK": Refusal(
-        "values in .*mask that are not finite", "reference/data/models.md", "They must be finite"
+        "values in .*mask that are not finite", "reference/data/own-code.md", "are not finite"
     ),
     "APP-MASK": Refusal(
         "initial array '4' is not finite", "guides/flower.md", "an initial array that is not finite"
