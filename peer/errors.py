@@ -93,6 +93,10 @@ class MetricError(UserError):
     """What a hint suggests."""
 
 
+class StepError(UserError):
+    """The user's training step has raised."""
+
+
 class EvaluationError(UserError):
     """The user's `evaluate` has raised."""
 

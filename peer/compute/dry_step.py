@@ -99,27 +99,35 @@ def begin_step(
     *,
     trains: bool = False,
     on_use: Callable[[Tensor], None] | None = None,
+    seed: int = 0,
+    first_input: Tensor | None = None,
 ) -> None:
     """Do what `dry_step` does with a loader, and leave on the module what the step has set.
 
     If it `trains`, the module is in training mode, but for layers such as dropout and BatchNorm.
-    `on_use` gets each computed tensor before a function of torch takes it.
+    `on_use` gets each computed tensor before a function of torch takes it. A `first_input`
+    replaces the first argument of the module, or of the part that the step calls in its place.
     """
+    called: list[nn.Module] = []
 
-    def note(part: nn.Module, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> None:
+    def note(part: nn.Module, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> Any:
+        called.append(part)
+        if first_input is not None and part is called[0] and arguments:
+            arguments = (first_input.clone(), *arguments[1:])
         given = [*arguments, *keywords.values()]
         given = [x.detach().clone() if isinstance(x, Tensor) else x for x in given]
         seen.inputs = seen.inputs or given
         if part is module:
             seen.calls.append(given)
+        return arguments, keywords
 
     def note_draws() -> None:
         drawn = next_draws()
-        reseed(0)
+        reseed(seed)
         seen.has_drawn = drawn != next_draws()
 
     with ExitStack() as stack, suppress(StepStopped):
-        stack.enter_context(seeded(0))
+        stack.enter_context(seeded(seed))
         stack.callback(note_draws)
         stack.enter_context(_with_fixed_layers(module, trains=trains))
         for part in (module, *module.children()):

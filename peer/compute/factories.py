@@ -9,11 +9,13 @@ from typing import Final, NamedTuple, cast
 from torch import nn
 from torch.nn.parameter import is_lazy
 
+from peer.base.home import Home, home_in_use
 from peer.base.rng import Purpose, integer_seed
 from peer.base.user_code import BARE, import_callable, takes, user_code_errors
 from peer.compute.architectures import Factory, Shape
-from peer.compute.frozen_base import built_once
+from peer.compute.frozen_base import Original, is_mostly_base
 from peer.compute.lightning.trainers import make_layers
+from peer.compute.own_memory import note_first_call, with_own_memory
 from peer.compute.seeding import seeded
 from peer.compute.surroundings import plain_torch
 from peer.errors import UserError
@@ -25,12 +27,27 @@ MOST_WEIGHTS: Final = 4_000_000_000
 def instantiate(factory: Factory, shape: Shape, classes: int, seed: int) -> nn.Module:
     """Call `factory` with the generators seeded for the initial weights; their state is kept.
 
-    A large frozen base may be that of an earlier call: see `peer.compute.frozen_base`. Raises
-    UserError when the factory fails, does not return a module, or returns too large a one.
+    The module has memory of its own. Only a large frozen base may be that of an earlier call, and
+    within a `Home` it is built only once. Raises UserError when the factory fails, does not return
+    a module, or returns too large a one.
     """
-    is_bare = isinstance(factory, _Bare)
-    key = (factory, seed) if is_bare else (factory, seed, shape, classes)
-    return built_once(key, partial(_built, factory, shape, classes, seed))
+    build = partial(_built, factory, shape, classes, seed)
+    key = (factory, seed) if isinstance(factory, _Bare) else (factory, seed, shape, classes)
+    home = home_in_use() or Home()
+    module = None
+    if home.original is None or home.original.key != key:
+        module = build()
+        if is_mostly_base(module):
+            home.original = Original(key, module)
+    is_kept = home.original is not None and home.original.key == key
+    if is_kept and (copied := home.original.copy()) is not None:
+        return cast(nn.Module, copied)
+    if module is None:
+        module = build()
+    if note_first_call(factory.make if isinstance(factory, _Bare) else factory, module):
+        del module  # it may be large
+        module = build()
+    return with_own_memory(module)
 
 
 def _built(factory: Factory, shape: Shape, classes: int, seed: int) -> nn.Module:

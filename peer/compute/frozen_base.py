@@ -1,27 +1,31 @@
-"""A large frozen base is built once. All further modules are copies that share its memory.
+"""A large frozen base is built once, and held once on each torch device.
 
-A device needs several: for its trials, for the rounds, for scores and for the network alone. A
-module that cannot be copied faithfully, or whose code changes its base, is built anew each time.
+A device needs several modules: for its dry runs, for the rounds, for scores and for the network
+alone. All but the first are copies. A module that cannot be copied faithfully, or whose code
+changes its base, is built anew each time, and then gets the memory of an equal base.
 """
 
 from __future__ import annotations
 
 import copy
 import gc
-from collections.abc import Callable
+from collections.abc import Mapping
 from contextlib import suppress
 from types import FunctionType, ModuleType
 from typing import Any, Final
+from weakref import WeakValueDictionary
 
 import torch
 from torch import Tensor, nn
 from torch.nn.parameter import is_lazy
 
-from peer.base.home import home_in_use
+from peer.base.user_code import user_code_errors
 from peer.compute.tensor_memory import fingerprint
 
 LARGE_BASE: Final = 16 << 20
 """[choice] Bytes from which on a frozen base is worth the care."""
+_HELD: WeakValueDictionary[tuple[object, ...], torch.UntypedStorage] = WeakValueDictionary()
+"""The memory of this process's frozen tensors, by their names, values and devices."""
 
 
 def base_of(module: nn.Module) -> dict[str, Tensor]:
@@ -71,53 +75,55 @@ def _reaches(root: object, targets: set[int]) -> bool:
     return False
 
 
-class _Original:
+class Original:
     """A module as its factory has made it for a `key`. Nobody but its copies ever runs."""
 
-    def __init__(self, key: object, module: nn.Module | None) -> None:
+    def __init__(self, key: object, module: nn.Module) -> None:
         self.key = key
-        self._module = module
-        self._base = {} if module is None else base_of(module)
-        self._fingerprints = [*map(fingerprint, self._base.values())]
+        self._module: nn.Module | None = module
+        self._fingerprints = [*map(fingerprint, base_of(module).values())]
 
     def copy(self) -> nn.Module | None:
         """Return a module that is as good as a new one; None if there is none any more."""
         if self._module is None:
             return None
-        is_intact = self._fingerprints == [*map(fingerprint, self._base.values())]
+        is_intact = self._fingerprints == [*map(fingerprint, base_of(self._module).values())]
         if (other := with_same_base(self._module) if is_intact else None) is None:
             self._module = None
         return other
 
-    def has(self, tensor: Tensor) -> bool:
-        """Tell whether a tensor has the memory of its base."""
-        return any(tensor.data_ptr() == own.data_ptr() for own in self._base.values())
 
-
-def built_once(key: object, build: Callable[[], nn.Module]) -> nn.Module:
-    """Return what `build` does. Within a `Home`, a module that is mostly a large frozen base is
-    built only for the first of several calls with an equal `key`."""
-    if (home := home_in_use()) is None:
-        return build()
-    if home.original is not None and home.original.key == key:
-        copied: nn.Module | None = home.original.copy()
-        return build() if copied is None else copied
-    module = build()
+def is_mostly_base(module: nn.Module) -> bool:
+    """Tell whether a module's `base_of` is larger than its trained weights."""
     if any(map(is_lazy, module.parameters())):
-        return module
-    trained = sum(own.nbytes for own in module.parameters() if own.requires_grad)
-    if sum(own.nbytes for own in base_of(module).values()) <= trained:
-        return module
-    original = _Original(key, module)
-    copied = original.copy()
-    home.original = _Original(key, None) if copied is None else original
-    return module if copied is None else copied
+        return False
+    trained = sum(weights.nbytes for weights in module.parameters() if weights.requires_grad)
+    return sum(weights.nbytes for weights in base_of(module).values()) > trained
 
 
-def is_shared(tensor: Tensor) -> bool:
-    """Tell whether other modules of the present `Home` may use a tensor's memory."""
-    home = home_in_use()
-    return home is not None and home.original is not None and bool(home.original.has(tensor))
+def placed(module: nn.Module, device: torch.device) -> nn.Module:
+    """Move a module to a device, where its `base_of` is held only once. Raises UserError."""
+    with user_code_errors("the model cannot be moved to its device"):
+        hold_once(base_of(module), device)
+        return module.to(device)
+
+
+def hold_once(tensors: Mapping[str, Tensor], device: torch.device) -> None:
+    """Move frozen tensors, given by name, into the memory of equal ones on a device."""
+    for name, tensor in tensors.items():
+        values = fingerprint(tensor.cpu())
+        key = name, values, tensor.shape, tensor.dtype, device.type, device.index or 0
+        if (storage := _HELD.get(key)) is not None:
+            values_held = torch.empty(0, dtype=tensor.dtype, device=device).set_(storage)
+            held = values_held[: tensor.numel()].view(tensor.shape)
+            # The memory may be a program's own, which has changed it since.
+            if held.data_ptr() == tensor.data_ptr() or fingerprint(held.cpu()) == values:
+                tensor.data = held
+                continue
+        tensor.data = tensor.data.to(device).contiguous()
+        if tensor.storage_offset():  # a part of a larger storage, as of one mapped file
+            tensor.data = tensor.data.clone()
+        _HELD[key] = tensor.untyped_storage()
 
 
 def has_narrow_base(module: nn.Module) -> bool:

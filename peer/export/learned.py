@@ -449,14 +449,15 @@ class OpaqueModel(LearnedModel):
         from peer.export.formats.opaque_forms import OpaqueForms  # it imports torch
 
         super().__init__(learner, card, checkpoint, device)
-        self._opaque = OpaqueForms(learner, card, checkpoint.exported)
+        self._opaque = OpaqueForms(learner, checkpoint.exported)
 
     def __repr__(self) -> str:
         return f"<LearnedModel: your own {self._opaque.class_name}; network() returns it>"
 
     def network(self) -> nn.Module:
         """Return a new module of the factory with the trained weights and attributes, in its own
-        types, on the CPU and in evaluation mode. Raises UserError when the factory fails."""
+        types, on the CPU and in evaluation mode. Its `to` takes along the attributes that were on
+        the model's GPU. Raises UserError when the factory fails."""
         with self._lock, plain_torch(), in_python_terms():
             return self._opaque.network()
 

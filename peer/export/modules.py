@@ -17,9 +17,9 @@ from peer.data.encoding.own import OwnEncoding
 from peer.export.inputs.table_tools import table_tools
 from peer.learning.blend.blend import LEAST_PROBABLE, Blend, encoding_of
 from peer.learning.blend.estimator import Estimator, with_arrays
-from peer.learning.blend.networks import Network
 from peer.learning.blend.stage import BlendStage
 from peer.learning.blend.weighing.single import with_prior
+from peer.learning.ending.network import Network
 from peer.learning.learner import Vector, local_state, restore
 from peer.learning.modules.calling import Logits
 from peer.learning.modules.handing_back import as_handed_back, in_unit

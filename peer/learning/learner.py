@@ -93,9 +93,14 @@ class Manifest:
         return sum(entry.size for entry in self.entries if entry.trainable)
 
     @property
+    def whole_size(self) -> int:
+        """The number of values of a model and of the frozen tensors together."""
+        return self.size + sum(entry.size for entry in self.frozen)
+
+    @property
     def whole_bytes(self) -> int:
-        """The bytes of a model and of the frozen tensors together, in float32."""
-        return 4 * (self.size + sum(entry.size for entry in self.frozen))
+        """The bytes of these, in float32."""
+        return 4 * self.whole_size
 
     def unflatten(self, vector: Vector) -> dict[str, Vector]:
         """Return {name: view of `vector` [e] in the entry's shape}.
@@ -359,6 +364,10 @@ class Opaque(Protocol):
         """Return a model's tensors as the module's `load_state_dict` takes them."""
         ...
 
+    def rest(self) -> None:
+        """Give back the memory of a large module, until the next `fit`."""
+        ...
+
 
 def innermost(learner: object) -> object:
     """Return a learner without all its wrappers."""
@@ -378,6 +387,12 @@ def step_failure(learner: object) -> str:
     while isinstance(learner, Wrapper) and not hasattr(learner, "step_failure"):
         learner = learner.whole
     return getattr(learner, "step_failure", "")
+
+
+def rest(learner: object) -> None:
+    """Let a learner whose module serves only one network give back memory until its next `fit`."""
+    if isinstance(learner, Opaque):
+        learner.rest()
 
 
 def after_mean(learner: object, mean: Vector, t: int) -> Vector:

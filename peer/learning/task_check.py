@@ -150,23 +150,6 @@ def check_measured_plan(plan: Plan, sources: Sources) -> None:
         _note_unusual_direction(plan.task.metric, plan.task.direction)
     if plan.epsilon:
         raise UserError("epsilon is for models from sums, which evaluate cannot measure")
-    if not sources.is_opaque:
-        return
-    if plan.model != CUSTOM:
-        raise UserError(
-            f"the plan's model is {plan.model}, not custom", 'give the plan model = "custom"'
-        )
-    if sources.task is not None or sources.options:
-        given = "task" if sources.task is not None else sources.options.partition("=")[0]
-        raise UserError(
-            f"{given} has no effect, since train and evaluate get the data as they are",
-            "leave it out",
-        )
-    if plan.partition.kind not in ("none", "sites"):
-        raise UserError(
-            f"the partition {plan.partition.kind} would change samples, which only your code reads",
-            "leave it out, and give each site its own loaders",
-        )
 
 
 def check_without_classes(plan: Plan) -> None:

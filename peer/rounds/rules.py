@@ -17,6 +17,7 @@ from peer.base.blocks import blocks
 from peer.base.rng import Purpose, generator
 from peer.errors import UserError
 from peer.learning.learner import Learner, Manifest, Vector, has_own_step
+from peer.learning.outer_momentum import momentum_step
 from peer.matching.auto.direction import direction_similarities
 from peer.matching.base import Choice, Evidence, Losses, Matcher, PulledModels, choice_of
 from peer.matching.panm.compared import similarity_of
@@ -38,10 +39,6 @@ Fit = Callable[[Vector], Vector]
 """Trains a model [e] for the round in question."""
 SKETCH_PRECISION: Precision = "float32"
 """Sketches are small: they travel as they are, whatever the plan says of models."""
-RELAXATION = 0.4
-MOST_MOMENTUM = 0.5
-"""[choice] The factor of `against_drift`, and the most outer momentum that goes with it. The two
-add up, and training is unstable with a factor of 0.9, or with a momentum of 0.7."""
 COARSEST_WITH_FEEDBACK = 0.5
 """[choice] What `peer.network.wire.quantisation.COARSEST` is with error feedback."""
 FEW_WEIGHTS = 1024
@@ -129,27 +126,6 @@ def model_to_train(plan: Plan, t: int, learner: Learner, model: Vector, initial:
     if has_own_step(learner):
         return model
     return faded(plan, t, model, initial, learner.manifest.trainable)
-
-
-def against_drift(plan: Plan, t: int, model: Vector, own: Values, trainable: int) -> Vector:
-    """Return where `auto` begins to train a user's module in round t: beyond the mean, `model` [e],
-    as seen from the peer's `own` last model [e].
-
-    Each round pulls a network towards the same few samples. From this start, that path passes the
-    mean instead of leaving it, so its steps are those that the mean needs. It is the relaxed
-    initialisation of Y. Sun, L. Shen and D. Tao, "Understanding how consistency works in federated
-    learning via stage-wise relaxed initialization", 2023. [choice] Like outer momentum, it has no
-    part in the rounds that merge. The round that weighs a blend must get the mean itself. It ends
-    with round T, after which a resting device does not store its `own` model.
-    """
-    weighs = t == plan.validated_until + 1
-    is_stable = 0 < plan.outer_momentum_in(t) <= MOST_MOMENTUM
-    if weighs or t >= plan.rounds or not is_stable:
-        return model
-    start = model.copy()
-    for block in blocks(trainable):
-        start[block] += np.float32(RELAXATION) * (model[block] - own[block])
-    return start
 
 
 def rounded_for(
@@ -254,13 +230,13 @@ def outer_step(
     """Return a `part` of beta (w^{t-1} - w^{t-2}), which outer momentum adds to the trained values
     of round t's average; None where it adds nothing. `previous` is w^{t-2} [e], if there is one.
 
-    Heavy-ball momentum (B. T. Polyak, 1964) on whole rounds instead of steps. [choice] It has no
-    part in the rounds that merge at the end, and none where training has diverged.
+    [choice] It has no part in the rounds that merge at the end, and none where training has
+    diverged.
     """
     beta = plan.outer_momentum_in(t)
     if not beta or previous is None or training.diverged:
         return None
-    return (training.start[part] - previous[part]) * np.float32(beta)
+    return momentum_step(beta, training.start[part], previous[part])
 
 
 def gate(plan: Plan, pulled: PulledModels, losses: Sequence[float]) -> PulledModels:

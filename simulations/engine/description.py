@@ -13,7 +13,7 @@ from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Dataset
 from peer.data.dataset.partition import deal
 from peer.errors import UserError
-from peer.learning.build import check_inputs, module_of, tell_of_batch
+from peer.learning.from_samples import check_inputs, module_of, tell_of_batch
 from peer.learning.learner import Manifest, Vector, digest
 from peer.learning.modules.modes import resting_parts
 from peer.learning.personal import with_personal

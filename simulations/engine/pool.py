@@ -20,7 +20,7 @@ from peer.base.sources import Sources
 from peer.data.dataset.lazy_rows import makes_batches
 from peer.data.dataset.partition import PeerData
 from peer.errors import UserError
-from peer.learning.build import card_of, load_data
+from peer.learning.from_samples import card_of, load_data
 from peer.learning.learner import UNTESTED, Scores, Vector
 from peer.learning.training.budget import spent_by
 from peer.learning.training.schedule import samples_per_round, with_eps

@@ -23,8 +23,9 @@ from torch import Tensor
 from peer.base.norms import STATISTICS
 from peer.base.rng import Purpose, integer_seed
 from peer.data.dataset.partition import Ties
-from peer.learning.blend.networks import Network
 from peer.learning.blend.progress import Progress
+from peer.learning.ending.alone import with_momentum
+from peer.learning.ending.network import Network
 from peer.learning.learner import UNTESTED, Scores
 from peer.learning.training.optimisation import OPTIMISERS, Sgd
 from peer.learning.training.schedule import batches, epoch_orders, learning_rate
@@ -100,7 +101,7 @@ class StackTrainer:
         self._stack = stack
         self._table = table
         self._plan = plan
-        self._trainable = trainable
+        self.trainable = trainable
         trainings = (plan.training, plan.founding.training)  # models alone follow the second
         plain = all(own.optimiser == "sgd" and not own.weight_decay for own in trainings)
         self._split = stack.split() if plain and table.x.is_cpu else None
@@ -141,7 +142,7 @@ class StackTrainer:
             else:
                 self._train(results, clients, t, None if anchors is None else anchors[places])
             for place, result in zip(places, results, strict=True):
-                if not norm(result, self._trainable) <= self._plan.network.norm_limit:
+                if not norm(result, self.trainable) <= self._plan.network.norm_limit:
                     replaced[place] = trained[place].clone()
                 trained[place] = result
         return replaced
@@ -181,7 +182,7 @@ class StackTrainer:
         places, sizes = _padded(clients)
         rows = torch.from_numpy(places).to(device)
         labels, shares = self._table.y[rows], _shares(sizes, places.shape[2], device)
-        trained = models[:, : self._trainable]
+        trained = models[:, : self.trainable]
         active = _Active(trained, torch.empty(trained.shape, device=device))
         optimiser = OPTIMISERS[training.optimiser](active, self._plan, learning_rate(self._plan, t))
         objective = self._table.objective_of([own.peer for own in clients])
@@ -190,7 +191,7 @@ class StackTrainer:
             c, b = len(own_sizes) - own_sizes.count(0), max(own_sizes)
             if c != bound:
                 active.trained, active.velocity = active.trained[:c], active.velocity[:c]
-                anchors = None if anchors is None else anchors[:c, : self._trainable]
+                anchors = None if anchors is None else anchors[:c, : self.trainable]
                 objective, bound = objective[:c], c
                 optimiser.keep(c)
                 self._stack.bind(models[:c], active.velocity)
@@ -221,7 +222,7 @@ class StackTrainer:
         order = torch.from_numpy(np.stack([np.concatenate(own.batches) for own in clients]))
         steps = torch.split(order, [len(batch) for batch in clients[0].batches], dim=1)
         weights = math.prod(shape)
-        rest = slice(weights + shape[0], self._trainable)
+        rest = slice(weights + shape[0], self.trainable)
         parameters = models[:, :weights].view(-1, *shape), models[:, weights : rest.start]
         first = DualLinear(
             parameters,
@@ -231,7 +232,7 @@ class StackTrainer:
             lr=lr,
             momentum=momentum,
         )
-        velocity = torch.empty(len(models), self._trainable)
+        velocity = torch.empty(len(models), self.trainable)
         later.bind(models, velocity)
         trained, speed = models[:, rest], velocity[:, rest]
         generators = self._generators(clients, t, models.device)
@@ -278,11 +279,12 @@ def train_alone(
     *,
     track: str,
     t: int,
+    like: Plan,
 ) -> None:
     """Bring the networks of a `track`, which peers train alone beside the rounds, up to round t.
 
     `BlendStage` does this one by one. `progress` and `rows` are by the plan's index;
-    `initial` is w_0 [e].
+    `initial` is w_0 [e]. They get the outer momentum of the plan that they are trained `like`.
     """
     behind: dict[int, list[int]] = defaultdict(list)
     for index, own in progress.items():
@@ -294,8 +296,15 @@ def train_alone(
             trained = models.clone()  # what diverges stays as it was
             diverged = trainer.fit(models, trained, peers, [rows[i] for i in peers], done + 1)
             for place, index in enumerate(peers):
+                networks = progress[index].networks
+                before = networks.get(track) or Network(initial.cpu().numpy().copy(), {})
                 vector = diverged.get(place, trained[place]).cpu().numpy()
-                progress[index].networks[track] = Network(vector, {})
+                if place in diverged:
+                    networks[track] = Network(vector, {})
+                else:
+                    networks[track] = with_momentum(
+                        before, vector, done + 1, like, trainer.trainable
+                    )
                 progress[index].rounds[track] = done + 1
 
 

@@ -21,7 +21,7 @@ from peer.learning.blend.candidates import NETWORK
 from peer.learning.blend.progress import Progress
 from peer.learning.blend.registry import candidates_for
 from peer.learning.blend.stage import BlendStage
-from peer.learning.build import module_of
+from peer.learning.from_samples import module_of
 from peer.learning.learner import (
     Learner,
     Scores,
@@ -219,9 +219,11 @@ class Worker(Distances, Mixer):
         rows = {self._job.first + i: self._rows[i] for i in own}
         card = self._job.card
         candidates = candidates_for(self._plan, card.schema.shape, self._task, coded=card.is_coded)
-        for name, (plan, until) in candidates.own_models.tracks_of(self._plan).items():
+        for name, (plan, until, like) in candidates.own_models.tracks_of(self._plan).items():
             alone = self._stack_trainer.following(plan)
-            train_alone(alone, self._initial[0], progress, rows, track=name, t=min(t, until))
+            train_alone(
+                alone, self._initial[0], progress, rows, track=name, t=min(t, until), like=like
+            )
         for i in own:
             if self._progress[i].must_weigh(self._plan, t):
                 self.at_learner(i, methodcaller("weigh", self.fetch("models", i)))

@@ -441,7 +441,8 @@ def backdoor_success(
     `tensors` returns all those of a peer's model, where some are personal.
     """
     from peer.data.dataset.partition import deal
-    from peer.learning.build import load_data, prepare
+    from peer.learning.build import prepare
+    from peer.learning.from_samples import load_data
 
     dataset = load_data(plan, sources, dealt=True)
     learner, _ = prepare(plan, peers[0], sources=sources, dealt=True, device=device)

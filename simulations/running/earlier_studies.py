@@ -15,7 +15,7 @@ from peer.base.files.formats import RUN
 from peer.base.logs import warn_once
 from peer.data.loading.loading import read_data
 from peer.data.sources.spec import split_spec
-from peer.learning.build import load_data
+from peer.learning.from_samples import load_data
 from peer.storage.run_directory import SUMMARY, read_json, read_plan
 
 

@@ -110,7 +110,8 @@ class ProcessInputs:
         """
         from peer.data.dataset.partition import deal
         from peer.data.pretrained.base import uses_base
-        from peer.learning.build import check_sources, load_data
+        from peer.learning.from_samples import load_data
+        from peer.learning.kinds.kind import kind_of
         from peer.learning.opaque.loaders import check_all_sites
         from simulations.running.process_memory import check_processes, held_by_peer
 
@@ -121,7 +122,7 @@ class ProcessInputs:
             check_app_plan(plan)
             check_processes(plan, peers, 0, forked=forked)
             return
-        check_sources(plan, sources)
+        kind_of(sources).check(plan)
         if plan.data == OWN and self.data is None:
             raise UserError(
                 "the plan wants each peer's own data", "name data to split: --data SPEC"

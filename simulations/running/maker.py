@@ -98,7 +98,7 @@ class ComputeOptions:
 
     def check(self, plan: Plan) -> None:
         """Raise UserError when `plan` cannot be run with it, before anything is."""
-        from peer.learning.build import check_step
+        from peer.learning.from_samples import check_step
 
         check_plan(simulated(plan), central=True, data=self.data)
         if self.sources.flower is not None:
@@ -138,10 +138,10 @@ class ComputeOptions:
             )
 
     def _check_measure(self, plan: Plan) -> None:
-        from peer.learning.build import check_measure
+        from peer.learning.kinds.kind import kind_of
 
         sources = self.sources
-        check_measure(plan, sources)
+        kind_of(sources).check(plan)
         if self._mixed:
             raise UserError(
                 "with evaluate, peers are trained one at a time, and the engine's precision has no "
@@ -171,7 +171,7 @@ class ComputeOptions:
             return {}
         from peer.data.pretrained.base import uses_base
         from peer.export.model import export_marks
-        from peer.learning.build import card_of, load_data
+        from peer.learning.from_samples import card_of, load_data
         from peer.learning.measured.build import opaque_card
         from simulations.engine.pool import Engine
 
@@ -321,7 +321,7 @@ class PopulationMaker:
         self.close()
 
     def _engine_for(self, plan: Plan, threat: Threat | None) -> Engine:
-        from peer.learning.build import check_model
+        from peer.learning.from_samples import check_model
         from simulations.engine.pool import Engine
         from simulations.populations.stacked import poisoned_holdings
 

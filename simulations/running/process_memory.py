@@ -14,7 +14,7 @@ from peer.data.dataset.lazy_rows import unread
 from peer.data.dataset.partition import Dealer
 from peer.data.pretrained.base import uses_base
 from peer.errors import UserError
-from peer.learning.build import card_of, check_inputs, load_data, module_of
+from peer.learning.from_samples import card_of, check_inputs, load_data, module_of
 from peer.plan import Plan
 from peer.plan.catalog import ESTIMATORS
 from peer.wording import either

@@ -28,7 +28,8 @@ from peer.data.dataset.dataset import Dataset
 from peer.data.dataset.lazy_rows import unread
 from peer.data.loading.loading import data_key
 from peer.errors import FederationError, UserError, install
-from peer.learning.build import load_data, task_for
+from peer.learning.from_samples import load_data
+from peer.learning.training.tasks import task_for
 from peer.plan import Plan
 from peer.storage.run_directory import SUMMARY
 from simulations.running.ray_node import CANNOT_TRAVEL, TRAVEL_HINT, Needs, make_run, releases

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 from peer.base.logs import collected_warnings
 from peer.base.user_code import import_module, user_code_errors
 from peer.errors import UserError
-from peer.learning.build import provide
+from peer.learning.from_samples import provide
 from simulations.running.ray_project import ProjectCopy, in_project
 
 CANNOT_TRAVEL = "an object of your code or data cannot be sent to the nodes"

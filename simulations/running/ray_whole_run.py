@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from peer.data.dataset.lazy_rows import unread
-from peer.learning.build import load_data
+from peer.learning.from_samples import load_data
 from peer.plan import Plan
 from peer.storage.run_directory import SUMMARY, read_json
 from peer.storage.runs.rows import read_metrics

@@ -50,6 +50,7 @@ def test_the_model_alone_is_kept_with_its_state_and_the_rounds_go_on_without_it(
     app = write_app(tmp_path, edits=SUM_IN_STATE)
     by_itself = learner_of(app, method="local", rounds=4)
     expected = trained(by_itself, range(1, 5))
+    state_alone = local_state(by_itself)
     alone = by_itself.evaluate(expected)
     learner = learner_of(app, **CHOOSING)
     federated = trained(learner, range(1, 5), sign=-1)
@@ -61,7 +62,7 @@ def test_the_model_alone_is_kept_with_its_state_and_the_rounds_go_on_without_it(
     restore(restarted, state := local_state(learner))
     assert np.array_equal(kept, expected)
     np.testing.assert_equal(tensors_of(learner, kept), tensors_of(by_itself, expected))
-    assert np.array_equal(*(own["step/flower.context"] for own in (state, local_state(by_itself))))
+    assert np.array_equal(*(own["step/flower.context"] for own in (state, state_alone)))
     for own in (learner, restarted):
         scores = own.evaluate(kept)
         assert (scores.metrics, scores.by_app) == (alone.metrics, "optimistic")
@@ -104,6 +105,24 @@ def test_a_loss_has_no_interval_and_lower_is_better(tmp_path):
     assert "only if it is an accuracy" in verdict_text.outcome_text(verdict)
 
 
+def test_the_best_round_is_kept_if_later_ones_are_worse(tmp_path):
+    app = write_app(tmp_path)
+    learner = learner_of(app, task={"metric": "loss"}, **CHOOSING)
+    best = 2 * trained(learner_of(app, method="local", rounds=4), range(1, 5))
+    for t, model in enumerate((learner.initial(), best, -best, -best), 1):
+        learner.fit(model, t)
+    assert np.array_equal(concluded(learner, -best, None, 4), best)
+    assert learner.evaluate(best).verdict.parts == {"stopped-early": 1}
+
+
+@pytest.mark.parametrize(("sign", "is_at_chance"), [(1, False), (0, True)])
+def test_a_model_that_has_learned_nothing_is_at_chance(tmp_path, sign, is_at_chance):
+    app = write_app(tmp_path, edits={'"num-examples": 100}': '"num-examples": 1000}'})
+    learner = learner_of(app, method="fedavg", rounds=4, final={"verdict": True})
+    model = concluded(learner, trained(learner, range(1, 5), sign=sign), None, 4)
+    assert ("at-chance" in learner.evaluate(model).verdict.warnings) == is_at_chance
+
+
 IN_A_FILE = """    file = pathlib.Path("head.txt")
     file.write_text((file.read_text() if file.exists() else "") + "x")
 """
@@ -119,7 +138,7 @@ ONLY_ONCE = """    pathlib.Path(str(config["server-round"])).mkdir()
 def test_an_app_that_cannot_train_twice_runs_as_before(tmp_path, code, reason, trainings):
     app = write_app(tmp_path, edits={BEFORE_TRAINING: code + BEFORE_TRAINING})
     learner = learner_of(app, **CHOOSING)
-    learner.report_to(condition := Condition())
+    learner.whole.report_to(condition := Condition())
     model = trained(learner, range(1, 5), sign=-1)
     assert concluded(learner, model, None, 4) is model
     scores = learner.evaluate(model)

@@ -24,6 +24,7 @@ from peer.learning.build import prepare
 from peer.learning.training.own_step.kept_state import saved, state_dicts
 from peer.storage.runs.rows import read_metrics
 from tests.own_code.opaque.programs import hits, loader, network, plan_for, site
+from tests.support.gpu import stand_in_gpu
 
 pytestmark = [pytest.mark.ci, pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")]
 
@@ -437,3 +438,34 @@ def test_a_module_with_only_a_test_step_is_measured_by_that(pl):
     vector = trained(learner, (1,))
     expected = hits(learner.whole.module(vector), data[1])
     assert learner.evaluate(vector).named["hits"] == pytest.approx(float(expected))
+
+
+def test_weight_averaging_gets_the_epoch_that_it_adds(pl):
+    def trainer():
+        averaging = pl.callbacks.StochasticWeightAveraging(0.1, 2)
+        return pl.Trainer(max_epochs=ROUNDS, callbacks=[averaging], **QUIET)
+
+    def make():
+        torch.manual_seed(0)
+        sgd = lambda self: torch.optim.SGD(self.parameters(), 0.1)  # noqa: E731
+        return classifier(pl, configure_optimizers=sgd)().train()
+
+    sites = {name: site(number, validates=True) for number, name in enumerate("ab")}
+    trainer().fit(wanted := make(), *sites["a"][:2])
+    result = panmesh.simulate_sites(
+        sites, model=make, train=trainer(), methods="local", rounds=ROUNDS, metric="val/loss"
+    )
+    torch.testing.assert_close(result.models["a"].network().state_dict(), wanted.state_dict())
+
+
+@pytest.mark.parametrize(("device", "is_told"), [("cpu", True), ("cuda", False)])
+def test_training_on_the_cpu_beside_a_gpu_is_told(pl, device, is_told):
+    def training_step(self, batch, _):
+        return functional.cross_entropy(self(batch[0]), batch[1])
+
+    model = classifier(pl, training_step=training_step)
+    sources = Sources(site(0), model, step=BY_MODULE, evaluate=LOGGED)
+    with stand_in_gpu(), collected_warnings() as notes:
+        learner, _ = prepare(plan_for(2, "local"), 0, sources=sources, device=device)
+        learner.fit(learner.initial(), 1)
+    assert any("trains on the CPU, although" in note for note in notes) == is_told

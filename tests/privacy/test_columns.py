@@ -16,7 +16,7 @@ from peer.cli.doctor import doctor
 from peer.cli.main import app
 from peer.data.loading.loading import read_data
 from peer.errors import UserError
-from peer.learning.build import card_of
+from peer.learning.from_samples import card_of
 from peer.storage.remembered import Remembered
 from tests.privacy.devices import learned, read, sent_by, serve_next, start
 from tests.privacy.drawn import CLASSES, first_plan, patients

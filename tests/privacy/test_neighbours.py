@@ -15,7 +15,7 @@ import pytest
 from peer.base.sources import Sources
 from peer.data.loading.loading import read_data
 from peer.errors import UserError
-from peer.learning.build import card_of
+from peer.learning.from_samples import card_of
 from peer.tables.common.site.summed import private_site_of
 from peer.tables.files.reading import SUFFIXES
 from tests.peer.tables.common.test_private import questions

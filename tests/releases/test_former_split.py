@@ -7,7 +7,7 @@ import pytest
 
 from panmesh import PeerSettings, Plan
 from peer.base.sources import Sources
-from peer.learning.build import card_of
+from peer.learning.from_samples import card_of
 from peer.runtime.data.data_source import DataSource
 from peer.storage.checkpoint import newest_checkpoint
 from peer.storage.state import SIDES, StateDirectory

@@ -20,7 +20,7 @@ from panmesh import Plan, export_model, load_model
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.partition import deal
 from peer.export.model import predict_file
-from peer.learning.build import load_data
+from peer.learning.from_samples import load_data
 from peer.storage.run_directory import read_json
 from peer.storage.runs.rows import read_metrics
 from peer.storage.state import PEERS, StateDirectory

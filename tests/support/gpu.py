@@ -13,7 +13,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Any
-from weakref import WeakSet
+from weakref import WeakSet, WeakValueDictionary
 
 import pytest
 import torch
@@ -22,7 +22,6 @@ from torch.overrides import TorchFunctionMode
 from torch.utils._python_dispatch import TorchDispatchMode
 
 CUDA = torch.device("cuda", 0)
-_PROPERTIES = {"device": CUDA, "is_cuda": True, "is_cpu": False}
 _ACROSS_DEVICES = {
     "copy_", "data", "_has_compatible_shallow_copy_type", "_parse_to", "view_as", "expand_as",
     "reshape_as",
@@ -72,13 +71,15 @@ def _are_lengths(value: Any) -> bool:
 
 
 def _is_cuda(device: Any) -> bool:
-    return isinstance(device, int) or torch.device(device).type == "cuda"
+    return isinstance(device, int) or torch.device(device).type in ("cuda", "mps")
 
 
 class StandInGpu(TorchFunctionMode):
     """Sees every call of torch. `calls` has the names of those that ran on the GPU."""
 
-    def __init__(self) -> None:
+    def __init__(self, kind: str = "cuda") -> None:
+        self.device = torch.device(kind, 0)
+        self._properties = {"device": self.device, f"is_{kind}": True, "is_cpu": False}
         self.calls: set[str] = set()
         self.memory: WeakSet[torch.UntypedStorage] = WeakSet()
         self.generator = _RealGenerator()
@@ -88,6 +89,9 @@ class StandInGpu(TorchFunctionMode):
 
     def take(self, result: Any, operands: Any = ()) -> Any:
         """Put the tensors of a result on the GPU, unless they are views of the operands."""
+        has_doubles = any(tensor.dtype == torch.float64 for tensor in _tensors_in(result))
+        if has_doubles and self.device.type == "mps":
+            raise TypeError("the MPS framework doesn't support float64")
         self.memory |= {*map(_storage_of, _tensors_in(result))} - {*map(_storage_of, operands)}
         return result
 
@@ -96,8 +100,12 @@ class StandInGpu(TorchFunctionMode):
         name = getattr(func, "__name__", "")
         if name in ("__get__", "__set__"):
             name = getattr(func.__self__, "__name__", "")
-        if name in _PROPERTIES and isinstance(args and args[0], Tensor) and self.holds(args[0]):
-            return _PROPERTIES[name]
+        if (
+            name in self._properties
+            and isinstance(args and args[0], Tensor)
+            and self.holds(args[0])
+        ):
+            return self._properties[name]
         if name in _ACROSS_DEVICES:
             return func(*args, **kwargs)
         if name in ("to", "cpu", "cuda", "type_as"):
@@ -161,7 +169,7 @@ class StandInGpu(TorchFunctionMode):
         if name in ("cpu", "cuda"):
             device, dtype = name, None
         elif args and isinstance(args[0], Tensor):
-            device, dtype = CUDA if self.holds(args[0]) else args[0].device, args[0].dtype
+            device, dtype = self.device if self.holds(args[0]) else args[0].device, args[0].dtype
         else:
             device, dtype, *_ = torch._C._nn._parse_to(*args, **kwargs)
         on_gpu = self.holds(tensor) if device is None else _is_cuda(device)
@@ -219,12 +227,13 @@ class _Backward(TorchDispatchMode):
 
 
 @contextmanager
-def stand_in_gpu() -> Iterator[StandInGpu]:
-    """Give one GPU to this thread, and to the threads that start during the block."""
+def stand_in_gpu(kind: str = "cuda") -> Iterator[StandInGpu]:
+    """Give one GPU to this thread, and to the threads that start during the block. One of the
+    `kind` mps has no float64."""
     # Optimisers import it late, and it would remember the replaced functions for good.
     import torch._dynamo
 
-    gpu = StandInGpu()
+    gpu = StandInGpu(kind)
     run = threading.Thread.run
 
     def run_with_gpu(thread: threading.Thread) -> None:
@@ -233,7 +242,10 @@ def stand_in_gpu() -> Iterator[StandInGpu]:
 
     with pytest.MonkeyPatch.context() as patch, gpu:
         for name, function in gpu.cuda_functions().items():
-            patch.setattr(torch.cuda, name, function)
+            patch.setattr(getattr(torch, kind), name, function, raising=False)
+        patch.setattr(torch.backends.mps, "is_available", lambda: kind == "mps")
+        # Memory of an earlier stand-in is not that of this one.
+        patch.setattr("peer.compute.frozen_base._HELD", WeakValueDictionary())
         patch.setattr(torch, "Generator", _Generator)
         patch.setattr(threading.Thread, "run", run_with_gpu)
         yield gpu

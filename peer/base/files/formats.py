@@ -53,7 +53,7 @@ class Format:
             self.check({self.key: mark[1]}, source)
 
 
-STATE = Format("state", 14)
+STATE = Format("state", 15)
 AUDIT = Format("audit", 1)
 CARD = Format("model card", 9)
 RUN = Format("run directory", 3)

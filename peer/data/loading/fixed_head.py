@@ -48,6 +48,7 @@ def _count_outputs(reading: Reading, shape: tuple[int, ...], count: int) -> int:
 
     from peer.compute.device import find_device
     from peer.compute.factories import instantiate, load_factory
+    from peer.compute.frozen_base import placed
     from peer.compute.seeding import seeded
     from peer.data.sources.own_module.batches import logits_of, network_in
 
@@ -55,7 +56,7 @@ def _count_outputs(reading: Reading, shape: tuple[int, ...], count: int) -> int:
     device = find_device(request.device)
     module = instantiate(load_factory(request.sources.model), shape, count, request.seed)
     with seeded(0), torch.no_grad(), user_code_errors("the model failed in evaluation"):
-        network = network_in(module.to(device).float().eval())
+        network = network_in(placed(module.float(), device).eval())
         logits = logits_of(network(torch.zeros(2, *shape, device=device)))
     if not isinstance(logits, torch.Tensor) or logits.ndim > 2 or logits.shape[:1] != (2,):
         return count

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from peer.data.dataset.dataset import Array
 from peer.learning.blend.loaded import LoadedNetworks
-from peer.learning.blend.networks import Network, Networks
+from peer.learning.blend.networks import Networks
 from peer.learning.blend.stage import BlendStage
+from peer.learning.ending.network import Network
 from peer.learning.learner import Learner, Vector
 from peer.learning.personal import PartlyPersonal
 from peer.learning.training.torch_learner import TorchLearner

@@ -15,22 +15,20 @@ from torch import nn
 
 from peer.base.files.shelf import LARGE
 from peer.base.user_code import user_code_errors
-from peer.data.dataset.card import ModelCard
 from peer.learning.learner import Learner, Vector, innermost
-from peer.learning.measured.build import module_on
+from peer.learning.modules.untouched import moved_to_cpu
 from peer.learning.opaque.learner import OpaqueLearner
 from peer.learning.personal import PartlyPersonal
 
 
 class OpaqueForms:
-    """The forms of the `model` [e] of a learner and its opaque card. The caller must hold the
+    """The forms of the `model` [e] of an opaque learner. The caller must hold the
     learner's lock. Making it raises ValueError for the attributes of another module."""
 
-    def __init__(self, learner: Learner, card: ModelCard, model: Vector) -> None:
+    def __init__(self, learner: Learner, model: Vector) -> None:
         whole = innermost(learner)
         assert isinstance(whole, OpaqueLearner)
         self._learner = whole
-        self._card = card
         self._model = learner.joined(model) if isinstance(learner, PartlyPersonal) else model
         self.class_name = type(whole.module(self._model)).__name__
         self._may_stay_loaded = self._model.nbytes >= LARGE
@@ -38,7 +36,7 @@ class OpaqueForms:
 
     def network(self) -> nn.Module:
         """Return a new module on the CPU. Raises UserError when the factory fails."""
-        return self._learner.put_on(module_on("cpu", self._card), self._model)
+        return moved_to_cpu(self._learner.new_module(self._model))
 
     def outputs(self, inputs: Any, hint: str) -> Any:
         """Return what `OpaqueModel.predict` does. Raises UserError with the `hint`."""

@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from itertools import accumulate
 from operator import attrgetter, methodcaller
-from typing import Any, Protocol, TypeVar, cast, runtime_checkable
+from typing import Any, Protocol, TypeVar, runtime_checkable
 
 from peer.learning.blend.progress import CommonModels
 from peer.learning.blend.stage import BlendStage
 from peer.learning.blend.summary import ErrorSummary
 from peer.learning.blend.weighing.weights import Advice
+from peer.learning.ending.stage import FinalStage, with_verdict
 from peer.learning.learner import Learner, Vector, has_own_measure, has_own_step
 from peer.learning.personal import PartlyPersonal
 from peer.metrics.verdict import Verdict
@@ -35,32 +36,10 @@ def blend_stage_in(learner: Learner) -> BlendStage | None:
     return whole if isinstance(whole, BlendStage) else None
 
 
-class Concluding(Protocol):
-    """A learner that ends a period with a final model."""
-
-    @property
-    def validates(self) -> bool:
-        """Whether it has samples on which no network has been trained yet."""
-        ...
-
-    @property
-    def verdict(self) -> Verdict | None:
-        """That of the final model."""
-        ...
-
-    def conclude(self, model: Vector, advice: Advice, t: int | None = None, /) -> Vector:
-        """Return the vector [e] to export, of the federated `model` [e] of round t."""
-        ...
-
-    def reopen(self) -> None:
-        """Evaluate the federated model again."""
-        ...
-
-
-def final_stage_in(learner: Learner) -> Concluding | None:
-    """Return the `Concluding` that a learner is or has; None of a proxy, too."""
+def final_stage_in(learner: Learner) -> FinalStage | None:
+    """Return the `FinalStage` that a learner is or has; None of a proxy, too."""
     whole = learner.whole if isinstance(learner, PartlyPersonal) else learner
-    return cast(Concluding, whole) if hasattr(type(whole), "conclude") else None
+    return whole if isinstance(whole, FinalStage) else None
 
 
 def can_finish(learner: Learner) -> bool:
@@ -73,24 +52,24 @@ def validates(learner: Learner) -> bool:
     if isinstance(learner, Proxy):  # only with the user's step or measure can a site lack them
         has_users_code = has_own_measure(learner) or has_own_step(learner)
         return not has_users_code or learner.at_learner(validates)
-    concluding = final_stage_in(learner)
-    return concluding is not None and concluding.validates
+    stage = final_stage_in(learner)
+    return stage is not None and stage.validates
 
 
 def verdict_of(learner: Learner) -> Verdict | None:
     """Return the verdict of a learner's final model, if it has one."""
     if isinstance(learner, Proxy):
         return learner.at_learner(verdict_of)
-    concluding = final_stage_in(learner)
-    return None if concluding is None else concluding.verdict
+    stage = final_stage_in(learner)
+    return None if stage is None else stage.verdict
 
 
 def at_blend_stage(learner: Learner, function: Callable[[BlendStage], Item]) -> Item | None:
     """Return `function` of a learner's `BlendStage`, wherever that is; None if it has none."""
     if isinstance(learner, Proxy):
         return learner.at_learner(at_blend_stage, function)
-    finishing = blend_stage_in(learner)
-    return None if finishing is None else function(finishing)
+    stage = blend_stage_in(learner)
+    return None if stage is None else function(stage)
 
 
 def summary_of(learner: Learner) -> ErrorSummary | None:
@@ -122,35 +101,28 @@ def concluded(learner: Learner, model: Vector, advice: Advice, t: int | None = N
     """Return the vector [e] to export after `BlendStage.conclude` of the federated `model` [e]."""
     if isinstance(learner, Proxy):
         return learner.at_learner(concluded, model, advice, t)
-    if (finishing := final_stage_in(learner)) is None:
+    if (stage := final_stage_in(learner)) is None:
         return model
     if isinstance(learner, PartlyPersonal):
-        return learner.kept(finishing.conclude(learner.joined(model), advice, t))
-    return finishing.conclude(model, advice, t)
+        return learner.kept(stage.conclude(learner.joined(model), advice, t))
+    return stage.conclude(model, advice, t)
 
 
 def adopted(learner: Learner, model: Vector) -> Vector:
     """Return another peer's `model` [e] as `BlendStage.adopted` makes it; else as it is."""
     if isinstance(learner, Proxy):
         return learner.at_learner(adopted, model)
-    if (finishing := blend_stage_in(learner)) is None:
+    if (stage := blend_stage_in(learner)) is None:
         return model
     if isinstance(learner, PartlyPersonal):
-        return learner.kept(finishing.adopted(learner.joined(model)))
-    return finishing.adopted(model)
+        return learner.kept(stage.adopted(learner.joined(model)))
+    return stage.adopted(model)
 
 
 def reopen(learner: Learner) -> None:
     """Let a learner evaluate the federated model again, after it has been `concluded`."""
-    if (concluding := final_stage_in(learner)) is not None:
-        concluding.reopen()
-
-
-def with_verdict(plan: Plan) -> Plan:
-    """Return the plan with a verdict, unless it says otherwise or has privacy. Its digest stays."""
-    if plan.final.verdict is not None or plan.privacy.enabled:
-        return plan
-    return plan.model_copy(update={"final": plan.final.model_copy(update={"verdict": True})})
+    if (stage := final_stage_in(learner)) is not None:
+        stage.reopen()
 
 
 def as_finished_by(learner: Learner, plan: Plan) -> Plan:

@@ -16,7 +16,8 @@ from peer.learning.blend.candidates import CANDIDATES, NETWORK, NetworkCandidate
 from peer.learning.blend.estimator import Estimator, scores_of, stored_estimators
 from peer.learning.blend.margins import Margins
 from peer.learning.blend.network_cost import SingleNetwork
-from peer.learning.blend.networks import Network, Networks
+from peer.learning.blend.networks import Networks
+from peer.learning.ending.network import Network
 from peer.learning.learner import FINAL, LocalState
 from peer.learning.training.tasks import CLASSIFICATION
 from peer.metrics.groups import Grouping, Place

@@ -23,8 +23,8 @@ from peer.data.dataset.partition import PeerData
 from peer.learning.blend.alone.own_models import OwnModels
 from peer.learning.blend.blend import LEAST_PROBABLE, Blend, Inputs
 from peer.learning.blend.comparison import row_errors
-from peer.learning.blend.networks import Network
 from peer.learning.blend.progress import Progress
+from peer.learning.ending.network import Network
 from peer.learning.ending.renewals import (
     IN_USE,
     UNITS_OF_LEARNING,

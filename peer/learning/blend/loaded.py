@@ -22,7 +22,8 @@ from peer.compute.tensor_memory import fingerprint, traces_of_writes
 from peer.data.dataset.dataset import Array
 from peer.data.sources.own_module.batches import has_forward
 from peer.errors import UserError
-from peer.learning.blend.networks import Network, Networks
+from peer.learning.blend.networks import Networks
+from peer.learning.ending.network import Network
 from peer.learning.learner import ATTRIBUTES
 from peer.learning.training.own_step.attributes import names_in
 from peer.learning.training.torch_learner import TorchLearner

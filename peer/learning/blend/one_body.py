@@ -14,7 +14,7 @@ from peer.base.files.shelf import LARGE
 from peer.learning.blend.alone.overfitting import is_clearly_worse
 from peer.learning.blend.alone.own_models import MOST_SAMPLES, OwnModels
 from peer.learning.blend.blend import Blend, Part
-from peer.learning.blend.networks import Network
+from peer.learning.ending.network import Network
 
 
 def with_one_body(blend: Blend, exported: Network, alone: OwnModels) -> Blend:

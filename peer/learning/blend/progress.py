@@ -11,8 +11,8 @@ from peer.base.parts import part
 from peer.data.dataset.dataset import Array
 from peer.data.encoding.own import OwnEncoding
 from peer.learning.blend.blend import Blend, NetworksOf, as_tensor, under, within
-from peer.learning.blend.networks import Network
 from peer.learning.blend.summary import ErrorSummary
+from peer.learning.ending.network import Network
 from peer.learning.ending.renewals import IN_USE
 from peer.learning.learner import MAKING, LocalState
 from peer.metrics.groups import Place

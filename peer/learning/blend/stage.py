@@ -11,6 +11,7 @@ rows only. They are made when they are first needed, and are not stored, so new 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import replace
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any
@@ -23,14 +24,15 @@ from peer.data.dataset.calling import is_uncertain
 from peer.data.dataset.dataset import Array, is_text
 from peer.data.dataset.partition import PeerData
 from peer.data.encoding.own import WIDEST
-from peer.errors import UserError
+from peer.errors import StepError, UserError
 from peer.learning.blend import comparison
+from peer.learning.blend.alone.fall_back import FallBack
 from peer.learning.blend.alone.own_models import MakeLearner
 from peer.learning.blend.blend import LEAST_PROBABLE, PREFIX, Blend, Inputs, Part, encoding_of
 from peer.learning.blend.candidates import FEDERATED, NETWORK
 from peer.learning.blend.chance import with_chance
 from peer.learning.blend.in_use import FinalModel, ModelInUse
-from peer.learning.blend.networks import Network, Networks
+from peer.learning.blend.networks import Networks
 from peer.learning.blend.one_body import with_one_body
 from peer.learning.blend.progress import OWN, TRIAL, Progress, plan_alone
 from peer.learning.blend.registry import candidates_of
@@ -39,17 +41,11 @@ from peer.learning.blend.taking_turns import TakingTurns
 from peer.learning.blend.weighing import weights
 from peer.learning.blend.weighing.single import NetworkChoice, for_others
 from peer.learning.blend.weighing.site_candidates import Made
-from peer.learning.ending.renewals import renewal_warnings, standing_in
-from peer.learning.learner import (
-    MAKING,
-    LocalState,
-    Scores,
-    Vector,
-    Wrapper,
-    local_state,
-    restore,
-    step_failure,
-)
+from peer.learning.ending.fall_back import WITHOUT_VALIDATION
+from peer.learning.ending.network import Network
+from peer.learning.ending.renewals import Standing, standing_in
+from peer.learning.ending.stage import FinalStage
+from peer.learning.learner import MAKING, LocalState, Scores, Vector, local_state, restore
 from peer.learning.training.budget import spent_by
 from peer.learning.training.scoring import Scorer
 from peer.learning.training.tallied_tasks import Tallied, task_of_labels
@@ -71,8 +67,8 @@ def _heaviest_network(blend: Blend) -> tuple[str, Network] | None:
     return None
 
 
-class BlendStage(Wrapper):
-    """A `Learner` around the built-in learner `whole` of peer `index`, which has the `data`.
+class BlendStage(FinalStage):
+    """The `FinalStage` around the built-in learner `whole` of peer `index`, which has the `data`.
 
     Once `conclude` has made a blend, `evaluate`, `predict` and `outputs` are the blend's, of the
     vector that it returned.
@@ -124,16 +120,15 @@ class BlendStage(Wrapper):
             self._choice = NetworkChoice(self._scorer, data, self.alone, self.progress)
         self._in_use = ModelInUse(self._scorer, data, self.alone, self.progress)
         self._turns = TakingTurns(whole)
-        self.step_failure = ""
+        self._fall_back = FallBack(index, data, self.alone)
         self._is_rolling = False
         # In such a blend the own network is seldom used, so it waits until that is known.
         waits = (plan.has_sums or plan.tailors_blend) and not plan.has_verdict
         self._tracks = [TRIAL] if waits else [*self.alone.tracks]
         if plan.blends and not (data.can_validate or self._is_uncertain):
             warn_once(
-                "the training step gets the whole loader, so nothing stops early, and the final "
-                "model is the federated network; to let a site choose, give "
-                "(train, validation, test)"
+                f"the training step gets the whole loader, so {WITHOUT_VALIDATION}; to let a site "
+                "choose, give (train, validation, test)"
             )
         if plan.epsilon and plan.has_sums and not self.candidates.gives_rows:
             raise UserError(
@@ -147,14 +142,17 @@ class BlendStage(Wrapper):
         self._turns.give_back()
         if self.progress.must_weigh(self._plan, t) and not self._is_uncertain:
             self.candidates.next_round = t
-            self.weigh(model)
+            with self._outliving_step(t):
+                self.weigh(model)
         self._is_rolling = self._plan.rolls and t > self._plan.rounds
         if not (self._is_rolling or self._is_uncertain):
             self.alone.keep_up(t, *self._tracks)
-        trained = self.whole.fit(model, t)
-        if t <= self._plan.last:  # later rounds only tune
-            self.step_failure = step_failure(self.whole)
-        return trained
+        return self._fit_federated(model, t)
+
+    def _outliving_step(self, t: int) -> AbstractContextManager[None]:
+        """After round T, a failing step ends no device, although a model alone that is made anew
+        begins with round 1."""
+        return suppress(StepError) if t > self._plan.rounds else nullcontext()
 
     def weigh(self, model: Vector) -> None:
         """Measure the candidates that come of the federated `model` [e] on the validation rows."""
@@ -194,54 +192,35 @@ class BlendStage(Wrapper):
         return for_others(own)
 
     def conclude(self, model: Vector, advice: weights.Advice, t: int | None = None) -> Vector:
-        """Make the blend and the verdict, as far as the plan asks for them, of the federated
-        `model` [e] of round t (T if not given) and the federation's `advice`. Return the vector [e]
-        to export."""
+        """See `FinalStage`. The `advice` is what the federation has found of the candidates."""
         plan = self._plan
         progress = self.progress
-        shares = dict[str, float]()
-        parts: Mapping[str, float] = {}
+        shares: Mapping[str, float] = {}
+        parts: Mapping[str, float] = {FEDERATED: 1.0} if plan.blends else {}
         progress.blend = progress.verdict = None
-        if self._is_uncertain:
-            progress.verdict = self._unmeasured() if plan.has_verdict else None
+        if self._is_uncertain:  # nothing can choose, so the federated network is final
+            if plan.has_verdict:
+                verdict = comparison.unmeasured(plan, self._data).model_copy(
+                    update={"parts": parts}
+                )
+                progress.verdict = self._with_renewal_warnings(verdict)
             return model
         self._turns.give_back()
         t = t or plan.rounds
         self.candidates.next_round = t + 1
-        if plan.blends and progress.summary is None:
-            self.weigh(model)
-        self.alone.train(t + plan.founding.training.fine_tune, *self._tracks)
-        if plan.blends:
-            # A copy: it may become a part, and an engine writes the result over `model`.
-            federated = self._federated(kept(model)).set_aside()
-            made = cache(partial(self.candidates.make, federated=federated, track=OWN))
-            default = NETWORK if advice.own_only else FEDERATED
-            shares = self.candidates.shares(made, advice) if self.validates else {default: 1.0}
-            if NETWORK in shares and (self._skips_blend or NETWORK in self.alone.shares):
-                self.alone.train(t + plan.founding.training.fine_tune)
-            blend = self.candidates.blend(made, shares)
-            if self._choice is None:
-                name, network = _heaviest_network(blend) or (None, federated)
-            else:
-                name = self._best_network(made, advice) if self.validates else default
-                network = self._network(name, made, t)
-                blend = with_one_body(blend, network, self.alone)
-                single = self._choice.record(name, network, blend, shares)
-                if plan.final.single_network:
-                    blend = Blend({name: 1.0}, {name: network})
-                    shares = {name: 1.0}
-                blend = replace(blend, single=single)
-            self.candidates.forget()
-            network = network.set_aside()
-            self._keep(blend, name, network)
-            model = network.vector
-            parts = blend.weights
+        has_rival = False
+        with self._outliving_step(t):
+            if plan.blends and progress.summary is None:
+                self.weigh(model)
+            self.alone.train(t + plan.founding.training.fine_tune, *self._tracks)
+            if plan.blends:
+                model, parts, shares = self._blended(model, advice, t)
+            has_rival = True
         if plan.until is not None:
             model, parts = self._renewed(model, parts, shares, t)
-        if plan.has_verdict:
+        if plan.has_verdict and has_rival:
             verdict = comparison.with_parts(self._verdict(model), {**parts})
-            warnings = verdict.warnings | renewal_warnings(self.kept_from, self.step_failure)
-            progress.verdict = verdict.model_copy(update={"warnings": warnings})
+            progress.verdict = self._with_renewal_warnings(verdict)
         self._is_rolling = plan.rolls
         if t >= plan.last:
             progress.networks = {}
@@ -250,11 +229,43 @@ class BlendStage(Wrapper):
             self.alone.forget()
         return model
 
-    def _unmeasured(self) -> Verdict:
-        """Return the verdict where nothing can choose, so that the federated network is final."""
-        parts = {FEDERATED: 1.0} if self._plan.blends else {}
-        update = {"parts": parts, "warnings": renewal_warnings(None, self.step_failure)}
-        return comparison.unmeasured(self._plan, self._data).model_copy(update=update)
+    def _blended(
+        self, model: Vector, advice: weights.Advice, t: int
+    ) -> tuple[Vector, Mapping[str, float], Mapping[str, float]]:
+        """Make the blend of the federated `model` [e] of round t. Return the vector [e] to export,
+        the weights of the blend's parts, and the shares of its candidates."""
+        # A copy: it may become a part, and an engine writes the result over `model`.
+        federated = self._federated(kept(model)).set_aside()
+        made = cache(partial(self.candidates.make, federated=federated, track=OWN))
+        default = FEDERATED
+        if self.validates:
+            shares = self.candidates.shares(made, advice)
+        else:
+            self._train_own_network(t)
+            if advice.own_only or self._fall_back.is_harmed(federated):
+                default = NETWORK
+            shares = {default: 1.0}
+        if NETWORK in shares and (self._skips_blend or NETWORK in self.alone.shares):
+            self._train_own_network(t)
+        blend = self.candidates.blend(made, shares)
+        if self._choice is None:
+            name, network = _heaviest_network(blend) or (None, federated)
+        else:
+            name = self._best_network(made, advice) if self.validates else default
+            network = self._network(name, made, t)
+            blend = with_one_body(blend, network, self.alone)
+            single = self._choice.record(name, network, blend, shares)
+            if self._plan.final.single_network:
+                blend = Blend({name: 1.0}, {name: network})
+                shares = {name: 1.0}
+            blend = replace(blend, single=single)
+        self.candidates.forget()
+        network = network.set_aside()
+        self._keep(blend, name, network)
+        return network.vector, blend.weights, shares
+
+    def _train_own_network(self, t: int) -> None:
+        self.alone.train(t + self._plan.founding.training.fine_tune)
 
     def _renewed(
         self, model: Vector, parts: Mapping[str, float], shares: Mapping[str, float], t: int
@@ -272,10 +283,9 @@ class BlendStage(Wrapper):
         return old.network.vector, old.parts
 
     @property
-    def kept_from(self) -> int | None:
-        """The round of the model in use, if that has stayed at the last renewal."""
-        standing = standing_in(self.progress.in_use)
-        return None if standing is None else standing.kept_from
+    def standing(self) -> Standing | None:
+        """See `FinalStage`."""
+        return standing_in(self.progress.in_use)
 
     @property
     def validates(self) -> bool:
@@ -284,7 +294,7 @@ class BlendStage(Wrapper):
 
     @property
     def verdict(self) -> Verdict | None:
-        """That of the final model."""
+        """See `FinalStage`."""
         return self.progress.verdict
 
     def reopen(self) -> None:
@@ -301,7 +311,7 @@ class BlendStage(Wrapper):
     def _network(self, name: str, made: Made, t: int) -> Network:
         """Return the network of a candidate of round t, without the site's other own models."""
         if name == NETWORK:
-            self.alone.train(t + self._plan.founding.training.fine_tune)
+            self._train_own_network(t)
             return self.alone.network(OWN)
         network = made(name).parts[name]
         assert isinstance(network, Network)

@@ -7,7 +7,7 @@ from typing import Final
 import numpy as np
 
 from peer.data.dataset.dataset import Array
-from peer.learning.blend.networks import Network
+from peer.learning.ending.network import Network
 from peer.learning.learner import ATTRIBUTES, MAKING, Learner, LocalState, local_state, restore
 
 _WAITING: Final = f"{MAKING}federated.attributes"

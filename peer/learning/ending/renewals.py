@@ -1,7 +1,7 @@
 """The rule by which a device keeps the model in use, if a renewal is clearly worse.
 
 `peer.learning.blend.in_use` measures both models by their errors, and
-`peer.learning.selection.in_use` by the user's `evaluate`.
+`peer.learning.selection.in_use` by the user's own score.
 """
 
 from __future__ import annotations

@@ -15,6 +15,18 @@ class CountingLearner(FlowerLearner):
     and 0 if it has evaluated nothing. The central evaluation never counts."""
 
     examples: float | None = 0
+    _is_only_compared = False
+
+    def stand_in_for(self, other: CountingLearner, *, is_only_compared: bool) -> None:
+        """Evaluate in the round of the peer's `other` learner. A model that `is_only_compared`
+        gets no central evaluation."""
+        self._facts.t = other._facts.t
+        self._is_only_compared = is_only_compared
+
+    def _central_metrics(self, model: Vector, *, is_only_score: bool) -> dict[str, float]:
+        if self._is_only_compared:
+            return {}
+        return super()._central_metrics(model, is_only_score=is_only_score)
 
     def _evaluation(self, model: Vector, t: int) -> tuple[dict[str, float], float | None, bytes]:
         self.examples = 0

@@ -27,7 +27,7 @@ from peer.learning.learner import STEP, AppLearner, LocalState, Scores, Vector
 from peer.metrics.app_names import accuracy_name, is_of_training, loss_name
 from peer.metrics.app_text import UNLIKE_FLOWER
 from peer.metrics.headline import headline_of
-from peer.metrics.rows import MetricRow
+from peer.metrics.rows import ByApp, MetricRow
 from peer.plan import DefencePlan, Plan
 from peer.wording import flag
 
@@ -306,8 +306,13 @@ class FlowerLearner(AppLearner):
         }
         loss = loss_name(metrics)
         scores = Scores(self._accuracy(metrics), metrics[loss] if loss else math.nan, named=named)
-        scores.by_app = "optimistic" if self._facts.has_chosen_by_loss else "fair"
+        scores.by_app = self.by_app
         return scores
+
+    @property
+    def by_app(self) -> ByApp:
+        """Whether the evaluation data have chosen among models, as `MetricRow` says it."""
+        return "optimistic" if self._facts.has_chosen_by_loss else "fair"
 
     def _accuracy(self, metrics: dict[str, float]) -> float | None:
         name = accuracy_name(metrics)

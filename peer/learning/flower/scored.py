@@ -1,4 +1,4 @@
-"""Ends a period of a Flower app with a verdict, and with the better of two models.
+"""A Flower app's evaluation as the score of `SelectionStage`.
 
 Flower can score a model only on the app's evaluation data. So these choose, too, and the scores of
 a peer that has chosen are marked as optimistic.
@@ -7,8 +7,9 @@ a peer that has chosen are marked as optimistic.
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Callable
-from typing import Final, NamedTuple
+from typing import Final
 
 import numpy as np
 
@@ -16,10 +17,10 @@ from peer.base.condition import Cause, Condition
 from peer.base.logs import warn_once
 from peer.base.names import printable
 from peer.errors import UserError
-from peer.learning.blend.access import with_verdict
 from peer.learning.blend.blend import under, within
-from peer.learning.blend.candidates import FEDERATED, NETWORK
-from peer.learning.flower.alone import AppAlone
+from peer.learning.blend.candidates import NETWORK
+from peer.learning.ending.network import Network
+from peer.learning.ending.stage import with_verdict
 from peer.learning.flower.counting import counting_in
 from peer.learning.flower.own_files import rewritten_files
 from peer.learning.learner import (
@@ -29,11 +30,12 @@ from peer.learning.learner import (
     LocalState,
     Scores,
     Vector,
-    Wrapper,
-    enter_round,
     local_state,
     restore,
 )
+from peer.learning.selection.scored import Lead, Scored, Spread
+from peer.learning.selection.stage import CHOSEN, SelectionStage
+from peer.learning.selection.verdicts import empty_verdict, with_lead
 from peer.metrics.difference import MAX_SCORE
 from peer.metrics.headline import headline_of
 from peer.metrics.verdict import Verdict
@@ -45,67 +47,52 @@ log = logging.getLogger(__name__)
 WATCHED_TRAININGS: Final = 2
 """The model alone waits for so many trainings of a start. The second one reads any file that the
 first has left."""
-_ALONE: Final = f"{MAKING}alone/"
-_FEDERATED: Final = f"{MAKING}federated/"
-"""While the model alone is exported, the state has the federated one's under this."""
-_CHOSEN: Final = f"{MAKING}chosen"
+MOST_BY_CHANCE: Final = 0.6
+"""[choice] An untrained model with a higher accuracy may owe it to layers that the app keeps to
+itself, as under LoRA."""
 _STATE_FILE: Final = f"{MAKING}state-file"
-_VERDICT: Final = f"{MAKING}verdict"
+_ALONE_OF_0_7: Final = f"{MAKING}alone/"
 
 
-class _Scored(NamedTuple):
-    """A model's `scores`, its headline `score`, and the number of examples, if the app tells it."""
+class ScoredApp(Scored):
+    """A learner around an app's unused one. `make` returns another of the same peer.
 
-    scores: Scores
-    score: float | None
-    examples: int
-
-
-class Comparing(Wrapper):
-    """A `Concluding` learner around an app's unused one. `make` returns another of the same peer.
-
-    Once `conclude` has chosen the model alone, `evaluate` and the state are that model's. An app
-    that `adds_noise` trains none, since its account of privacy would miss those trainings.
+    A network has its whole `context.state`, and scoring it leaves that as it is. An app that
+    `adds_noise` trains no model alone, since its account of privacy would miss those trainings.
     """
 
     validates = False
-    """An app holds out no samples for panmesh."""
 
     def __init__(
         self, whole: Learner, make: Callable[[], Learner], plan: Plan, *, adds_noise: bool
     ) -> None:
         self.whole = whole
+        self.can_choose = plan.keeps_better
+        self.can_train_alone = False
         self._plan = plan
+        self._scoring = make()
+        self._untrained_state = local_state(self._scoring)
         self._headline = headline_of(plan)
-        self._alone = AppAlone(make(), plan)
         self._condition = Condition()
         self._trainings = 0
         self._state_file: str | None = None
-        self._chosen: str | None = None
-        self._concluded: Scores | None = None
-        self.verdict: Verdict | None = None
-        self._trains_alone = False
         if not counting_in(whole).evaluates:
-            self._tell(Cause.NO_EVALUATION, "the app's ClientApp evaluates nothing")
+            self._give_up(Cause.NO_EVALUATION, "the app's ClientApp evaluates nothing")
         elif adds_noise:
-            self._tell(Cause.NO_MODEL_ALONE, "the app adds noise, and would spend privacy twice")
+            self._give_up(Cause.NO_MODEL_ALONE, "the app adds noise, and would spend privacy twice")
         else:
-            self._trains_alone = True
+            self.can_train_alone = True
 
-    def report_to(self, condition: Condition) -> None:
-        """Let a device's status say why there is no verdict, whenever that is so."""
-        for cause, notice in self._condition.notices.items():
-            condition.note(cause, notice.text)
-        self._condition = condition
+    # Whether there is a model alone
 
-    def _tell(self, cause: Cause, reason: str) -> None:
-        text = f"no model is trained alone, and there is no verdict, since {reason}"
-        self._condition.note(cause, text)
-        warn_once(text)
+    @property
+    def is_ready_for_alone(self) -> bool:  # type: ignore[override]
+        """See `Scored`."""
+        return self._trainings >= WATCHED_TRAININGS
 
     def fit(self, model: Vector, t: int) -> Vector:
-        """Return `model` [e] after the training of round t, and keep up the model alone."""
-        if self._trains_alone and self._trainings < WATCHED_TRAININGS:
+        """Return `model` [e] after the training of round t."""
+        if self.can_train_alone and not self.is_ready_for_alone:
             with rewritten_files() as rewritten:
                 trained = self.whole.fit(model, t)
             if rewritten:
@@ -113,133 +100,128 @@ class Comparing(Wrapper):
         else:
             trained = self.whole.fit(model, t)
         self._trainings += 1
-        if self._trains_alone and self._trainings >= WATCHED_TRAININGS:
-            self._attempt(lambda: self._alone.train(t))
         return trained
 
+    def note_alone(self, failure: UserError | None, _t: int) -> None:
+        """See `Scored`. The rounds always go on."""
+        if failure is None:
+            self._condition.clear(Cause.NO_MODEL_ALONE)
+            return
+        if Cause.NO_MODEL_ALONE not in self._condition.notices:
+            log.warning("for the model alone, %s", failure.message)
+        self._tell(Cause.NO_MODEL_ALONE, "the app fails for that model")
+
+    def report_to(self, condition: Condition) -> None:
+        """Let a device's status say why there is no verdict, whenever that is so."""
+        for cause, notice in self._condition.notices.items():
+            condition.note(cause, notice.text)
+        self._condition = condition
+
     def _give_up_for(self, file: str) -> None:
-        self._trains_alone = False
         self._state_file = file
-        self._tell(Cause.NO_MODEL_ALONE, f"two models would share the app's state in {file}")
+        self._give_up(Cause.NO_MODEL_ALONE, f"two models would share the app's state in {file}")
 
-    def _attempt(self, work: Callable[[], object]) -> bool:
-        """Tell whether some work of the model alone has succeeded. The rounds go on without it."""
+    def _give_up(self, cause: Cause, reason: str) -> None:
+        self.can_train_alone = self.can_choose = False
+        self._tell(cause, reason)
+
+    def _tell(self, cause: Cause, reason: str) -> None:
+        text = f"no model is trained alone, and there is no verdict, since {reason}"
+        self._condition.note(cause, text)
+        warn_once(text)
+
+    # Scores
+
+    def model_part(self, state: LocalState) -> LocalState:
+        """See `Scored`. Nobody knows what of its state an app's scores rest on."""
+        return {name: tensor for name, tensor in state.items() if not name.startswith(MAKING)}
+
+    def test_scores(self, network: Network, *, is_only_compared: bool = False) -> Scores:
+        """See `Scored`. A network that `is_only_compared` gets no central evaluation."""
+        restore(self._scoring, network.local)
+        counting_in(self._scoring).stand_in_for(
+            counting_in(self.whole), is_only_compared=is_only_compared
+        )
+        return self._scoring.evaluate(network.vector)
+
+    def score(self, network: Network) -> float:
+        """See `Scored`. Without a model alone, the app is asked nothing beyond its rounds."""
+        if not self.can_train_alone:
+            return math.nan
+        scores = self.test_scores(network, is_only_compared=True)
+        number = ({"loss": scores.loss} | scores.metrics).get(self._headline.name)
+        if counting_in(self._scoring).examples == 0 or number is None:
+            return math.nan
+        return self._headline.sign * number if abs(number) <= MAX_SCORE else math.nan
+
+    def lead(self, ours: Network, theirs: Network) -> Lead:
+        """See `Scored`. An app gives no values of single samples, so there is no spread."""
+        return Lead(self.score(ours), self.score(theirs))
+
+    def unit_beside(self, score: float, /) -> float:
+        """See `Scored`. Without an idea of chance, only a large difference is one."""
         try:
-            work()
-        except UserError as error:
-            if Cause.NO_MODEL_ALONE not in self._condition.notices:
-                log.warning("for the model alone, %s", error.message)
-            self._tell(Cause.NO_MODEL_ALONE, "the app fails for that model")
-            return False
-        self._condition.clear(Cause.NO_MODEL_ALONE)
-        return True
+            learned = score - self.score(Network(self.initial(), self._untrained_state))
+        except UserError:  # it may need what a training leaves in context.state
+            learned = math.nan
+        return learned if learned > 0 else (abs(score) or 1.0)
 
-    def conclude(self, model: Vector, _advice: object, t: int | None = None) -> Vector:
-        """Choose a model and make the verdict, as far as the plan asks for them, of the federated
-        `model` [e] of round t (T if not given). Return the vector [e] to export."""
-        plan, alone = self._plan, self._alone
-        t = t or plan.rounds
-        self.reopen()
-        scored: list[_Scored] = []
+    def _tested(self, ours: Network, theirs: Network) -> tuple[Lead, int]:
+        """Return a lead, with the largest spread that two accuracies can have, and the number of
+        examples; 0 if the app does not tell it."""
+        lead = self.lead(ours, theirs)
+        told = counting_in(self._scoring).examples or 0
+        examples = int(told) if 0 < told <= 2**40 and math.isfinite(lead.size) else 0
+        if self._headline.is_accuracy and examples:
+            margin = accuracy_margin(abs(lead.ours), abs(lead.theirs), examples)
+            if margin is not None:
+                lead = lead._replace(spread=Spread(margin / Spread(1.0, examples).margin, examples))
+        return lead, examples
 
-        def finish_alone() -> None:
-            alone.train(t + plan.training.fine_tune)
-            scored.append(self._scored(alone.learner, alone.model, t))
+    def lead_over_chance(self, network: Network, untrained: Network) -> tuple[Lead, int | None]:
+        """See `Scored`."""
+        lead, examples = self._tested(network, untrained)
+        return lead._replace(spread=None) if lead.theirs > MOST_BY_CHANCE else lead, examples
 
-        if not (self._trains_alone and self._attempt(finish_alone)):
-            return model
-        kept = federated = self._scored(self.whole, model, t)
-        (by_itself,) = scored
-        if plan.keeps_better:
-            self._chosen = self._choice(federated.score, by_itself.score, t)
-        if self._chosen == NETWORK:
-            kept, model = by_itself, alone.model
-        self._concluded = kept.scores
-        if plan.has_verdict:
-            self.verdict = self._verdict(kept, federated, by_itself)
-        return model
-
-    def _scored(self, learner: Learner, model: Vector, t: int) -> _Scored:
-        enter_round(learner, t)
-        scores = learner.evaluate(model)
-        examples = counting_in(learner).examples
-        score = ({"loss": scores.loss} | scores.metrics).get(self._headline.name)
-        if examples == 0 or score is None or not abs(score) <= MAX_SCORE:
-            return _Scored(scores, None, 0)
-        return _Scored(scores, score, int(examples) if examples and 0 < examples <= 2**40 else 0)
-
-    def _choice(self, federated: float | None, alone: float | None, t: int) -> str | None:
-        """Return the name of the better model; None unless both have a score."""
-        if federated is None or alone is None:
+    def verdict(
+        self, final: Network, alone: Network | None, _runner_up: Network | None, *, is_chosen: bool
+    ) -> Verdict | None:
+        """See `Scored`. That spread leaves room for the luck of training."""
+        if alone is None:
             return None
-        headline = self._headline
-        is_alone_better = headline.sign * alone > headline.sign * federated
-        warn_once(
-            "the app's evaluation data choose between the federated model and the one trained "
-            "alone, so the score of the chosen one is optimistic"
-        )
-        if is_alone_better:
-            scores = f"{headline.text(alone)} against {headline.format(federated)}"
-            log.info("round %d: the model alone is kept, with %s federated", t, scores)
-        return NETWORK if is_alone_better else FEDERATED
+        lead, examples = self._tested(final, alone)
+        verdict = empty_verdict(self._plan, examples, "evaluate")
+        by_app = "optimistic" if is_chosen else counting_in(self.whole).by_app
+        verdict = verdict.model_copy(update={"by_app": by_app})
+        return with_lead(verdict, lead, 0.0, self._headline.sign)
 
-    def _verdict(self, kept: _Scored, federated: _Scored, alone: _Scored) -> Verdict:
-        interval = None
-        examples = min(federated.examples, alone.examples)
-        ours, theirs = federated.score, alone.score
-        if self._headline.is_accuracy and ours is not None and theirs is not None:
-            # A peer that keeps the model alone has a margin, too: the verdict over all needs it.
-            lead = 0.0 if kept is alone else ours - theirs
-            margin = accuracy_margin(ours, theirs, examples)
-            interval = None if margin is None else (lead - margin, lead + margin)
-        return Verdict(
-            rows=examples,
-            federated=kept.score,
-            alone=alone.score,
-            alone_model=NETWORK,
-            interval=interval,
-            maximise=self._headline.maximise,
-            parts={self._chosen: 1.0} if self._chosen else {},
-            measured_by="evaluate",
-            by_app="optimistic" if self._chosen else federated.scores.by_app,
-        )
-
-    def reopen(self) -> None:
-        """Evaluate the federated model again."""
-        self._chosen = self._concluded = self.verdict = None
-
-    def evaluate(self, model: Vector) -> Scores:
-        """Return the app's scores of `model` [e], and the verdict if there is one."""
-        # The app is asked once in a round, as its state may count that.
-        found, self._concluded = self._concluded, None
-        if found is None:
-            found = (self._alone.learner if self._chosen == NETWORK else self.whole).evaluate(model)
-        scores = Scores(*found, found.named, self.verdict)
-        scores.by_app = "optimistic" if self._chosen else found.by_app
-        return scores
+    # The state
 
     def local_state(self) -> LocalState:
-        """Return the state of the exported model, and under `MAKING` the rest."""
+        """Return the app's state, and the name of a file that rules out a model alone."""
         state = local_state(self.whole)
-        if self._chosen == NETWORK:
-            state = local_state(self._alone.learner) | under(_FEDERATED, state)
-        verdict = None if self.verdict is None else self.verdict.model_dump_json()
-        texts = {_CHOSEN: self._chosen, _VERDICT: verdict, _STATE_FILE: self._state_file}
-        state |= {name: np.frombuffer(own.encode(), np.uint8) for name, own in texts.items() if own}
-        return state | under(_ALONE, self._alone.tensors())
+        if self._state_file is not None:
+            state[_STATE_FILE] = np.frombuffer(self._state_file.encode(), np.uint8)
+        return state
 
     def restore(self, state: LocalState) -> None:
-        """Take over a `local_state`, also one without a model alone. Raises as `whole` does."""
-        exported = {name: own for name, own in state.items() if not name.startswith(MAKING)}
-        restore(self.whole, within(_FEDERATED, state) or exported)
-        self._alone.restore(within(_ALONE, state))
-        self.reopen()
+        """Take over a `local_state`. Raises as `whole` does."""
+        restore(self.whole, self.model_part(state))
         if _STATE_FILE in state:
             self._give_up_for(state[_STATE_FILE].tobytes().decode())
-        if _CHOSEN in state:
-            self._chosen = state[_CHOSEN].tobytes().decode()
-        if _VERDICT in state:
-            self.verdict = Verdict.model_validate_json(state[_VERDICT].tobytes())
+
+    def upgraded(self, state: LocalState) -> LocalState:
+        """See `Scored`. Release 0.7.0 had other names for the model alone, and stored the name of
+        the chosen network."""
+        if alone := within(_ALONE_OF_0_7, state):
+            tensors = self.manifest.unflatten(alone["model"]) | within("state/", alone)
+            state = (
+                state | under(f"{MAKING}own/", tensors) | {f"{MAKING}own.rounds": alone["round"]}
+            )
+        if (name := state.get(MAKING + CHOSEN)) is not None and name.size > 1:
+            is_other = name.tobytes().decode() == NETWORK
+            state = state | {MAKING + CHOSEN: np.array([is_other], np.uint8)}
+        return state
 
 
 def with_model_alone(
@@ -250,12 +232,20 @@ def with_model_alone(
     is_simulated: bool,
     adds_noise: bool,
 ) -> Learner:
-    """Return an app's unused learner, `Comparing` if there is to be a verdict or a choice.
+    """Return an app's unused learner, in a `SelectionStage` if it needs a verdict or a choice.
 
-    Outside a simulation, a small model gets a verdict unless the plan says otherwise.
+    Outside a simulation, a small model gets a verdict unless the plan says otherwise. An app may
+    read new data in any round, so its model alone goes on for as long as the rounds do.
     """
     if not (is_simulated or plan.traits.is_alone) and learner.manifest.size <= TRAINED_TWICE:
         plan = with_verdict(plan)
     if not (plan.has_verdict or plan.keeps_better):
         return learner
-    return Comparing(learner, make, plan, adds_noise=adds_noise)
+    scored = ScoredApp(learner, make, plan, adds_noise=adds_noise)
+    if scored.can_choose:
+        warn_once(
+            "the app's evaluation data choose among the federated model, its best round and the "
+            "one trained alone, so the score of the chosen one is optimistic"
+        )
+    last = plan.last + plan.training.fine_tune
+    return SelectionStage(scored, make, plan, selects=plan.keeps_better, last_alone=last)

@@ -16,6 +16,7 @@ from peer.base.user_code import user_code_errors
 from peer.compute.device import find_device
 from peer.compute.dry_step import Seen, begin_step, left_as_it_is
 from peer.compute.factories import instantiate, load_factory, takes_no_shape
+from peer.compute.frozen_base import placed
 from peer.compute.seeding import generators_left, seeded
 from peer.data.sources.functions import read_import
 from peer.data.sources.guess import Guess, guess_for, sites_of
@@ -104,6 +105,6 @@ def _try_step(sources: Sources, loader: Any, device: str) -> None:
     """Raise UserError if the step fails on its own loader before its first `backward`."""
     module = instantiate(load_factory(sources.model), (), 0, 0)
     with user_code_errors("the training step failed"), generators_left(loader):
-        module = module.to(find_device(device)).eval()
+        module = placed(module, find_device(device)).eval()
         with left_as_it_is(module):
             begin_step(module, sources.load_step(), loader, Seen(), trains=True)

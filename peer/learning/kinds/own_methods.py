@@ -12,6 +12,7 @@ from peer.base.sources import Sources
 from peer.base.user_code import user_code_errors
 from peer.compute.device import find_device
 from peer.compute.factories import instantiate, load_factory, takes_no_shape
+from peer.compute.frozen_base import placed
 from peer.compute.lightning.datamodules import is_datamodule
 from peer.compute.lightning.evaluation import Evaluation, evaluation, evaluation_stage
 from peer.compute.lightning.trainers import Setting
@@ -134,5 +135,7 @@ def _first_evaluation(sources: Sources, device: str) -> Evaluation:
         module = instantiate(load_factory(sources.model), (), 0, 0)
         setting = Setting(2, trainer_in(sources.load_step()), None, datamodule_of(loaders))
         with user_code_errors("validation_step failed"), seeded(0), generators_left(loader):
-            sources.scans[key] = evaluation(module.to(find_device(device)).eval(), loader, setting)
+            sources.scans[key] = evaluation(
+                placed(module, find_device(device)).eval(), loader, setting
+            )
     return sources.scans[key]  # type: ignore[no-any-return]

@@ -4,27 +4,31 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from typing import Any
 
 import torch
 from torch import nn
 from torch.nn.parameter import is_lazy
 
 from peer.base.logs import warn_once
-from peer.base.sources import UNMEASURED, Sources
-from peer.base.user_code import BARE, user_code_errors
+from peer.base.rng import Purpose, generator
+from peer.base.sources import UNMEASURED, Sources, asking_for_step
+from peer.base.user_code import BARE
 from peer.compute.device import find_device
 from peer.compute.factories import instantiate, load_factory, takes_no_shape
 from peer.compute.lightning.evaluation import logged
 from peer.compute.module_step import setting_for, step_of
 from peer.data.dataset.card import ModelCard
-from peer.data.dataset.partition import PeerData
 from peer.data.dataset.schema import NO_SCHEMA
 from peer.errors import UserError
-from peer.learning.blend.access import with_verdict
-from peer.learning.learner import TRAINED_TWICE, Learner, LocalState
-from peer.learning.measured.learner import Measured
+from peer.learning.ending.fall_back import WITHOUT_VALIDATION
+from peer.learning.from_samples import Site, read_site, tried_learner
+from peer.learning.learner import Learner, Manifest
+from peer.learning.measured.judge import Judge
+from peer.learning.measured.learner import HeldOut, Measured
 from peer.learning.measured.measure import Measure
-from peer.learning.measured.samples import divided, only_training
+from peer.learning.measured.parts import divided_for_trial
+from peer.learning.measured.samples import divided, held_for_trial, only_training
 from peer.learning.measured.training_plan import plan_of_training
 from peer.learning.modules.handing_back import as_handed_back
 from peer.learning.modules.untouched import copied_with_base
@@ -32,7 +36,6 @@ from peer.learning.opaque.learner import OpaqueLearner
 from peer.learning.opaque.loaders import Loaders, datamodule_of, site_loaders
 from peer.learning.personal import with_personal
 from peer.learning.selection.stage import SelectionStage
-from peer.learning.task_check import check_measured_plan
 from peer.learning.training.own_step.step import check_plan_for_step
 from peer.learning.training.torch_learner import TorchLearner
 from peer.learning.trial import initial_vector
@@ -40,59 +43,63 @@ from peer.plan import Plan
 from peer.wording import flag
 
 
-def prepare_opaque(
-    plan: Plan,
-    index: int,
-    sources: Sources,
-    *,
-    device: str = "cpu",
-    threads: int = 1,
-    verdict: bool = False,
-    start: LocalState | None = None,
-) -> tuple[Learner, ModelCard]:
-    """Do what `peer.learning.build.prepare` does, for sources that are opaque. Neither the step nor
-    `evaluate` is tried, since the user's code does not expect a further call."""
-    check_measured_plan(plan, sources)
+def opaque_learner(site: Site, sources: Sources) -> tuple[Learner, ModelCard]:
+    """Return a learner that only the user's step and `evaluate` touch, and its card.
+
+    Neither gets a dry run, since the user's code does not expect a further call. Raises UserError.
+    """
+    plan, index = site.plan, site.index
     check_plan_for_step(plan)
-    torch.set_num_threads(threads)
+    torch.set_num_threads(site.threads)
     loaders = site_loaders(sources, plan, index)
     card = opaque_card(plan, sources)
-    make_module = partial(module_on, device, card)
+    make_module = partial(opaque_module, card)
+    place = find_device(site.device)
     train = sources.load_step()
     setting = setting_for(plan, train, loaders.validation, datamodule_of(loaders))
     step = step_of(train, setting)
 
-    def make() -> Learner:
-        learner = OpaqueLearner(make_module, step, loaders.train, plan, index)
-        if start is not None:
-            learner.start_from(initial_vector(learner, start))
+    def make(loader: Any = loaders.train) -> Learner:
+        learner = OpaqueLearner(make_module, step, loader, plan, index, device=place)
+        if site.start is not None:
+            learner.start_from(initial_vector(learner, site.start))
         return learner
 
-    if verdict and not plan.has_verdict and _size_of(make_module()) <= TRAINED_TWICE:
-        plan = with_verdict(plan)
-    return measured_learner(plan, sources, loaders, make, make_module), card
+    def held_out() -> HeldOut | None:
+        parts = divided_for_trial(
+            loaders.train, generator(plan.seed, Purpose.VALIDATION, index=index)
+        )
+        return None if parts is None else HeldOut(partial(make, parts[0]), parts[1])
+
+    if site.wants_verdict and not plan.has_verdict:
+        plan = site.plan_for(_size_of(make_module()))
+    return measured_learner(
+        plan, sources, loaders, make, partial(Judge, make_module, device=place), held_out=held_out
+    ), card
 
 
 def _size_of(module: nn.Module) -> int:
     return sum(tensor.numel() for tensor in module.parameters() if not is_lazy(tensor))
 
 
-def prepare_measured(
-    plan: Plan,
-    index: int,
-    sources: Sources,
-    data: PeerData,
-    *,
-    make: Callable[[Plan, PeerData], Learner],
-    is_as_given: bool,
-    device: str,
-) -> Learner:
-    """Return a learner that panmesh trains, and in which `sources.evaluate` decides.
+def learner_on_samples(site: Site, sources: Sources) -> tuple[Learner, ModelCard]:
+    """Return a learner that panmesh trains and `evaluate` scores, and its card.
 
-    The `data` of peer `index` are `is_as_given` if nothing has divided or changed them. `make`
-    returns an unused `TorchLearner`. Raises UserError.
+    Raises UserError.
     """
-    rows, loaders = divided(plan, index, data, find_device(device), is_as_given=is_as_given)
+    dataset, data, card, is_as_given, make = reading = read_site(site, sources)
+    if dataset.labels or dataset.features is not None:
+        raise UserError(
+            "evaluate: a table's model is a network on encoded columns, or trees, and no module "
+            "that takes your batches",
+            "leave out " + flag("evaluate") + ", or give arrays or loaders",
+        )
+    with asking_for_step(sources):
+        tried = tried_learner(site, reading, plan_of_training(site.plan))
+    plan, index = site.plan_for(tried.manifest.whole_size), site.index
+    del tried  # it may be large
+    place = find_device(site.device)
+    rows, loaders = divided(plan, index, data, place, is_as_given=is_as_given)
     if data.target is not None and not (data.calling and data.calling.inputs):
         warn_once("this network answers with a standardised label, so evaluate gets that, too")
     make_unused = partial(make, plan_of_training(plan), only_training(data, rows))
@@ -100,9 +107,17 @@ def prepare_measured(
     assert isinstance(unused, TorchLearner)
     handed_back = partial(as_handed_back, caller=unused.caller, was_double=unused.was_double)
     make_module = partial(copied_with_base, unused.module(unused.initial()))
-    return measured_learner(
-        plan, sources, loaders, make_unused, make_module, handed_back=handed_back
+    make_judge = partial(Judge, make_module, device=place)
+
+    def held_out() -> HeldOut | None:
+        rest, loader = held_for_trial(plan, index, data, place)
+        make_trial = partial(make, plan_of_training(plan), only_training(data, rest))
+        return None if loader is None else HeldOut(make_trial, loader)
+
+    learner = measured_learner(
+        plan, sources, loaders, make_unused, make_judge, held_out=held_out, handed_back=handed_back
     )
+    return learner, card
 
 
 def measured_learner(
@@ -110,14 +125,15 @@ def measured_learner(
     sources: Sources,
     loaders: Loaders,
     make: Callable[[], Learner],
-    make_module: Callable[[], nn.Module],
+    make_judge: Callable[[Manifest, Measure], Judge],
     *,
+    held_out: Callable[[], HeldOut | None],
     handed_back: Callable[[nn.Module], nn.Module] = lambda module: module,
 ) -> Learner:
     """Return a learner in which `sources.evaluate` decides. Raises UserError.
 
-    `make` returns an unused learner that trains on all of `loaders.train`, and `make_module` its
-    module as the factory makes it. `handed_back` makes of that module what its user would get.
+    `make` returns an unused learner that trains on all of `loaders.train`. `handed_back` makes of
+    its module what the user would get. See `Measured` for the other arguments.
     """
     measure = None
     if sources.texts.evaluate != UNMEASURED and (evaluate := sources.load_evaluate()):
@@ -127,10 +143,11 @@ def measured_learner(
         measure = Measure(
             lambda module, loader: evaluate(handed_back(module), loader), plan, is_logged=is_logged
         )
-    measured = Measured(make(), make_module, measure, loaders, plan)
+    measured = Measured(make(), make_judge, measure, loaders, plan, held_out=held_out)
     _check_choices(plan, measured)
-    finishes = plan.blends or plan.has_verdict
-    return with_personal(SelectionStage(measured, make, plan) if finishes else measured, plan)
+    if not (plan.blends or plan.has_verdict):
+        return with_personal(measured, plan)
+    return with_personal(SelectionStage(measured, make, plan, selects=plan.blends), plan)
 
 
 def _check_choices(plan: Plan, measured: Measured) -> None:
@@ -147,8 +164,8 @@ def _check_choices(plan: Plan, measured: Measured) -> None:
         if measured.for_choices is not None:
             compared = "are compared on the first training batches, if evaluate takes these"
         warn_once(
-            f"without a validation loader, other peers' networks {compared}, nothing stops early, "
-            f"and the final model is the federated network; to let evaluate choose, {hint}"
+            f"without a validation loader, other peers' networks {compared}, "
+            f"{WITHOUT_VALIDATION}; to let evaluate choose, {hint}"
         )
 
 
@@ -164,14 +181,13 @@ def opaque_card(plan: Plan, sources: Sources) -> ModelCard:
     return ModelCard(plan.model, factory, plan.seed, NO_SCHEMA, code=code, is_opaque=True)
 
 
-def module_on(device: str, card: ModelCard) -> nn.Module:
-    """Return the module of an opaque card with w_0, on a device. Raises UserError."""
-    module = instantiate(load_factory(card.sources.model), (), 0, card.seed)
-    with user_code_errors("the model cannot be moved to its device"):
-        return module.to(find_device(device))
+def opaque_module(card: ModelCard) -> nn.Module:
+    """Return the module of an opaque card with w_0. Raises UserError."""
+    return instantiate(load_factory(card.sources.model), (), 0, card.seed)
 
 
 def rebuild_opaque(card: ModelCard, device: str = "cpu") -> OpaqueLearner:
     """Return a learner without a step or data, whose `module` is that of any stored model."""
     plan = Plan(n=2, seed=card.seed)
-    return OpaqueLearner(partial(module_on, device, card), lambda *_: None, None, plan, 0)
+    make = partial(opaque_module, card)
+    return OpaqueLearner(make, lambda *_: None, None, plan, 0, device=find_device(device))

@@ -15,7 +15,7 @@ from torch.utils.data import DataLoader
 
 from peer.base.logs import warn_once
 from peer.errors import UserError
-from peer.learning.blend.networks import Network
+from peer.learning.ending.network import Network
 from peer.learning.measured.judge import Judge
 from peer.learning.measured.measure import Result
 

@@ -8,77 +8,88 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple
+from typing import Any
 
 import numpy as np
-from scipy.special import stdtrit
+import torch
 from torch import nn
 
+from peer.compute.device import CPU
+from peer.compute.frozen_base import placed
 from peer.compute.seeding import generators_left, seeded
 from peer.data.dataset.dataset import Array
 from peer.errors import UserError
-from peer.learning.blend.networks import Network
+from peer.learning.ending.network import Network
 from peer.learning.learner import ATTRIBUTES, Manifest
 from peer.learning.measured.measure import Measure, Result
 from peer.learning.measured.parts import jackknives
 from peer.learning.modules.weights import Weights
+from peer.learning.selection.scored import Lead, Spread
 from peer.learning.training.own_step.attributes import Attributes
 from peer.metrics.difference import LEAST_UNITS
 
 
-class Spread(NamedTuple):
-    """The standard `error` of a figure that is made of so many independent `units`."""
-
-    error: float
-    units: int
-
-    @property
-    def margin(self) -> float:
-        """Half the width of Student's 95 % interval."""
-        return float(stdtrit(self.units - 1, 0.975)) * self.error
-
-
-class Lead(NamedTuple):
-    """How far one network's merit is above another's. `spread` is None where `evaluate` gives no
-    values of single samples, and its loader cannot be divided."""
-
-    ours: Result
-    theirs: Result
-    spread: Spread | None
-
-    @property
-    def size(self) -> float:
-        """The difference of the merits; NaN unless both are finite."""
-        return self.ours.merit - self.theirs.merit
-
-
 class Judge:
-    """Applies a `measure` to networks of a `manifest`. `make` returns the factory's module."""
+    """Applies a `measure` to networks of a `manifest` on a `device`. `make` returns the factory's
+    module."""
 
-    def __init__(self, make: Callable[[], nn.Module], manifest: Manifest, measure: Measure) -> None:
+    def __init__(
+        self,
+        make: Callable[[], nn.Module],
+        manifest: Manifest,
+        measure: Measure,
+        device: torch.device = CPU,
+    ) -> None:
         self.measure = measure
-        self._module = make()
-        self._weights = Weights(self._module, manifest, make)
+        self._make = make
+        self._manifest = manifest
+        self._device = device
+        self._renew()
+
+    def _renew(self) -> None:
+        self._module = placed(self._make(), self._device)
+        self._weights = Weights(self._module, self._manifest, self._make)
         self._attributes = Attributes(self._module)
+        self._anatomy = self._present_anatomy()
+
+    def _present_anatomy(self) -> list[object]:
+        """Return what differs once layers or weights were replaced, or frozen ones written to."""
+        frozen = {entry.name for entry in self._manifest.frozen}
+        anatomy: list[object] = [*self._module.modules()]
+        for name, weights in self._module.named_parameters():
+            is_counted = name in frozen and not weights.is_inference()
+            writes = weights._version if is_counted else None
+            anatomy.append((name, weights.data_ptr(), weights.is_inference(), writes))
+        return anatomy
 
     def result(self, network: Network, loader: Any) -> Result:
         """Return what `evaluate` makes of a network on a loader. Raises UserError."""
         return self.measure.of(self.module_of(network), loader)
 
     def module_of(self, network: Network) -> nn.Module:
-        """Return the one module that is measured, as a network."""
-        self._weights.load(network.vector, network.local)
+        """Return the one module that is measured, as a network.
+
+        `evaluate` may change its module, as by fusing layers. The next network then gets a new one.
+        """
+        if self._present_anatomy() != self._anatomy:
+            self._renew()
+        self._weights.load(network.vector)
+        self._weights.restore(network.local)
         self._attributes.load(network.local.get(ATTRIBUTES))
+        self._anatomy = self._present_anatomy()
         return self._module.eval()
 
     def rest(self) -> None:
         """Give back the memory of a large module's weights, until it measures the next network."""
-        self._weights.rest()
+        if self._present_anatomy() == self._anatomy:
+            self._weights.rest()
 
     def lead(self, ours: Network, theirs: Network, loader: Any) -> Lead:
         """Compare two networks on the same samples. Raises UserError."""
         results = [self.result(network, loader) for network in (ours, theirs)]
-        return Lead(results[0], results[1], self.spread([ours, theirs], results, loader))
+        return Lead(
+            results[0].merit, results[1].merit, self.spread([ours, theirs], results, loader)
+        )
 
     def spread(
         self, networks: Sequence[Network], results: Sequence[Result], loader: Any

@@ -4,37 +4,42 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Mapping, Sequence
-from functools import cached_property
-from typing import Any, Final
+from functools import cached_property, partial
+from typing import Any, Final, NamedTuple
 
 import numpy as np
-from torch import nn
 
 from peer.base.contrast import Contrast
 from peer.base.logs import warn_once
 from peer.base.names import shown
-from peer.errors import EvaluationError, UserError
-from peer.learning.blend.networks import Network
+from peer.errors import EvaluationError, StepError, UserError
+from peer.learning.blend.taking_turns import with_federated_attributes
+from peer.learning.ending.alone import last_round_alone
+from peer.learning.ending.network import Network, model_part
 from peer.learning.ending.renewals import UNITS_OF_LEARNING
 from peer.learning.learner import (
     MAKING,
     UNTESTED,
     Learner,
     LocalState,
+    Manifest,
     Scores,
     Vector,
-    Wrapper,
     local_state,
+    rest,
     restore,
 )
 from peer.learning.measured.ignored import Ignored
 from peer.learning.measured.judge import Judge
 from peer.learning.measured.measure import Measure, Result
 from peer.learning.measured.parts import beginning_of
-from peer.learning.modules.weights import model_part
 from peer.learning.opaque.learner import OpaqueLearner
 from peer.learning.opaque.loaders import Loaders, length_of, samples_in
+from peer.learning.selection.scored import Lead, Scored, Trial
+from peer.learning.selection.verdicts import empty_verdict, with_lead
+from peer.metrics.verdict import Verdict
 from peer.plan import Plan
+from peer.plan.catalog import OWN
 
 LEAST_LOSS: Final = 0.1
 """[choice] The loss of the best network so far. PANM divides by losses, so none may be 0."""
@@ -44,14 +49,16 @@ errors. That makes it about as telling as a nat of a classifier."""
 _SCALE: Final = f"{MAKING}scale"
 
 
-def rest(learner: Learner) -> None:
-    """Let a learner whose module serves only one network give back memory until its next fit."""
-    if isinstance(learner, OpaqueLearner):
-        learner.rest()
+class HeldOut(NamedTuple):
+    """What makes an unused `learner` without some training samples, and a `loader` of these."""
+
+    learner: Callable[[], Learner]
+    loader: Any
 
 
-class Measured(Wrapper):
-    """A `Learner` around `whole`, whose module `make` returns, at a site with these `loaders`.
+class Measured(Scored):
+    """A `Learner` around `whole`, at a site with these `loaders`. `held_out` divides the training
+    loader, if that can be done.
 
     Choices go by the validation loader, or else by the first batches of the training loader. The
     test loader only gives scores. Without a `measure`, or with one that has `ignored` an argument,
@@ -63,16 +70,21 @@ class Measured(Wrapper):
     def __init__(
         self,
         whole: Learner,
-        make: Callable[[], nn.Module],
+        make_judge: Callable[[Manifest, Measure], Judge],
         measure: Measure | None,
         loaders: Loaders,
         plan: Plan,
+        *,
+        held_out: Callable[[], HeldOut | None],
     ) -> None:
         self.whole = whole
         self.measure = measure
         self.loaders = loaders
         self.ignored = Ignored()
-        self._make = make
+        self.validates = measure is not None and loaders.validation is not None
+        self.can_train_alone = measure is not None
+        self._make_judge = make_judge
+        self._held_out = held_out
         self._plan = plan
         self._checked_without: list[str] = []
         # The merit of w_0, the noise in it, and the best merit that a choice has seen.
@@ -82,12 +94,12 @@ class Measured(Wrapper):
     def judge(self) -> Judge:
         """It is made late, since the layout may change until the learner is used."""
         assert self.measure is not None
-        return Judge(self._make, self.manifest, self.measure)
+        return self._make_judge(self.manifest, self.measure)
 
     @property
-    def validates(self) -> bool:
-        """Whether it can measure networks on samples that none was trained on."""
-        return self.measure is not None and self.loaders.validation is not None
+    def can_choose(self) -> bool:  # type: ignore[override]
+        """See `Scored`."""
+        return self.validates and not self.ignored.argument
 
     @cached_property
     def for_choices(self) -> Any:
@@ -99,9 +111,9 @@ class Measured(Wrapper):
             return validation
         return beginning_of(train, self._plan.matching.loss_samples)
 
-    def network(self, model: Vector) -> Network:
-        """Return the network of `model` [e] with the attributes that the site's own has now."""
-        return Network(model, model_part(local_state(self.whole), self.manifest))
+    def model_part(self, state: LocalState) -> LocalState:
+        """See `Scored`."""
+        return model_part(state, self.manifest)
 
     def fit(self, model: Vector, t: int) -> Vector:
         """Return `model` [e] after the training of round t. Raises UserError, also if the module
@@ -141,10 +153,11 @@ class Measured(Wrapper):
 
     def evaluate(self, model: Vector) -> Scores:
         """Return the numbers of `evaluate` for `model` [e] on the test loader."""
-        return self.scores_of(self.network(model), self.loaders.test)
+        return self.test_scores(self.network(model))
 
-    def scores_of(self, network: Network, loader: Any) -> Scores:
-        """Return the numbers of `evaluate` for any network and loader."""
+    def test_scores(self, network: Network) -> Scores:
+        """Return the numbers of `evaluate` for any network on the test loader."""
+        loader = self.loaders.test
         if self.measure is None or loader is None:
             return UNTESTED
         result = self.judge.result(network, loader)
@@ -166,7 +179,7 @@ class Measured(Wrapper):
             other = self.for_choices if loader is self.loaders.test else self.loaders.test
             self.ignored.check_loader(self.judge, result, network, loader, other)
 
-    def merit_of(self, network: Network) -> float:
+    def score(self, network: Network) -> float:
         """Return a network's merit on the loader `for_choices`; NaN if that cannot be measured."""
         if self.for_choices is None or self.ignored.argument:
             return math.nan
@@ -183,10 +196,71 @@ class Measured(Wrapper):
         self.check_arguments(result, network, self.for_choices)
         return math.nan if self.ignored.argument else result.merit
 
+    def lead(self, ours: Network, theirs: Network) -> Lead:
+        """See `Scored`."""
+        return self.judge.lead(ours, theirs, self.for_choices)
+
+    def trial(self) -> Trial | None:
+        """See `Scored`."""
+        if self.for_choices is None or (held_out := self._held_out()) is None:
+            return None
+        return Trial(held_out.learner, partial(self.judge.lead, loader=held_out.loader))
+
+    def verdict(
+        self,
+        final: Network,
+        alone: Network | None,
+        runner_up: Network | None,
+        *,
+        is_chosen: bool,  # noqa: ARG002
+    ) -> Verdict | None:
+        """See `Scored`. A site without a measure gets a verdict that says so."""
+        if self.measure is None:
+            return empty_verdict(self._plan, samples_in(self.loaders.test), "nothing")
+        if alone is None:
+            return None
+        loader = self.loaders.test
+        verdict = empty_verdict(self._plan, samples_in(loader), "evaluate")
+        has_common_tests = self._plan.data != OWN and self._plan.partition.kind != "sites"
+        verdict = verdict.model_copy(update={"shared": has_common_tests or None})
+        if loader is None:
+            return verdict
+        lead = self.judge.lead(final, alone, loader)
+        if lead.spread is None or not lead.size:
+            self.check_arguments(self.judge.result(final, loader), final, loader)
+        luck = 0.0
+        if runner_up is not None and lead.spread is not None and lead.size:
+            luck = abs(self.judge.result(runner_up, loader).merit - lead.theirs)
+        verdict = with_lead(verdict, lead, luck, self.measure.to_score)
+        if ignored := self.ignored.argument:
+            return verdict.model_copy(update={"flaw": f"ignores-{ignored}", "interval": None})
+        return (
+            verdict.model_copy(update={"flaw": "not-finite"}) if math.isnan(lead.size) else verdict
+        )
+
+    def lead_over_chance(self, network: Network, untrained: Network) -> tuple[Lead, int | None]:
+        """See `Scored`. It takes the test loader, or else the validation loader."""
+        loader = self.loaders.validation if self.loaders.test is None else self.loaders.test
+        *_, last = self.judge.module_of(network).parameters()
+        # As under LoRA, a model that ends in a frozen layer may do well without any training.
+        if loader is None or not last.requires_grad:
+            return Lead(math.nan, math.nan), None
+        return self.judge.lead(network, untrained, loader), samples_in(loader)
+
+    def note_alone(self, failure: UserError | None, t: int) -> None:
+        """See `Scored`. After round T, a failing step ends no device."""
+        is_passing = isinstance(failure, StepError) and t > last_round_alone(self._plan)
+        if failure is not None and not is_passing:
+            raise failure
+
+    def upgraded(self, state: LocalState) -> LocalState:
+        """See `Scored`. A blend may have written the state, before the user gave `evaluate`."""
+        return with_federated_attributes(state)
+
     def train_losses(self, models: list[Vector], t: int) -> list[float]:  # noqa: ARG002
         """Return how far each model [e] is behind the best one so far, in units, plus
         `LEAST_LOSS`. So neither the scale nor the sign of the user's measure matters."""
-        merits = [self.merit_of(self.network(model)) for model in models]
+        merits = [self.score(self.network(model)) for model in models]
         if not (known := [merit for merit in merits if math.isfinite(merit)]):
             return [LEAST_LOSS] * len(models)
         unit = self.unit_beside(*known)
@@ -202,7 +276,7 @@ class Measured(Wrapper):
     def contrast(self, model: Vector, rival: Vector, t: int, *, held: bool) -> Contrast:  # noqa: ARG002
         """Compare two models [e] by the user's measure; see `contrast_of`."""
         behind, ahead = self.network(model), self.network(rival)
-        merit, rivals = self.merit_of(behind), self.merit_of(ahead)
+        merit, rivals = self.score(behind), self.score(ahead)
         if not math.isfinite(rivals) or (held and not self.validates):
             return Contrast(0.0, 0.0)
         if not math.isfinite(merit):
@@ -212,7 +286,7 @@ class Measured(Wrapper):
         first, deviation, _ = self._scale
         excess = rivals - merit
         scale = float(np.nanmax([0.0, rivals - first, deviation]))
-        spread = self.judge.lead(ahead, behind, self.for_choices).spread if excess > 0 else None
+        spread = self.lead(ahead, behind).spread if excess > 0 else None
         if spread is None:
             return Contrast(excess, scale)
         return Contrast.with_error(excess, scale, *spread)

@@ -13,6 +13,7 @@ from typing import Any, Final
 import numpy as np
 from torch.utils import data as torch_data
 
+from peer.learning.ending.fall_back import HELD_SHARE
 from peer.learning.opaque.loaders import is_array, is_dataset, is_keyed, length_of
 from peer.metrics.difference import LEAST_UNITS
 
@@ -88,6 +89,25 @@ def half_of(loader: Any) -> Any:
     return SomeBatches(loader, count // 2)
 
 
+def divided_for_trial(loader: Any, rng: np.random.Generator) -> tuple[Any, Any] | None:
+    """Return a training loader without `HELD_SHARE` of its samples, and a loader of these; None if
+    it cannot be divided. Of any other iterable, nobody knows which samples a batch has."""
+    is_plain = _batches_single_samples(loader)
+    is_list = isinstance(loader, list) and not any(map(_batches_single_samples, loader))
+    count = length_of(loader.dataset if is_plain else loader) or 0
+    held_count = round(HELD_SHARE * count)
+    if not held_count or not (is_plain or is_list or is_dataset(loader) or is_array(loader)):
+        return None
+    order = np.arange(count)[::-1] if is_array(loader) else rng.permutation(count)
+    held, rest = sorted(order[:held_count].tolist()), sorted(order[held_count:].tolist())
+    if is_list:
+        return [loader[number] for number in rest], [loader[number] for number in held]
+    if not is_plain:
+        return _some_samples(loader, rest), _some_samples(loader, held)
+    shuffles = type(loader.batch_sampler.sampler) is torch_data.RandomSampler
+    return _of_samples(loader, rest, shuffles=shuffles), _of_samples(loader, held)
+
+
 def jackknives(loader: Any) -> Iterator[list[Any]]:
     """Yield ways to divide a loader, the best one first. Each way is a list of loaders, of which
     each lacks one group. An `evaluate` may use its loader so that only a later way changes it."""
@@ -135,10 +155,10 @@ def _batches_single_samples(loader: Any) -> bool:
     return type(batcher) is torch_data.BatchSampler and type(batcher.sampler) in orders
 
 
-def _of_samples(loader: Any, numbers: Sequence[int]) -> Any:
+def _of_samples(loader: Any, numbers: Sequence[int], *, shuffles: bool = False) -> Any:
     """Return a loader of the same class and options, whose Dataset has only some samples."""
     dataset = _some_samples(loader.dataset, numbers)
-    sampler = torch_data.SequentialSampler(dataset)
+    sampler = (torch_data.RandomSampler if shuffles else torch_data.SequentialSampler)(dataset)
     batcher = copy.copy(loader.batch_sampler)
     batcher.sampler = sampler
     other = copy.copy(loader)

@@ -12,10 +12,12 @@ from torch import Tensor
 from torch.utils.data import DataLoader
 
 from peer.base.logs import warn_once
+from peer.base.rng import Purpose, generator
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.lazy_rows import Indices, makes_batches, unread
 from peer.data.dataset.partition import PeerData
 from peer.data.sources.own_module.scan import Scan
+from peer.learning.ending.fall_back import HELD_SHARE
 from peer.learning.modules.calling import unpacked
 from peer.learning.opaque.loaders import Loaders
 from peer.learning.training.loader_inputs import LoaderInputs, TrainingBatches
@@ -44,6 +46,19 @@ def divided(
         loader(data.train_x[np.sort(held)], data.train_y[np.sort(held)]),
         loader(data.test_x, data.test_y),
     )
+
+
+def held_for_trial(
+    plan: Plan, index: int, data: PeerData, device: torch.device
+) -> tuple[Indices, DataLoader[Any] | None]:
+    """Return the samples that the trial network of `peer.learning.ending.fall_back` trains on, and
+    a loader of the others; None if there are too few."""
+    count = len(data.train_y)
+    order = generator(plan.seed, Purpose.VALIDATION, index=index).permutation(count)
+    held = np.sort(order[: round(HELD_SHARE * count)])
+    x, y = data.train_x[held], data.train_y[held]
+    loader = _loader(data, x, y, size=plan.training.batch, device=device)
+    return np.setdiff1d(np.arange(count), held), loader
 
 
 def only_training(data: PeerData, rows: Indices) -> PeerData:

@@ -1,7 +1,7 @@
-"""A torch module whose tensors are views of one flat vector.
+"""`Weights` for panmesh's own optimisers, which step on one flat tensor.
 
 A model enters and leaves in one copy. Tensors that a forward pass replaces by assignment
-(`self.mean = ...`) are copied back into the vector. Integers stay in the module.
+(`self.mean = ...`) are copied back into the vector.
 """
 
 from __future__ import annotations
@@ -12,7 +12,6 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import pairwise
 from typing import Any
-from weakref import WeakValueDictionary
 
 import numpy as np
 import torch
@@ -22,12 +21,13 @@ from torch.nn.parameter import is_lazy
 
 from peer.base.files.shelf import release
 from peer.base.user_code import user_code_errors
-from peer.compute.frozen_base import in_float32
+from peer.compute.frozen_base import in_float32, placed
 from peer.data.dataset.calling import Calling
 from peer.data.sources.own_module.batches import moved
 from peer.errors import UserError
-from peer.learning.learner import Entry, LocalState, Manifest, Vector
-from peer.learning.modules.frozen import FrozenTensors
+from peer.learning.learner import LocalState, Manifest, Vector
+from peer.learning.modules.frozen import changed_in_training
+from peer.learning.modules.weights import Weights
 
 Layout = dict[str, tuple[tuple[int, ...], torch.dtype]]
 """Shape and dtype of tensors by name."""
@@ -60,48 +60,33 @@ class _Slot:
     trained: bool
 
 
-class FlatModule:
-    """A module on its device, and its vector: trained parameters (tied ones once), then the other
-    float parameters that are not `frozen`, and the persistent float buffers.
+class FlatWeights(Weights):
+    """The weights of a module on its device, whose tensors become views of the vector `flat` [e].
 
-    The rest is its local state: integer and bool parameters, integer buffers, and the buffers that
-    are not persistent. `flat` [e] is the vector, `velocity` [trainable] the memory of the trained
-    parameters' gradients, within `momentum` alone.
+    `velocity` [trainable] is the memory of the trained parameters' gradients, within `momentum`
+    alone. The local state also has the buffers that are not persistent.
     """
 
-    def __init__(
-        self, module: nn.Module, device: torch.device, frozen: FrozenTensors | None = None
-    ) -> None:
-        """Take the module over. Raises UserError for one that has no such vector."""
-        self.module = module
-        trained, kept, local = _sorted_places(module)
-        left_out = set() if frozen is None else {entry.name for entry in frozen.entries}
-        kept = [place for place in kept if place.name not in left_out]
-        _take([*trained, *kept])
-        entries = [(True, trained), (False, kept)]
-        self.manifest = Manifest(
-            tuple(
-                Entry(place.name, tuple(place.now().shape), flag)
-                for flag, places in entries
-                for place in places
-            ),
-            tuple(place.name for place, persistent in local if persistent),
-            frozen=() if frozen is None else frozen.entries,
-            frozen_digest="" if frozen is None else frozen.digest,
-        )
-        self._local = [place for place, _ in local]
-        self.flat = torch.empty(self.manifest.size, dtype=torch.float32, device=device)
-        self.trained = self.flat[: self.manifest.trainable]
+    def __init__(self, module: nn.Module, manifest: Manifest, device: torch.device) -> None:
+        super().__init__(module, manifest)
+        known = {entry.name for entry in (*manifest.entries, *manifest.frozen)}
+        tensors = dict([*module.named_parameters(), *module.named_buffers()])
+        self._local = tuple(name for name in tensors if name not in known)
+        self._local_places = [place for place in _places(module) if place.name in self._local]
+        frozen = {entry.name: tensors[entry.name] for entry in manifest.frozen}
+        self._frozen = {name: (tensor, tensor._version) for name, tensor in frozen.items()}
+        self.flat = torch.empty(manifest.size, dtype=torch.float32, device=device)
+        self.trained = self.flat[: manifest.trainable]
         self.velocity = torch.zeros_like(self.trained)
         self._gradients: list[tuple[Tensor, Tensor]] = []
-        self._slots = list(self._bind(module, [*trained, *kept]))
+        self._slots = list(self._bind(tensors))
         self._free_velocity()
 
-    def _bind(self, module: nn.Module, places: list[_Place]) -> Iterator[_Slot]:
+    def _bind(self, tensors: dict[str, Tensor]) -> Iterator[_Slot]:
         """Make every tensor a view of the vector, keeping its values, wherever it is shared."""
         start, views = 0, {}
-        for place, entry in zip(places, self.manifest.entries, strict=True):
-            tensor = place.now()
+        for entry in self.manifest.entries:
+            tensor = tensors[entry.name]
             stop = start + entry.size
             view = self.flat[start:stop].view(tensor.shape)
             view.copy_(tensor.detach())
@@ -110,16 +95,11 @@ class FlatModule:
                 self._gradients.append((tensor, self.velocity[start:stop].view(tensor.shape)))
             views[id(tensor)] = view, entry.trainable
             start = stop
-        for place in _places(module):
+        for place in _places(self.module):
             tensor = place.now()
             if id(tensor) in views:
                 view, trained = views[id(tensor)]
                 yield _Slot(place, tensor, view, view.data_ptr(), trained)
-
-    def release(self) -> None:
-        """Give the module up, so that another `FlatModule` can take it."""
-        for slot in self._slots:
-            _TAKEN.pop(id(slot.tensor), None)
 
     def part(self) -> None:
         """Give every tensor memory of its own, until the next `load`. Of views of one storage,
@@ -186,32 +166,26 @@ class FlatModule:
             if (now := slot.place.now()) is not slot.tensor or now.data_ptr() != slot.pointer
         ]
 
-    def local_state(self) -> LocalState:
-        """Return a copy of the tensors that are no part of the vector, by name."""
-        state: LocalState = {}
-        for place in self._local:
-            now = place.now()
-            if not isinstance(now, Tensor):
-                raise UserError(f"the model has lost its buffer {place.name}", IN_PLACE)
-            state[place.name] = now.detach().cpu().numpy().copy()
-        return state
+    def check_frozen(self) -> None:
+        """Raise UserError if torch has written to a frozen tensor: no checkpoint would have it."""
+        now = dict(self.module.named_parameters()) if self._frozen else {}
+        for name, (tensor, version) in self._frozen.items():
+            if now.get(name) is not tensor or tensor._version != version:
+                raise changed_in_training(name)
 
     def restore(self, state: LocalState) -> None:
         """Take over a `local_state`. Raises ValueError for that of another module."""
-        own = self.local_state()
-        if own.keys() != state.keys() or any(
-            own[name].shape != value.shape or own[name].dtype != value.dtype
+        present = self.local_state()
+        if present.keys() != state.keys() or any(
+            present[name].shape != value.shape or present[name].dtype != value.dtype
             for name, value in state.items()
         ):
             raise ValueError("the local state is that of another model")
-        for place in self._local:
-            now, value = place.now(), torch.from_numpy(state[place.name].copy())
-            with torch.no_grad():
-                # A buffer that was assigned in inference mode cannot be changed outside of it.
-                if now.is_inference() or not now.is_contiguous():
-                    place.registry[place.key] = value.to(now.device)
-                else:
-                    now.copy_(value)
+        for place in self._local_places:
+            # Training could not write to a buffer that an evaluation has assigned or expanded.
+            if (now := place.now()).is_inference() or not now.is_contiguous():
+                place.registry[place.key] = now.clone(memory_format=torch.contiguous_format)
+        super().restore(state)
 
     def layout(self) -> Layout:
         """Return shape and dtype of all tensors by name, as they are now."""
@@ -220,23 +194,6 @@ class FlatModule:
             for place in _places(self.module)
             if isinstance(now := place.now(), Tensor)
         }
-
-
-_TAKEN: WeakValueDictionary[int, Tensor] = WeakValueDictionary()
-"""The tensors of all vectors of this process by their `id`: a tensor has one place."""
-
-
-def _take(places: list[_Place]) -> None:
-    """Note a module's tensors. Raises UserError for a tensor of another module, as when a factory
-    returns the same layer twice: training one would change the other."""
-    for place in places:
-        if _TAKEN.get(id(place.now())) is place.now():
-            raise UserError(
-                f"the model's tensor {place.name} is that of another peer's model in this process",
-                "the factory must make every layer anew; of one that is loaded once, give a copy: "
-                "copy.deepcopy(layer)",
-            )
-    _TAKEN.update((id(place.now()), place.now()) for place in places)
 
 
 def _replacement(slot: _Slot, now: Any) -> Tensor:
@@ -266,39 +223,6 @@ def _places(module: nn.Module) -> Iterator[_Place]:
                     yield _Place(f"{prefix}.{key}" if prefix else key, registry, key)
 
 
-def _sorted_places(
-    module: nn.Module,
-) -> tuple[list[_Place], list[_Place], list[tuple[_Place, bool]]]:
-    """Return the places of trained, kept and local tensors (with persistence); shared ones once."""
-    places = {place.name: place for place in _places(module)}
-    with user_code_errors("the model's state_dict() failed"):
-        persistent = set(module.state_dict())
-    trained, kept, local = [], [], []
-    for name, parameter in module.named_parameters():
-        if parameter.requires_grad:
-            trained.append(places[name])
-        elif parameter.is_floating_point():
-            kept.append(places[name])
-        else:
-            local.append((places[name], True))
-    for name, buffer in module.named_buffers():
-        if name in persistent and buffer.is_floating_point():
-            kept.append(places[name])
-        else:
-            local.append((places[name], name in persistent))
-    if not trained:
-        raise UserError("the model has no parameters to train")
-    return trained, kept, local
-
-
-def tied_names(module: nn.Module) -> dict[str, str]:
-    """Return the further names that `state_dict` has for some tensors, with their first."""
-    first: dict[int, str] = {}
-    tensors = module.state_dict(keep_vars=True)
-    found = {name: first.setdefault(id(tensor), name) for name, tensor in tensors.items()}
-    return {name: own for name, own in found.items() if name != own}
-
-
 def to_device(module: nn.Module, device: torch.device, calling: Calling | None = None) -> nn.Module:
     """Return the module on `device`, its floating-point tensors in float32, but for a frozen base
     that the `calling` keeps in its own type.
@@ -324,7 +248,8 @@ def to_device(module: nn.Module, device: torch.device, calling: Calling | None =
             if isinstance(part, LazyModuleMixin):
                 vars(part)["initialize_parameters"] = partial(_fill_on_cpu, part, device)
     with user_code_errors("the model cannot be moved to its device"):
-        return in_float32(module, keeps_base=bool(calling and calling.keeps_base)).to(device)
+        module = in_float32(module, keeps_base=bool(calling and calling.keeps_base))
+    return placed(module, device)
 
 
 def _fill_on_cpu(layer: Any, device: torch.device, /, *inputs: Any, **named: Any) -> None:

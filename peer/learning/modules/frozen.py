@@ -1,91 +1,42 @@
-"""Frozen tensors: parameters that training never changes. A process holds each of them once."""
+"""Finds, by a forward pass, which parameters without a gradient stay as they are in training."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
-from functools import cached_property
-from weakref import WeakValueDictionary
+from contextlib import suppress
+from weakref import WeakSet
 
 import torch
 from torch import Tensor, nn
 
 from peer.base.rng import GLOBAL_RNG
-from peer.compute.frozen_base import base_of
+from peer.compute.frozen_base import base_of, hold_once
 from peer.compute.tensor_memory import fingerprint, written_by
 from peer.errors import UserError
-from peer.learning.learner import Entry, LocalState
 from peer.learning.modules.calling import Caller, Given
-from peer.learning.modules.digests import joint_digest, tensor_digest
 from peer.learning.modules.untouched import traceless
 
-_HELD: WeakValueDictionary[tuple[str, torch.device, torch.dtype], Tensor] = WeakValueDictionary()
-"""The values of this process's frozen tensors, by digest, device and type."""
+_CONSTANT: WeakSet[torch.UntypedStorage] = WeakSet()
+"""The memory of the tensors that this process has found to be frozen."""
 
 
-class FrozenTensors:
-    """The frozen tensors of a module: float parameters without a gradient that a forward pass in
-    training leaves as they are. [choice] One that it changes counts as a buffer.
+def frozen_names(module: nn.Module, blank: Given, caller: Caller, device: torch.device) -> set[str]:
+    """Return the float parameters without a gradient that a forward pass of the inputs `blank`
+    [2, *shape] leaves as they are. [choice] One that it changes counts as a buffer.
 
-    `entries` are their names and shapes; `digest` is 32 hex digits of these and the values, empty
-    without any.
+    Nothing may change them, so they get the memory of equal tensors on their `device`.
     """
-
-    def __init__(self, module: nn.Module, blank: Given, caller: Caller) -> None:
-        """Give them the memory of equal tensors of this process. `blank`: inputs [2, *shape]."""
-        self._module = module
-        with GLOBAL_RNG:  # peers of one process may have been given the same layer
-            self._tensors = _constant(module, blank, caller)
-            digests = [tensor_digest(name, tensor) for name, tensor in self._tensors.items()]
-            self._held = [*map(_hold, self._tensors.values(), digests)]
-        self._versions = {name: tensor._version for name, tensor in self._tensors.items()}
-        self._is_watched = False
-        self.entries = tuple(
-            Entry(name, tuple(tensor.shape), trainable=False)
-            for name, tensor in self._tensors.items()
-        )
-        self.digest = joint_digest(digests)
-
-    def arrays(self) -> LocalState:
-        """Return their values in float32 by name; nobody may change them."""
-        return {name: tensor.float().numpy(force=True) for name, tensor in self._tensors.items()}
-
-    @cached_property
-    def _sums(self) -> dict[str, str]:
-        """The first checksum of each, in which a change through `.data` shows, too."""
-        return {name: fingerprint(own) for name, own in self._tensors.items()}
-
-    @contextmanager
-    def watched(self) -> Iterator[None]:
-        """Raise UserError after a block in which a user's step has changed one. That reads them
-        all, so of nested blocks only the outermost does it."""
-        before, was_watched, self._is_watched = self._sums, self._is_watched, True
-        try:
-            yield
-        finally:
-            self._is_watched = was_watched
-        tensors = () if was_watched else self._tensors.items()
-        if changed := [name for name, own in tensors if fingerprint(own) != before[name]]:
-            raise UserError(
-                f"the training step changes {changed[0]}, which is frozen, and so is neither "
-                "exchanged nor stored",
-                "make the model with requires_grad on for it; the step may switch that off",
-            )
-
-    def check(self) -> None:
-        """Raise UserError if one was changed after all: no checkpoint would have its values."""
-        now = dict(self._module.named_parameters()) if self._tensors else {}
-        for name, tensor in self._tensors.items():
-            if now.get(name) is not tensor or tensor._version != self._versions[name]:
-                raise _changed_in_training(name)
+    with GLOBAL_RNG:  # peers of one process may have been given the same layer
+        tensors = _constant(module, blank, caller)
+        hold_once(tensors, device)
+        _CONSTANT.update(tensor.untyped_storage() for tensor in tensors.values())
+    return set(tensors)
 
 
 def _constant(module: nn.Module, blank: Given, caller: Caller) -> dict[str, Tensor]:
     """Return the frozen tensors by name. The forward pass that finds them runs on copies."""
     parameters: dict[str, Tensor] = dict(module.named_parameters())
     idle = {n: p for n, p in parameters.items() if p.is_floating_point() and not p.requires_grad}
-    held = {tensor.data_ptr() for tensor in _HELD.values()}
-    values = {n: p.data for n, p in parameters.items() if p.data_ptr() not in held}
+    values = {n: p.data for n, p in parameters.items() if p.untyped_storage() not in _CONSTANT}
     if not idle.keys() & values.keys():
         return idle
     for name in _never_written(module, blank, caller):
@@ -128,19 +79,13 @@ def _never_written(module: nn.Module, blank: Given, caller: Caller) -> set[str]:
             written.add(name)
             own.data = values[name]
     if changed := [name for name in base if fingerprint(values[name]) != before[name]]:
-        raise _changed_in_training(changed[0])
+        raise changed_in_training(changed[0])
     return base.keys() - written
 
 
-def _changed_in_training(name: str) -> UserError:
+def changed_in_training(name: str) -> UserError:
+    """Return what to raise when `forward` has changed a frozen parameter."""
     return UserError(
         f"the model changes its frozen parameter {name} in training",
         "make it a buffer: self.register_buffer(name, tensor)",
     )
-
-
-def _hold(tensor: Tensor, digest: str) -> Tensor:
-    """Let a tensor use the memory of an equal one; return what keeps that memory known."""
-    held = _HELD.setdefault((digest, tensor.device, tensor.dtype), tensor.data.contiguous())
-    tensor.data = held
-    return held

@@ -65,12 +65,25 @@ def copied_with_base(module: nn.Module) -> nn.Module:
 
 
 def copied_to_cpu(module: nn.Module) -> nn.Module:
-    """Return a copy on the CPU, also of the tensors that it has as attributes. Raises UserError."""
-    other = copied(module).cpu()
-    if not next(module.parameters()).is_cpu:
-        for part in other.modules():
-            vars(part).update({key: _on_cpu(value) for key, value in vars(part).items()})
-    return other
+    """Return a copy that is `moved_to_cpu`. Raises UserError."""
+    return moved_to_cpu(copied(module))
+
+
+def moved_to_cpu(module: nn.Module) -> nn.Module:
+    """Move a module to the CPU with the tensors that it has as attributes, and return it.
+
+    An attribute that was on a GPU becomes a buffer, so that it goes back there with the module.
+    """
+    if next(module.parameters()).is_cpu:
+        return module
+    for part in module.cpu().modules():
+        for key, value in [*vars(part).items()]:
+            if type(value) is Tensor and not value.is_cpu and value.is_leaf:
+                del vars(part)[key]
+                part.register_buffer(key, value.cpu(), persistent=False)
+            else:
+                vars(part)[key] = _on_cpu(value)
+    return module
 
 
 def _on_cpu(value: Any, depth: int = 0) -> Any:

@@ -1,8 +1,9 @@
-"""Copies a module's tensors into a vector and back, and leaves the module as its user made it."""
+"""The tensors of a module: which of them travel, and how they get into a vector and back."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager, nullcontext
 from functools import cache
 from typing import Final
 
@@ -10,55 +11,76 @@ import numpy as np
 import torch
 from torch import Tensor, nn
 from torch.nn.parameter import is_lazy
+from torch.optim.optimizer import register_optimizer_step_pre_hook
 
 from peer.base.files.shelf import is_idle_on_disk, release
 from peer.base.files.tensor_file import reads_complex
 from peer.base.logs import warn_once
 from peer.base.names import shown
-from peer.compute.frozen_base import is_shared
+from peer.base.user_code import user_code_errors
+from peer.compute.frozen_base import base_of
 from peer.compute.tensor_memory import drop_values, fingerprint
 from peer.data.dataset.dataset import Array
 from peer.errors import UserError
-from peer.learning.learner import ATTRIBUTES, STEP, THAWED, Entry, LocalState, Manifest, Vector
+from peer.learning.learner import STEP, THAWED, Entry, LocalState, Manifest, Vector
 from peer.learning.modules.digests import joint_digest, tensor_digest
 
 UNROUNDED: Final = f"{STEP}unrounded/"
 """The vector's tensors of float64 with all their digits, which only the training goes on with."""
 
 
-def model_part(state: LocalState, manifest: Manifest) -> LocalState:
-    """Return what of a learner's state belongs to its model, and not only to its training."""
-    return {
-        name: value
-        for name, value in state.items()
-        if name in manifest.local or name == ATTRIBUTES or name.startswith(THAWED)
-    }
+def manifest_of(module: nn.Module, frozen_names: Collection[str] | None = None) -> Manifest:
+    """Return the layout of a module's vector. Raises UserError for a module that has none.
 
-
-def manifest_of(module: nn.Module, *, shares_frozen: bool = False) -> Manifest:
-    """Return the layout of a module's vector, which is that of `FlatModule`. A complex number is
-    two values. Raises UserError for a module that has no such vector."""
-    persistent = set(module.state_dict(keep_vars=True))
+    The vector has the trained parameters, tied ones once, and then the other floats of the
+    `state_dict`. A complex number is two values. Three kinds of tensors do not travel: whole
+    numbers, masks, and the parameters that stay frozen. Unless `frozen_names` says which these are,
+    they are all those without a gradient.
+    """
+    with user_code_errors("the model's state_dict() failed"):
+        persistent = set(module.state_dict(keep_vars=True))
     parameters = dict(module.named_parameters())
     tensors: dict[str, Tensor] = {**parameters}
-    tensors |= {name: own for name, own in module.named_buffers() if name in persistent}
+    tensors |= {name: buffer for name, buffer in module.named_buffers() if name in persistent}
     trained, untrained, frozen, local = [], [], [], []
     for name, tensor in tensors.items():
         _check_tensor(name, tensor)
-        shape = tuple(_real(tensor).shape)
+        if tensor.layout != torch.strided:
+            continue
+        values = _real(tensor)
+        shape = tuple(values.shape)
         if name in parameters and tensor.requires_grad:
             trained.append(Entry(name, shape))
-        elif not _real(tensor).is_floating_point() or tensor.layout != torch.strided:
+        elif not values.is_floating_point():
             local.append(name)
-        elif name in parameters and not shares_frozen:
+        elif name in (parameters if frozen_names is None else frozen_names):
             frozen.append(Entry(name, shape, trainable=False))
+        elif _is_mask(values):
+            local.append(name)
         else:
             untrained.append(Entry(name, shape, trainable=False))
     if not trained:
         raise UserError("the model has no parameters to train")
-    local = [name for name in local if tensors[name].layout == torch.strided]
-    digest = joint_digest([tensor_digest(own.name, _real(tensors[own.name])) for own in frozen])
-    return Manifest((*trained, *untrained), tuple(local), (), tuple(frozen), digest)
+    digests = [tensor_digest(entry.name, _real(tensors[entry.name])) for entry in frozen]
+    return Manifest((*trained, *untrained), tuple(local), (), tuple(frozen), joint_digest(digests))
+
+
+def _is_mask(values: Tensor) -> bool:
+    """Tell whether some values are not finite, so that no mean of them could be.
+
+    A buffer without any finite value is waiting for its first ones, as a running minimum does.
+    Release 0.7.0 has averaged such buffers, and its devices must go on learning with ours.
+    """
+    is_finite = values.isfinite()
+    return bool(is_finite.any() and not is_finite.all())
+
+
+def not_finite_at_start(name: str) -> UserError:
+    """Return what to raise for a buffer that has no finite value, and gets none in training."""
+    return UserError(
+        f"the model starts with values in {name} that are not finite",
+        "give such a constant persistent=False",
+    )
 
 
 def _check_tensor(name: str, tensor: Tensor) -> None:
@@ -78,33 +100,112 @@ def _check_tensor(name: str, tensor: Tensor) -> None:
 
 
 class Weights:
-    """The tensors of a `module` in the layout of a `manifest`. `make` returns another such module
-    as its factory makes it. The methods raise UserError if a tensor is gone or has another shape.
+    """Owns the tensors of a `module`, which are in the layout of a `manifest`.
+
+    The module stays as its user has made it. `make` returns another one, fresh from the factory; a
+    step may change frozen tensors only if there is that. The methods raise UserError if a tensor is
+    gone or has another shape.
     """
 
     def __init__(
-        self, module: nn.Module, manifest: Manifest, make: Callable[[], nn.Module]
+        self, module: nn.Module, manifest: Manifest, make: Callable[[], nn.Module] | None = None
     ) -> None:
-        self._module = module
-        self._manifest = manifest
-        self._of_factory = cache(make)
-        self._sums = self._frozen_sums()
+        self.module = module
+        self.manifest = manifest
+        self._of_factory = None if make is None else cache(make)
+        self._local = manifest.local
         self._thawed: set[str] = set()
-        tensors = self._tensors(())
-        frozen = {entry.name: tensors[entry.name] for entry in manifest.frozen}
-        self._shared = {name: own for name, own in frozen.items() if is_shared(own)}
+        self._is_watched = False
+        self._first_fingerprints = self._fingerprints()
+        frozen_names = {entry.name for entry in manifest.frozen}
+        base = base_of(module).items()
+        # Other modules may use the memory of these.
+        self._shared = {name: tensor.data for name, tensor in base if name in frozen_names}
 
     def vector(self) -> Vector:
         """Return the module's vector [e]."""
-        vector = np.empty(self._manifest.size, np.float32)
-        tensors = self._tensors(self._manifest.entries)
-        for name, view in self._manifest.unflatten(vector).items():
+        vector = np.empty(self.manifest.size, np.float32)
+        tensors = self._tensors(self.manifest.entries)
+        for name, view in self.manifest.unflatten(vector).items():
             torch.from_numpy(view).copy_(tensors[name])
         return vector
 
+    def load(self, vector: Vector) -> None:
+        """Give the module a `vector` [e]. Raises ValueError for one of another size."""
+        self._write(self.manifest.unflatten(vector), self._tensors(self.manifest.entries))
+        release()
+
     def local_state(self) -> LocalState:
-        """Return a copy of the whole numbers, and of the frozen tensors that have changed."""
-        changed = [name for name, total in self._frozen_sums().items() if total != self._sums[name]]
+        """Return a copy of the tensors that do not travel, but for frozen ones that are as the
+        factory has made them."""
+        if not (self._local or self._thawed):
+            return {}
+        tensors = self._tensors(())
+        state = {name: _as_array(tensors[name]).copy() for name in self._local}
+        return state | {THAWED + name: _floats(tensors[name]).copy() for name in self._thawed}
+
+    def restore(self, state: LocalState) -> None:
+        """Give the module the tensors of a `local_state`, which may have further arrays."""
+        values = {name: state[name] for name in self._local}
+        thawed = {name.removeprefix(THAWED) for name in state if name.startswith(THAWED)}
+        values |= {name: state[THAWED + name] for name in thawed}
+        values |= {name: _floats(self._pristine(name)) for name in self._thawed - thawed}
+        self._thawed = thawed
+        for name in self._shared.keys() & thawed:
+            self._make_own(name)
+        if values:
+            self._write(values, self._tensors(()))
+
+    def _write(self, values: LocalState, tensors: dict[str, Tensor]) -> None:
+        for name, value in values.items():
+            tensor = tensors[name]
+            new = torch.from_numpy(value if value.flags.writeable else value.copy())
+            # An expanded buffer, such as the positions of a transformer, cannot be written to.
+            if not tensor.is_contiguous() and torch.equal(tensor.cpu(), new.to(tensor.dtype)):
+                continue
+            with torch.inference_mode(tensor.is_inference()), torch.no_grad():
+                tensor.copy_(new)
+
+    def rest(self) -> None:
+        """Give back the memory of large trained weights. They have no values until `load`."""
+        if is_idle_on_disk(4 * self.manifest.trainable):
+            trained = tuple(entry for entry in self.manifest.entries if entry.trainable)
+            tensors = self._tensors(trained)
+            drop_values(tensors[entry.name] for entry in trained)
+
+    # Frozen tensors
+
+    @contextmanager
+    def watching_frozen(self) -> Iterator[None]:
+        """Deal with the frozen tensors that a user's step changes during a block: they become this
+        network's own, or UserError is raised. That reads them all, so only the outermost of nested
+        blocks does it."""
+        if self._is_watched:
+            yield
+            return
+        may_copy = bool(self._shared) and self._of_factory is not None
+        self._is_watched = True
+        try:
+            with register_optimizer_step_pre_hook(self._part) if may_copy else nullcontext():
+                yield
+        finally:
+            self._is_watched = False
+        now = self._fingerprints()
+        self._thaw([name for name in now if now[name] != self._first_fingerprints[name]])
+
+    def _part(self, *_: object) -> None:
+        """Take out of the shared base what an optimiser is about to train."""
+        for name in [*self._shared]:
+            if self.module.get_parameter(name).grad is not None:
+                self._make_own(name)
+
+    def _thaw(self, changed: list[str]) -> None:
+        if changed and self._of_factory is None:
+            raise UserError(
+                f"the training step changes {changed[0]}, which is frozen, and so is neither "
+                "exchanged nor stored",
+                "make the model with requires_grad on for it; the step may switch that off",
+            )
         if set(changed) - self._thawed:
             warn_once(
                 f"the training step changes {shown(changed, 2)}, which the model has frozen, so "
@@ -113,49 +214,49 @@ class Weights:
         self._thawed.update(changed)
         for name in self._shared.keys() & changed:  # the other modules must not have that change
             shared = self._make_own(name)
-            shared.copy_(self._of_factory().get_parameter(name).detach())
-        tensors = self._tensors(())
-        state = {name: tensors[name].numpy(force=True).copy() for name in self._manifest.local}
-        return state | {THAWED + name: _floats(tensors[name]).copy() for name in self._thawed}
+            if fingerprint(shared.copy_(self._pristine(name))) != self._first_fingerprints[name]:
+                raise UserError(
+                    f"the training step has changed {name}, a large frozen tensor that the model's "
+                    "factory gives to all networks",
+                    "let the factory make a copy of it, by clone()",
+                )
 
     def _make_own(self, name: str) -> Tensor:
         """Give a tensor of a shared base memory of its own, and return the shared one."""
-        parameter = self._module.get_parameter(name)
+        parameter = self.module.get_parameter(name)
         parameter.data = parameter.data.clone()
         return self._shared.pop(name)
 
-    def rest(self) -> None:
-        """Give back the memory of large trained weights. They have no values until `load`."""
-        if is_idle_on_disk(4 * self._manifest.trainable):
-            trained = tuple(entry for entry in self._manifest.entries if entry.trainable)
-            tensors = self._tensors(trained)
-            drop_values(tensors[entry.name] for entry in trained)
+    def _pristine(self, name: str) -> Tensor:
+        """Return a frozen tensor as the factory makes it."""
+        assert self._of_factory is not None
+        return _real(self._of_factory().get_parameter(name))
 
-    def load(self, vector: Vector, state: LocalState) -> None:
-        """Give the module a `vector` [e], and the tensors of a `local_state`."""
-        values: LocalState = {**self._manifest.unflatten(vector)}
-        values |= {name: state[name] for name in self._manifest.local}
-        thawed = {n.removeprefix(THAWED): own for n, own in state.items() if n.startswith(THAWED)}
-        values |= thawed
-        for name in self._thawed - thawed.keys():
-            values[name] = _floats(_real(self._of_factory().get_parameter(name)))
-        self._thawed = set(thawed)
-        for name in self._shared.keys() & thawed.keys():
-            self._make_own(name)
-        tensors = self._tensors(self._manifest.entries)
-        for name, value in values.items():
-            tensor = tensors[name]
-            new = torch.from_numpy(value if value.flags.writeable else value.copy())
-            # An expanded buffer, such as the positions of a transformer, cannot be written to.
-            if tensor.is_floating_point() or not torch.equal(tensor.cpu(), new):
-                with torch.inference_mode(tensor.is_inference()), torch.no_grad():
-                    tensor.copy_(new)
-        release()
+    def _fingerprints(self) -> dict[str, str]:
+        frozen = self.manifest.frozen
+        tensors = self._tensors(frozen) if frozen else {}
+        return {entry.name: fingerprint(tensors[entry.name]) for entry in frozen}
+
+    def frozen_tensors(self, state: LocalState) -> LocalState:
+        """Return the frozen tensors of the network that has a `local_state`, in float32. Nobody may
+        change them."""
+        tensors = self._tensors(())
+        arrays = {}
+        for name in (entry.name for entry in self.manifest.frozen):
+            if THAWED + name in state:
+                arrays[name] = state[THAWED + name]
+            else:
+                arrays[name] = _floats(
+                    self._pristine(name) if name in self._thawed else tensors[name]
+                )
+        return arrays
+
+    # Types that the vector lacks
 
     def unrounded(self) -> LocalState:
         """Return a copy of those tensors of the vector that have more digits than it holds."""
-        tensors = self._tensors(self._manifest.entries)
-        names = [own.name for own in self._manifest.entries]
+        tensors = self._tensors(self.manifest.entries)
+        names = [own.name for own in self.manifest.entries]
         wide = [name for name in names if tensors[name].dtype == torch.float64]
         return {UNROUNDED + name: tensors[name].numpy(force=True).copy() for name in wide}
 
@@ -163,52 +264,43 @@ class Weights:
         """Give the digits of `unrounded` back to each value that only the rounding has changed."""
         if not (names := [name for name in state if name.startswith(UNROUNDED)]):
             return
-        tensors = self._tensors(self._manifest.entries)
+        tensors = self._tensors(self.manifest.entries)
         for name in names:
             tensor = tensors[name.removeprefix(UNROUNDED)]
             exact = torch.tensor(state[name], device=tensor.device)
             tensor.copy_(torch.where(exact.float() == tensor, exact, tensor))
 
-    def frozen_tensors(self, state: LocalState) -> LocalState:
-        """Return the frozen tensors of the model that has a `local_state`; nobody may change
-        them."""
-        own = self._tensors(())
-        found = {}
-        for name in (entry.name for entry in self._manifest.frozen):
-            if THAWED + name in state:
-                found[name] = state[THAWED + name]
-            elif name in self._thawed:
-                found[name] = _floats(_real(self._of_factory().get_parameter(name)))
-            else:
-                found[name] = _floats(own[name])
-        return found
+    # Names
 
-    def for_state_dict(self, tensors: LocalState) -> LocalState:
-        """Return a model's tensors as `load_state_dict` takes them: with complex numbers in place
-        of pairs, and tied ones under all their names."""
-        found = dict(tensors)
-        first_names: dict[int, str] = {}
-        own = self._module.state_dict(keep_vars=True)
-        for name in own.keys() & tensors.keys():
-            first_names[id(own[name])] = name
-            if own[name].is_complex():
-                found[name] = _complex(tensors[name])
-        tied = {name: first_names.get(id(tensor)) for name, tensor in own.items()}
-        return {name: found[first] for name, first in tied.items() if first} | found
+    def tied_names(self) -> dict[str, str]:
+        """Return the further names that `state_dict` has for some tensors, with their first."""
+        first_name_of: dict[int, str] = {}
+        aliases = {}
+        for name, tensor in self.module.state_dict(keep_vars=True).items():
+            first_name = first_name_of.setdefault(id(tensor), name)
+            if first_name != name:
+                aliases[name] = first_name
+        return aliases
 
-    def _frozen_sums(self) -> dict[str, str]:
-        tensors = self._tensors(self._manifest.frozen) if self._manifest.frozen else {}
-        return {entry.name: fingerprint(tensors[entry.name]) for entry in self._manifest.frozen}
+    def for_state_dict(self, arrays: LocalState) -> LocalState:
+        """Return a model's arrays as `load_state_dict` takes them: with complex numbers in place of
+        pairs, and tied ones under all their names."""
+        arrays = dict(arrays)
+        for name, tensor in self.module.state_dict(keep_vars=True).items():
+            if name in arrays and tensor.is_complex():
+                arrays[name] = _complex(arrays[name])
+        aliases = self.tied_names().items()
+        return {name: arrays[first] for name, first in aliases if first in arrays} | arrays
 
     def _tensors(self, entries: tuple[Entry, ...]) -> dict[str, Tensor]:
         """Return all tensors by name. They are looked up anew, as a step may replace them."""
-        module = self._module
+        module = self.module
         named = [
             *module.named_parameters(remove_duplicate=False),
             *module.named_buffers(remove_duplicate=False),
         ]
         tensors = {name: _real(tensor) for name, tensor in named}
-        shapes = dict.fromkeys(self._manifest.local) | {own.name: own.shape for own in entries}
+        shapes = dict.fromkeys(self._local) | {own.name: own.shape for own in entries}
         for name, shape in shapes.items():
             if name not in tensors or shape not in (None, tuple(tensors[name].shape)):
                 raise UserError(
@@ -233,6 +325,11 @@ def _complex(pairs: Vector) -> Array:
         "safetensors 0.7 or later can hold them"
     )
     return pairs
+
+
+def _as_array(tensor: Tensor) -> Array:
+    """numpy has no bfloat16."""
+    return _floats(tensor) if tensor.dtype == torch.bfloat16 else tensor.numpy(force=True)
 
 
 def _floats(tensor: Tensor) -> Vector:

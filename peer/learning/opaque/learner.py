@@ -2,21 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Any, Final, NoReturn
 
 import numpy as np
+import torch
 from torch import nn
 
 from peer.base.files.shelf import set_aside
 from peer.base.logs import warn_once
 from peer.base.rng import Purpose, integer_seed
+from peer.compute.device import CPU
+from peer.compute.frozen_base import placed
 from peer.compute.seeding import seeded
 from peer.compute.steps import Step
 from peer.compute.tensor_memory import fingerprint, traces_of_writes
 from peer.errors import UserError
 from peer.learning.learner import ATTRIBUTES, STEP, THAWED, UNTESTED, LocalState, Scores, Vector
-from peer.learning.modules.weights import UNROUNDED, Weights, manifest_of
+from peer.learning.modules.weights import UNROUNDED, Weights, manifest_of, not_finite_at_start
 from peer.learning.opaque.loaders import is_keyed, length_of, samples_in
 from peer.learning.training.own_step.attributes import Attributes
 from peer.learning.training.own_step.step import OwnStep
@@ -27,7 +30,8 @@ _MODES: Final = f"{STEP}modes"
 
 
 class OpaqueLearner:
-    """Trains the module that `make` returns by a `step` on a `loader`, at peer `index`.
+    """Trains the module that `make` returns on a `device`, by a `step` on a `loader`, at peer
+    `index`.
 
     No other network uses this module, and nothing scores it: see `peer.learning.measured`. So all
     that the step leaves on it is there in the next round, whether it can be stored or not. Making
@@ -37,17 +41,25 @@ class OpaqueLearner:
     has_own_step = True
 
     def __init__(
-        self, make: Callable[[], nn.Module], step: Step, loader: Any, plan: Plan, index: int
+        self,
+        make: Callable[[], nn.Module],
+        step: Step,
+        loader: Any,
+        plan: Plan,
+        index: int,
+        *,
+        device: torch.device = CPU,
     ) -> None:
         self._make = make
-        self._module = make()
+        self._device = device
+        self._module = placed(make(), device)
         self._loader = loader
         self._seed = plan.seed
         self._index = index
         self._parts = [*self._module.modules()]
         self._first_modes = self._modes()
         self._step = OwnStep(self._module, step, plan.rounds)
-        self._bind(shares_frozen=False)
+        self._bind(frozen_names=None)
         batches = None if is_keyed(loader) else length_of(loader)
         self.samples = samples_in(loader) or batches or 1
         if loader is not None and samples_in(loader) is None:
@@ -56,8 +68,8 @@ class OpaqueLearner:
                 "their samples, this one counts by its batches, or as one"
             )
 
-    def _bind(self, *, shares_frozen: bool) -> None:
-        self.manifest = manifest_of(self._module, shares_frozen=shares_frozen)
+    def _bind(self, frozen_names: Collection[str] | None) -> None:
+        self.manifest = manifest_of(self._module, frozen_names)
         self._weights = Weights(self._module, self.manifest, self._make)
         self._state = self._weights.local_state() | self._weights.unrounded()
         self._before_round = 0, self._state
@@ -65,7 +77,7 @@ class OpaqueLearner:
 
     def share_frozen(self) -> None:
         """Make the frozen tensors part of the vector. Call before the learner is used."""
-        self._bind(shares_frozen=True)
+        self._bind(frozen_names=())
 
     def start_from(self, model: Vector) -> None:
         """Make `model` [e] this learner's w_0. Call before the learner is used."""
@@ -85,22 +97,33 @@ class OpaqueLearner:
         self._step.state = _of_step(state)
 
         def load_weights() -> None:
-            self._weights.load(model, state)
+            self._weights.load(model)
+            self._weights.restore(state)
             self._weights.undo_rounding(state)
             for part, mode in zip(self._parts, state.get(_MODES, self._first_modes), strict=False):
                 part.training = bool(mode)
 
-        with seeded(integer_seed(self._seed, Purpose.DROPOUT, index=self._index, t=t)):
+        seed = integer_seed(self._seed, Purpose.DROPOUT, index=self._index, t=t)
+        with seeded(seed), self._weights.watching_frozen():
             has_trained = self._step.run(lambda: self._loader, t, load_weights)
         local = self._weights.local_state()
         if not has_trained:
             return model.copy()
         trained = self._weights.vector()
-        if np.isfinite(trained).all():  # otherwise the peer goes back, and so must its optimiser
-            self._state = local | self._weights.unrounded() | self._step.state
-            if self._modes() != self._first_modes:
-                self._state[_MODES] = np.array(self._modes())
+        if not np.isfinite(trained).all():  # the peer goes back, and so must its optimiser
+            self._check_constants(trained)
+            return trained
+        self._state = local | self._weights.unrounded() | self._step.state
+        if self._modes() != self._first_modes:
+            self._state[_MODES] = np.array(self._modes())
         return trained
+
+    def _check_constants(self, trained: Vector) -> None:
+        """Raise UserError if it is a constant that keeps the `trained` model from being finite."""
+        before = self.manifest.unflatten(self._initial)
+        for name, values in self.manifest.unflatten(trained).items():
+            if np.isinf(values).all() and values.size and np.array_equal(values, before[name]):
+                raise not_finite_at_start(name)
 
     def rest(self) -> None:
         """Give back the memory of a large module's weights and optimisers, until the next `fit`."""
@@ -129,7 +152,8 @@ class OpaqueLearner:
         """Return the learner's own module, in evaluation mode, with the weights of `model` [e] and
         the attributes of its state. For export; the next call of `fit` changes it."""
         self._step.forget_module()
-        self._weights.load(model, self._state)
+        self._weights.load(model)
+        self._weights.restore(self._state)
         self._step.attributes.load(self._state.get(ATTRIBUTES))
         return self._module.eval()
 
@@ -141,11 +165,14 @@ class OpaqueLearner:
         traces = traces_of_writes(self._module)
         return [*values, *traces, None if changes is None else changes.tobytes()]
 
-    def put_on(self, module: nn.Module, model: Vector) -> nn.Module:
-        """Return a new `module` of the factory, after making it what the method `module` returns.
-        Many a module cannot be copied."""
+    def new_module(self, model: Vector) -> nn.Module:
+        """Return what `module` does, as a new module of the factory, since many a module cannot be
+        copied. Raises UserError when the factory fails."""
+        module = placed(self._make(), self._device)
         attributes = Attributes(module)
-        Weights(module, self.manifest, self._make).load(model, self._state)
+        weights = Weights(module, self.manifest, self._make)
+        weights.load(model)
+        weights.restore(self._state)
         attributes.load(self._state.get(ATTRIBUTES))
         return module.eval()
 

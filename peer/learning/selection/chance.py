@@ -1,4 +1,4 @@
-"""Finds that a site's model is at chance, where only the user's `evaluate` sees its answers.
+"""Finds that a site's model is at chance, where only the user's own code sees its answers.
 
 The rule is that of `peer.learning.blend.chance`, with an untrained network for the constant answer.
 """
@@ -10,10 +10,8 @@ from typing import Final
 
 from peer.base.rng import Purpose, generator
 from peer.errors import UserError
-from peer.learning.blend.networks import Network
-from peer.learning.measured.judge import Spread
-from peer.learning.measured.learner import Measured
-from peer.learning.opaque.loaders import samples_in
+from peer.learning.ending.network import Network
+from peer.learning.selection.scored import Scored, Spread
 from peer.metrics.verdict import Verdict
 
 SOME_LEAD: Final = 0.3
@@ -21,21 +19,15 @@ SOME_LEAD: Final = 0.3
 In an accuracy, that is about 20 points."""
 
 
-def with_chance(verdict: Verdict, measured: Measured, network: Network, seed: int) -> Verdict:
-    """Return the verdict, marked if its `network` is at chance on the test loader, or else on the
-    validation loader."""
-    _, validation, test = measured.loaders
-    loader = validation if test is None else test
-    if measured.measure is None or loader is None or verdict.flaw is not None:
-        return verdict
-    *_, last = measured.judge.module_of(network).parameters()
-    if not last.requires_grad:  # as under LoRA: a frozen model may do well without any training
+def with_chance(verdict: Verdict, scored: Scored, network: Network, seed: int) -> Verdict:
+    """Return the verdict, marked if its `network` is at chance."""
+    if verdict.measured_by == "nothing" or verdict.flaw is not None:
         return verdict
     try:
-        lead = measured.judge.lead(network, _untrained(measured, network, seed), loader)
-    except UserError:  # evaluate need not work with such weights
+        lead, samples = scored.lead_over_chance(network, _untrained(scored, network, seed))
+    except UserError:  # the user's code need not work with such weights
         return verdict
-    if lead.spread is not None and is_next_to_nothing(lead.size, lead.spread, samples_in(loader)):
+    if lead.spread is not None and is_next_to_nothing(lead.size, lead.spread, samples):
         return verdict.at_chance("it scores no better than an untrained network")
     return verdict
 
@@ -46,12 +38,12 @@ def is_next_to_nothing(lead: float, spread: Spread, samples: int | None) -> bool
     return lead <= spread.margin and lead + spread.margin < SOME_LEAD * deviation
 
 
-def _untrained(measured: Measured, network: Network, seed: int) -> Network:
+def _untrained(scored: Scored, network: Network, seed: int) -> Network:
     """Return w_0 with the values of each trained tensor shuffled, since w_0 may be pretrained."""
-    vector = measured.initial().copy()
-    tensors = measured.manifest.unflatten(vector)
+    vector = scored.initial().copy()
+    tensors = scored.manifest.unflatten(vector)
     rng = generator(seed, Purpose.VERDICT)
-    for entry in measured.manifest.entries:
+    for entry in scored.manifest.entries:
         if entry.trainable:
             rng.shuffle(tensors[entry.name].reshape(-1))
     return Network(vector, network.local)

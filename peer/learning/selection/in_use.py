@@ -1,4 +1,4 @@
-"""Compares a renewed network with the one in use, by the user's measure."""
+"""Compares a renewed network with the one in use, by the user's own score."""
 
 from __future__ import annotations
 
@@ -6,19 +6,18 @@ import math
 
 from peer.base.files.shelf import kept
 from peer.learning.blend.candidates import FEDERATED
-from peer.learning.blend.networks import Network
+from peer.learning.ending.network import Network
 from peer.learning.ending.renewals import Standing, model_in, standing_in, stored_model
 from peer.learning.learner import LocalState
-from peer.learning.measured.learner import Measured
-from peer.learning.modules.weights import model_part
+from peer.learning.selection.scored import Scored
 from peer.plan import Plan
 
 
 class InUse:
     """The `network` in use and its `standing`; both are None before the first."""
 
-    def __init__(self, measured: Measured, plan: Plan) -> None:
-        self._measured = measured
+    def __init__(self, scored: Scored, plan: Plan) -> None:
+        self._scored = scored
         self._plan = plan
         self.network: Network | None = None
         self.standing: Standing | None = None
@@ -28,7 +27,7 @@ class InUse:
         that is in use then, and the name of its candidate."""
         new = Standing(t=t, parts={candidate: 1.0})
         before = self.standing
-        if self.network and before and before.may_stay(self._plan, self._measured, t):
+        if self.network and before and before.may_stay(self._plan, self._scored, t):
             judged = self._judged(before, self.network, new, network)
             if judged is None:
                 self.standing = before.kept()
@@ -42,17 +41,17 @@ class InUse:
         self, before: Standing, old: Network, new: Standing, network: Network
     ) -> Standing | None:
         """Return the standing of the `new` `network`; None if it is clearly worse."""
-        measured = self._measured
-        if not math.isfinite(theirs := measured.merit_of(old)):
+        scored = self._scored
+        if not math.isfinite(theirs := scored.score(old)):
             return new
-        if not math.isfinite(ours := measured.merit_of(network)):
+        if not math.isfinite(ours := scored.score(network)):
             return None
 
         def chance() -> float | None:
-            spread = measured.judge.lead(network, old, measured.for_choices).spread
+            spread = scored.lead(network, old).spread
             return None if spread is None else spread.margin
 
-        return before.followed_by(new, theirs - ours, measured.unit_beside(theirs), chance)
+        return before.followed_by(new, theirs - ours, scored.unit_beside(theirs), chance)
 
     def tensors(self) -> LocalState:
         """Return all of it as a part of a learner's state."""
@@ -62,9 +61,9 @@ class InUse:
 
     def restore(self, state: LocalState) -> None:
         """Take over the `tensors` in a state. Raises ValueError for those of another model."""
-        manifest = self._measured.manifest
+        manifest = self._scored.manifest
         self.network = None
         self.standing = standing_in(state)
         if self.standing is not None:
             vector, local = model_in(state, manifest)
-            self.network = Network(vector, model_part(local, manifest))
+            self.network = Network(vector, self._scored.model_part(local))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Iterator
 from contextlib import suppress
 from itertools import count, pairwise
@@ -50,6 +51,7 @@ class Feed:
         self._has_batch_loss = data.calling is not None and data.calling.label_kind == "loss"
         self._fewest = fewest
         self._at_once = at_once
+        self._changed: Changed | None = None
         self.loader: TrainingBatches | None = None
         if isinstance(self._x, LoaderInputs):
             self.loader = TrainingBatches(self._x, data.train_y[: len(self._y)], data.target)
@@ -58,6 +60,12 @@ class Feed:
                 on_device(data.train_x, device, self._x.calling),
                 torch.from_numpy(data.train_y).to(device),
             )
+
+    def holding_out(self) -> Feed:
+        """Return a feed that draws validation samples from the training samples."""
+        other = copy.copy(self)
+        other._ties = self._ties._replace(validation=None)
+        return other
 
     def rows(self, plan: Plan, t: int) -> Iterator[Indices]:
         """Yield the samples of each batch of panmesh's own step in round t."""
@@ -143,7 +151,12 @@ class Feed:
         if source.change_for_step is None:
             return loader
         _tell_of_wrapper("its batches must be changed: " + source.change_for_step)
-        return Changed(loader, source.changed)
+        if loader is not own.given:
+            return Changed(loader, source.changed)
+        # A Trainer of Lightning would take another object for another loader, and draw anew.
+        if self._changed is None:
+            self._changed = Changed(loader, source.changed)
+        return self._changed
 
     def _planned(self, plan: Plan, t: int) -> PlannedLoader:
         """Return a loader of round t, for samples that no loader of the user's can give."""

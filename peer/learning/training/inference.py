@@ -13,7 +13,7 @@ from torch import nn
 from peer.base.user_code import user_code_errors
 from peer.learning.learner import Scores, Vector
 from peer.learning.modules.calling import Caller, Given
-from peer.learning.modules.flat import FlatModule
+from peer.learning.modules.flat import FlatWeights
 from peer.learning.modules.statistics import learning_norms, measuring
 from peer.learning.training.loader_inputs import LoaderInputs
 from peer.learning.training.optimisation import Loss
@@ -35,7 +35,7 @@ class Inference(NamedTuple):
     """
 
     module: nn.Module
-    flat: FlatModule
+    flat: FlatWeights
     initial: Vector
     caller: Caller
     loss: Loss

@@ -19,8 +19,9 @@ from peer.compute.seeding import seed_torch, seeded, torch_generators_kept
 from peer.errors import ModuleFailsError, UserError
 from peer.learning.learner import Vector
 from peer.learning.modules.calling import Caller, Given, first_tensor
-from peer.learning.modules.flat import IN_PLACE, FlatModule, Layout
+from peer.learning.modules.flat import IN_PLACE, FlatWeights, Layout
 from peer.learning.modules.untouched import kept_buffers, untouched
+from peer.learning.modules.weights import not_finite_at_start
 from peer.learning.training.loader_inputs import LoaderInputs
 from peer.learning.training.optimisation import Loss
 from peer.learning.training.privacy import UNTRAINABLE, PrivateSgd
@@ -35,7 +36,7 @@ class ModelTrial:
     """A learner's parts on trial: w_0 [e], its training inputs and labels, and k (`width`)."""
 
     module: nn.Module
-    flat: FlatModule
+    flat: FlatWeights
     initial: Vector
     train: tuple[Inputs, torch.Tensor]
     plan: Plan
@@ -172,12 +173,11 @@ class ModelTrial:
         for entry in self.flat.manifest.entries:
             if np.isfinite(arrays[entry.name]).all():
                 continue
+            if not entry.trainable:
+                raise not_finite_at_start(entry.name)
             raise UserError(
                 f"the model starts with values in {entry.name} that are not finite",
-                "its factory must give every parameter a value"
-                if entry.trainable
-                else "what is no number to exchange, such as a mask, is a buffer of bool, or one "
-                "with persistent=False",
+                "its factory must give every parameter a value",
             )
 
     def _check_layout(self, before: Layout) -> None:

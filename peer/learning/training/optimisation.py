@@ -84,7 +84,7 @@ class MlpGradient:
     """The gradient of the built-in mlp and a built-in task, written out.
 
     On a table, autograd's bookkeeping costs several times the products themselves. Make one within
-    `FlatModule.momentum`, where the gradients have their memory.
+    `FlatWeights.momentum`, where the gradients have their memory.
     """
 
     def __init__(self, module: nn.Module, loss: Loss, prior: Tensor | None = None) -> None:

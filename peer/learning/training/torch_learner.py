@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import copy
 import math
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Any, Literal, Self
 
@@ -33,12 +33,13 @@ from peer.data.dataset.partition import PeerData
 from peer.data.sources.own_module.batches import has_forward
 from peer.learning.learner import UNTESTED, LocalState, Manifest, Scores, Vector
 from peer.learning.modules.calling import Given, InParts, first_tensor
-from peer.learning.modules.flat import FlatModule, tied_names, to_device
-from peer.learning.modules.frozen import FrozenTensors
+from peer.learning.modules.flat import FlatWeights, to_device
+from peer.learning.modules.frozen import frozen_names
 from peer.learning.modules.layer_groups import layer_groups
 from peer.learning.modules.modes import in_training, resting_parts
 from peer.learning.modules.statistics import buffers_of_body
 from peer.learning.modules.untouched import traceless, untouched
+from peer.learning.modules.weights import manifest_of
 from peer.learning.task_check import check_metric
 from peer.learning.training.budget import Budget
 from peer.learning.training.feed import STEPS, Feed
@@ -87,7 +88,7 @@ activations."""
 class TorchLearner:
     """A `peer.learning.learner.Learner` of any `nn.Module` that maps [m, *shape] to [m, k].
 
-    Which of the module's tensors are in the vector and which are its local state, `FlatModule`
+    Which of the module's tensors are in the vector and which are its local state, `manifest_of`
     says. Takes the module over: it is moved to `device`, and its weights are those of whatever
     vector was used last.
     """
@@ -152,7 +153,7 @@ class TorchLearner:
         check_batch(with_loaders_batch(plan, data.batch_size), self.samples, self._fewest)
         self._draws = True  # whether training draws from torch's generator; known after a round
         self._written_out = MlpGradient.applies(self._module, self._loss, plan)
-        self._bind(FrozenTensors(self._module, self._blank, self.caller))
+        self._bind(frozen_names(self._module, self._blank, self.caller, self._device))
         self._sizes = Sizes(self.manifest.trainable, self.samples, data.batch_size, has_step)
         self._plan = self.plan_in_use(plan)
         warn_of_idle_adjustments(plan, self._sizes)
@@ -176,9 +177,8 @@ class TorchLearner:
             return x[torch.tensor([0, len(x) - 1], device=self._device)]
         return torch.zeros(2, *shape, dtype=x.dtype, device=self._device)
 
-    def _bind(self, frozen: FrozenTensors | None) -> None:
-        self._frozen = frozen
-        self._flat = FlatModule(self._module, self._device, frozen)
+    def _bind(self, frozen: Collection[str]) -> None:
+        self._flat = FlatWeights(self._module, manifest_of(self._module, frozen), self._device)
         self._initial = set_aside(self._flat.vector())
         self._initial.flags.writeable = False
 
@@ -190,12 +190,11 @@ class TorchLearner:
     def share_frozen(self) -> None:
         """Make the frozen tensors part of the vector, see `checkpoint.follow_layout`. Call before
         the learner is used."""
-        self._flat.release()
-        self._bind(None)
+        self._bind(())
 
     def frozen_tensors(self) -> LocalState:
         """Return the values of the frozen tensors by name; nobody may change them."""
-        return {} if self._frozen is None else self._frozen.arrays()
+        return self._flat.frozen_tensors({})
 
     def is_called_plainly(self) -> bool:
         """Tell whether the module maps one tensor of inputs to the task's outputs, with nothing
@@ -213,7 +212,7 @@ class TorchLearner:
 
     def tied_names(self) -> dict[str, str]:
         """Return the further names that `state_dict` has for some tensors, with their first."""
-        return tied_names(self._module)
+        return self._flat.tied_names()
 
     def groups(self) -> dict[str, list[str]]:
         """Return the tensors that each word of training.personal stands for."""
@@ -275,6 +274,13 @@ class TorchLearner:
                 other._plan = self.plan_in_use(with_values(plan, batch))
         return other
 
+    def holding_out(self) -> Self:
+        """Return a learner of the same module that leaves a plan's validation samples out, although
+        this one gives a user's step the whole loader."""
+        other = copy.copy(self)
+        other._feed = self._feed.holding_out()
+        return other
+
     def fit_near(self, model: Vector, anchor: Vector, t: int) -> Vector:
         """Return what `fit` does with the plan's proximal term towards `anchor` [e]."""
         near = torch.tensor(anchor[: self.manifest.trainable], device=self._device)
@@ -314,15 +320,13 @@ class TorchLearner:
         # After round T, a resting device would have to write it in every round, for years.
         self._beside.optimiser = optimiser.kept() if t < self._plan.rounds else {}
         del optimiser  # its memory is needed for the vector
-        if self._frozen is not None:
-            self._frozen.check()
+        self._flat.check_frozen()
         return self._flat.vector()
 
     def watching_base(self) -> AbstractContextManager[None]:
         """Return a block after which UserError is raised if a user's step has changed a frozen
         tensor. It may hold several calls of `fit`."""
-        frozen = self._frozen
-        return nullcontext() if frozen is None or self._step is None else frozen.watched()
+        return nullcontext() if self._step is None else self._flat.watching_frozen()
 
     def _fit_by_step(self, step: OwnStep, model: Vector, t: int) -> Vector:
         before = step.state
@@ -531,12 +535,12 @@ class TorchLearner:
             with seeded(integer_seed(self._plan.seed, Purpose.DROPOUT, index=self._index, t=t)):
                 yield
             return
-        cuda = self._device.type == "cuda"
+        is_on_gpu = self._device.type != "cpu"
         with GLOBAL_RNG, torch_generators_kept():
             seed_torch(integer_seed(self._plan.seed, Purpose.DROPOUT, index=self._index, t=t))
             before = torch.get_rng_state()
             yield
-            self._draws = cuda or not torch.equal(before, torch.get_rng_state())
+            self._draws = is_on_gpu or not torch.equal(before, torch.get_rng_state())
 
     def _inference(self) -> Inference:
         return Inference(

@@ -133,7 +133,7 @@ class DataSource:
 
         Raises StateError when the encoding of the checkpoint's model is lost.
         """
-        from peer.learning.build import check_sources
+        from peer.learning.kinds.kind import kind_of
         from peer.runtime.data.former_classes import within_head
 
         plan, settings = self._plan, self._settings
@@ -147,7 +147,7 @@ class DataSource:
                 + ", or another "
                 + flag("state"),
             )
-        check_sources(plan, settings.sources)
+        kind_of(settings.sources).check(plan)
         card = self._stored_card(checkpoint) or self._start
         spec = settings.data or plan.data
         is_bound = has_former_split(spec, checkpoint) or (card is not None and _binds_data(card))

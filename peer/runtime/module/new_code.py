@@ -43,12 +43,11 @@ def module_name(card: ModelCard, personal: Collection[str], classes: int | None 
     do not count. Raises UserError if the module cannot be made."""
     from torch.nn.parameter import is_lazy
 
-    from peer.learning.build import module_of
-    from peer.learning.measured.build import module_on
+    from peer.learning.kinds.kind import kind_of_card
 
     if classes not in (None, card.schema.classes):
         card = replace(card, schema=replace(card.schema, classes=classes, class_names=None))
-    module = module_on("cpu", card) if card.is_opaque else module_of(card)
+    module = kind_of_card(card).module(card)
     shapes = {
         name: None if is_lazy(tensor) else list(tensor.shape)
         for name, tensor in (*module.named_parameters(), *module.named_buffers())

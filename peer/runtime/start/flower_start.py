@@ -40,11 +40,12 @@ def app_learner(
     learner = opened.learner(index, threads=settings.threads, is_device=is_device)
     # These import Flower, which only `OpenApp` may be the first to do.
     from peer.learning.flower.by_gradients import check_losses
-    from peer.learning.flower.scored import Comparing
+    from peer.learning.flower.scored import ScoredApp
 
     check_losses(learner, plan)
-    if condition is not None and isinstance(learner, Comparing):
-        learner.report_to(condition)
+    scored = getattr(learner, "whole", None)
+    if condition is not None and isinstance(scored, ScoredApp):
+        scored.report_to(condition)
     said = opened.introduction(plan.method, None if plan.until == OPEN else plan.last)
     if said not in sources.scans:
         sources.scans[said] = True

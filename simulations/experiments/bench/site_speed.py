@@ -16,7 +16,7 @@ from torch import nn
 from torch.utils.data import DataLoader, TensorDataset
 
 from peer.data.dataset.partition import PeerData, deal
-from peer.learning.build import load_data, module_of
+from peer.learning.from_samples import load_data, module_of
 from peer.learning.training.optimisation import Loss
 from peer.learning.training.tasks import task_for
 from peer.plan import Plan

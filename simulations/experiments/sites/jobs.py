@@ -283,7 +283,7 @@ def _local_is_alone(trial: Trial) -> bool:
     """Tell whether `local` trains the very network that a site trains for its verdict."""
     plan = trial.plan_of(ALONE)
     has_own_encoding = bool(trial.dataset.features) and plan.task.kind != CUSTOM
-    changes_network = plan.outer_momentum or plan.quantisation or plan.has_personal_model
+    changes_network = trial.plan.outer_momentum or plan.quantisation or plan.has_personal_model
     differs = has_own_encoding or changes_network or plan.has_noise or plan.rolls
     return (trial.plan.tailors_blend or trial.plan.prior == plan.prior) and not differs
 

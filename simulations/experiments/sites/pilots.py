@@ -22,9 +22,9 @@ from peer.data.dataset.dataset import Array
 from peer.learning.blend.access import blend_stage_in
 from peer.learning.blend.blend import Blend
 from peer.learning.blend.candidates import FEDERATED
-from peer.learning.blend.networks import Network
 from peer.learning.blend.progress import TRIAL, plan_of_track
 from peer.learning.blend.stage import BlendStage
+from peer.learning.ending.network import Network
 from peer.plan import Plan
 from peer.plan.module_settings import STEPS
 from simulations.experiments.sites.jobs import Trial, with_notes

@@ -106,7 +106,7 @@ def simulate_topology(
             class, in place of data, model, task, train and evaluate.
         run_config: a dict of values for that app's run config.
         node_config: every peer's node config, in whose texts {index} is the peer's number.
-        device: where to train: cpu, cuda or auto.
+        device: where to train: cpu, cuda, mps or auto.
         out: a folder for the run directories, tables and figures. Without it, no file is left.
             Its finished runs are reused if their inputs are the same, and refused if not.
         overwrite: whether to replace finished runs in `out`.

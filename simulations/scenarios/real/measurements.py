@@ -19,7 +19,7 @@ from peer.base.logs import warn_once
 from peer.base.sources import Sources
 from peer.data.dataset.partition import to_inputs
 from peer.errors import UserError
-from peer.learning.build import load_data
+from peer.learning.from_samples import load_data
 from peer.learning.learner import Learner, Scores, Vector, WithOtherTests
 from simulations.engine.common_samples import common_tests, has_own_tests
 from simulations.engine.shares import Holding

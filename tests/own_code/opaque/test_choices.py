@@ -73,7 +73,9 @@ def test_a_renewal_that_is_clearly_worse_is_not_taken():
     def ruining(module, batches, t):
         step(module, batches if t < 12 else [(x, (y + 1) % 3) for x, y in batches], t)
 
-    population = federation([site(0), site(1)], train=ruining, until="open", renew=6)
+    # With a blend, the model alone would be a renewal that is no worse.
+    keys = {"until": "open", "renew": 6, "final": {"blend": False, "verdict": True}}
+    population = federation([site(0), site(1)], train=ruining, **keys)
     scores = last_scores(population, 24)[0]
     assert scores.named["hits"] > 0.7
     assert "clearly worse" in scores.verdict.warnings["kept-model"]
@@ -150,7 +152,7 @@ def test_the_interval_allows_for_the_runner_up_of_the_model_alone():
         choosing = final_stage_in(learner)
         judge, tests = choosing.whole.judge, choosing.whole.loaders.test
         alone, runner_up = choosing.alone.network(), choosing.alone.runner_up
-        assert choosing.whole.merit_of(runner_up) <= choosing.whole.merit_of(alone)
+        assert choosing.whole.score(runner_up) <= choosing.whole.score(alone)
         lead = judge.lead(choosing.whole.network(model), alone, tests)
         luck = judge.lead(runner_up, alone, tests).size if lead.size else 0
         low, high = scores.verdict.interval

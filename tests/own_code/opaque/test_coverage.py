@@ -5,7 +5,7 @@ import pytest
 import torch
 from torch import nn
 
-from peer.learning.blend.networks import Network
+from peer.learning.ending.network import Network
 from peer.learning.measured.judge import Judge
 from peer.learning.measured.measure import Measure
 from peer.learning.modules.weights import manifest_of
@@ -62,7 +62,7 @@ def test_the_intervals_cover_the_truth_and_are_of_use(evaluate):
     def verdict():
         lead = judge.lead(ours, theirs, Loader(rng))
         return Verdict(
-            rows=BATCHES * SIZE, federated=lead.ours.merit, alone=lead.theirs.merit,
+            rows=BATCHES * SIZE, federated=lead.ours, alone=lead.theirs,
             interval=(lead.size - lead.spread.margin, lead.size + lead.spread.margin),
             alone_model="network", measured_by="evaluate",
         )  # fmt: skip

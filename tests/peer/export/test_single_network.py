@@ -15,7 +15,7 @@ from torch.utils.data import DataLoader, TensorDataset
 
 import panmesh
 from peer.errors import UserError
-from peer.learning.blend import finishing
+from peer.learning.blend import stage
 from peer.learning.blend.blend import shares_of
 from peer.learning.blend.weighing import weights
 from peer.learning.blend.weighing.single import NetworkChoice
@@ -180,7 +180,7 @@ def test_a_site_without_test_samples_is_told_validation_errors(kind, monkeypatch
     def untested(scorer, data, *others):
         return NetworkChoice(scorer, replace(data, test_x=None, test_y=data.test_y[:0]), *others)
 
-    monkeypatch.setattr(finishing, "NetworkChoice", untested)
+    monkeypatch.setattr(stage, "NetworkChoice", untested)
     make, classes, _ = MODULES[kind]
     cost = simulated(sites_of(classes), make).models["north"].network_cost
     assert cost.measured_on == "validation"

@@ -167,13 +167,11 @@ def test_a_model_that_cannot_be_built_again_is_refused() -> None:
     assert digest(learners[0]) == digest(learners[1])
 
 
-def test_a_layer_that_two_learners_would_share_is_refused() -> None:
-    first = make_learner(odd_models.loaded_once)
-    with pytest.raises(UserError, match=r"2.weight is that of another peer's model") as refused:
-        make_learner(odd_models.loaded_once)
-    assert "copy.deepcopy" in refused.value.hint
+def test_a_layer_that_two_learners_would_share_is_copied() -> None:
+    first, second = (make_learner(odd_models.loaded_once) for _ in range(2))
     model = first.fit(first.initial(), 1)
-    assert np.isfinite(model).all()
+    assert np.array_equal(second.fit(second.initial(), 1), model)
+    assert np.array_equal(make_learner(odd_models.loaded_once).initial(), first.initial())
 
 
 def test_local_state_of_another_model_is_refused() -> None:

@@ -13,7 +13,7 @@ from torch import nn
 
 from peer.base.sources import Sources
 from peer.errors import UserError
-from peer.learning import build
+from peer.learning import from_samples
 from peer.learning.build import prepare
 from peer.plan import Plan
 from simulations.engine.pool import Engine
@@ -114,7 +114,7 @@ def test_a_factory_that_makes_another_model_each_time_is_refused(
         make_learners(plan, sources=Sources(model=path))
     assert "torch's generator" in refused.value.hint
     # A large model is not built twice to find that out: then peers differ.
-    monkeypatch.setattr(build, "_LARGE", 0)
+    monkeypatch.setattr(from_samples, "_LARGE", 0)
     with pytest.raises(UserError, match="peer 1's model has the digest") as refused:
         make_learners(plan, sources=Sources(model=path))
     assert "torch's generator" in refused.value.hint

@@ -19,7 +19,7 @@ from peer.base.user_code import user_code_errors
 from peer.compute.device import find_device
 from peer.compute.dry_step import Seen, begin_step, dry_step, left_as_it_is
 from peer.compute.factories import instantiate, load_factory, takes_no_shape
-from peer.compute.frozen_base import base_of, has_narrow_base, in_float32
+from peer.compute.frozen_base import base_of, has_narrow_base, in_float32, placed
 from peer.compute.seeding import seeded
 from peer.data.dataset.calling import Calling
 from peer.data.sources.own_module import batches
@@ -108,7 +108,8 @@ class TrialRuns:
             if not weights.is_leaf:  # as in a copy of a scripted module; no optimiser takes these
                 weights.detach_().requires_grad_()
         with user_code_errors("the model cannot be moved to its device"):
-            return in_float32(module, keeps_base=calling.keeps_base).to(self._device).eval()
+            module = in_float32(module, keeps_base=calling.keeps_base)
+        return placed(module, self._device).eval()
 
     def begin_anew(self) -> None:
         """Forget what the step has done with an earlier module."""
@@ -159,10 +160,17 @@ class TrialRuns:
         *,
         trains: bool,
         on_use: Callable[[Tensor], None] | None = None,
+        seed: int = 0,
+        undoes_changes: bool = False,
     ) -> Iterator[Seen]:
         """Yield what the step does with a batch, as far as it gets; see `begin_step`. During the
-        block, the module has what the step has set on it."""
+        block, the module has what the step has set on it. If it `undoes_changes`, the module gets
+        the batch's first input, whatever the step has made of that."""
         calling = found.calling
+        first_input = None
+        if undoes_changes:
+            inputs = batches.inputs_of(batches.parts_of(self._copied(batch)), calling)
+            first_input = batches.tensors_in(inputs)[0]
         batch = self._copied(batch)
         if calling.conversions and calling.converts_for_step:
             batch = batches.with_parts(batch, batches.inputs_of(batches.parts_of(batch), calling))
@@ -170,7 +178,16 @@ class TrialRuns:
         seen = Seen()
         with left_as_it_is(found.module):
             with suppress(Exception):
-                begin_step(found.module, self.step, loader, seen, trains=trains, on_use=on_use)
+                begin_step(
+                    found.module,
+                    self.step,
+                    loader,
+                    seen,
+                    trains=trains,
+                    on_use=on_use,
+                    seed=seed,
+                    first_input=first_input,
+                )
             yield seen
 
     def check_finite(self, found: Found, scan: Scan) -> None:

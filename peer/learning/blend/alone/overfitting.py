@@ -13,7 +13,7 @@ from typing import Final
 import numpy as np
 
 from peer.data.dataset.dataset import Array
-from peer.learning.blend.networks import Network
+from peer.learning.ending.network import Network
 from peer.learning.learner import Manifest
 
 FACTORS: Final = (1.0, 0.8, 0.64, 0.5, 0.4, 0.3, 0.2, 0.1)

@@ -31,8 +31,11 @@ from peer.learning.blend.blend import (
 from peer.learning.blend.bounds import Bounds, bounds_of
 from peer.learning.blend.candidates import CANDIDATES, NETWORK
 from peer.learning.blend.comparison import better_constant, row_errors
-from peer.learning.blend.networks import Network, Networks, is_turn_alone
+from peer.learning.blend.networks import Networks
 from peer.learning.blend.progress import OWN, TRIAL, Progress, plan_of_track
+from peer.learning.blend.tuning import tuned_heavily
+from peer.learning.ending.alone import is_turn_alone, last_round_alone
+from peer.learning.ending.network import Network
 from peer.learning.learner import LocalState, local_state, restore
 from peer.learning.training.schedule import Indices, validation
 from peer.learning.training.scoring import Scorer, class_weights
@@ -64,23 +67,34 @@ _BEST_ROUND: Final = "best.round"
 _FACTOR: Final = "factor"
 _STOP: Final = "stop"
 """An ended trial has one of these: by what a network is softened, or at which round it stops."""
+_LAST: Final = "last.round"
+"""The round in which it has ended."""
+_IS_LEARNING: Final = "is.learning"
+"""Says that it had not begun to overfit, until the own network has got its tuning."""
 
 MakeLearner = Callable[[Plan, PeerData], "TorchLearner | EstimatorLearner"]
 """Returns an unused learner of a peer's model, for another plan and inputs of another shape."""
 
 
 class Track(NamedTuple):
-    """A network that is trained alone: by which plan, and until which round."""
+    """A network that is trained alone: by which `plan`, `until` which round, and `like` the
+    federated network of which plan."""
 
     plan: Plan
     until: int
+    like: Plan
 
 
 def stopped_early(track: Track, best: int) -> Track:
     """Return a track that learns as much as its first `best` rounds do. A cosine is run to its end
     in nearly twice as many, since its mean rate is a half."""
     rounds = min(2 * best - 1 if track.plan.training.cosine else best, track.until)
-    return Track(track.plan.model_copy(update={"rounds": rounds, "until": None}), rounds)
+    update = {"rounds": rounds, "until": None}
+    return Track(track.plan.model_copy(update=update), rounds, track.like.model_copy(update=update))
+
+
+def _has_ended(findings: LocalState) -> bool:
+    return _FACTOR in findings or _STOP in findings
 
 
 def residuals(plan: Plan, data: PeerData, scores: Array, labels: Array) -> Array:
@@ -139,14 +153,11 @@ class OwnModels:
         has_trial = cls.has_estimators or plan.blends or plan.tailored
         is_short = plan.traits.blend and not (cls.has_estimators or plan.tailored)
         plan = plan.founding
-        # A rolling model holds T rounds of learning, so its rivals get T rounds, too.
-        later = 0 if plan.rolls else plan.last - plan.rounds
-        until = plan.rounds + plan.training.fine_tune + later
-        found = {OWN: Track(plan_of_track(plan, OWN), until)}
+        found = {OWN: Track(plan_of_track(plan, OWN), last_round_alone(plan), plan)}
         if has_trial:
             trial = plan_of_track(plan, TRIAL)
             rounds = min(trial.validated_until, plan.rounds)
-            found[TRIAL] = Track(trial, -(-rounds // _SHORT_TRIAL) if is_short else rounds)
+            found[TRIAL] = Track(trial, -(-rounds // _SHORT_TRIAL) if is_short else rounds, plan)
         return found
 
     @property
@@ -189,10 +200,44 @@ class OwnModels:
             self._try_out(t)
             names = tuple(name for name in names if name != TRIAL)
         for name in names:
+            if name == OWN and self._trial_has_all_samples:
+                self._go_on_from_trial(t)
             last = min(t, self._track(name).until)
             if rounds := range(progress.rounds.get(name, 0) + 1, last + 1):
                 progress.networks[name] = self._trained(name, rounds).set_aside()
                 progress.rounds[name] = rounds[-1]
+        if _IS_LEARNING in progress.findings and progress.rounds.get(OWN) == self.tracks[OWN].until:
+            progress.networks[OWN] = self._network_in(self._reused("tuned", self._tuned), "")
+            del progress.findings[_IS_LEARNING]
+            if self._trial_has_all_samples:  # the network has come far since the trial's factor
+                factor, _ = self._best_softening(progress.networks[OWN])
+                progress.findings[_FACTOR] = np.array([factor])
+
+    def _tuned(self) -> LocalState:
+        """Return the tensors of the own network, after the heavy tuning if that lowers its error.
+        The federated network gets that, so further epochs would count as a gain otherwise."""
+        networks = self._own_networks
+        last = self._as_trained(OWN)
+        tuned = tuned_heavily(networks, last.finished(), self.tracks[OWN].plan).finished()
+        is_better = self._validation_errors(tuned).sum() < self._validation_errors(last).sum()
+        return (tuned if is_better else last).tensors(networks.learner.manifest)
+
+    @property
+    def _trial_has_all_samples(self) -> bool:
+        """Whether a validation loader makes the trial network the beginning of the own one."""
+        has_loader = self._data.validation is not None and self._data.can_validate
+        return has_loader and TRIAL in self.tracks
+
+    def _go_on_from_trial(self, t: int) -> None:
+        """Let the trial network of round t be the own one, which so is not trained twice."""
+        progress = self._progress
+        self.train(t, TRIAL)
+        reached = progress.rounds.get(TRIAL, 0)
+        if _has_ended(progress.findings):  # a state of release 0.7.0 does not say when
+            reached = int(progress.findings[_LAST].item()) if _LAST in progress.findings else 0
+        if self.stopped_at is None and progress.rounds.get(OWN, 0) < reached <= t:
+            progress.networks[OWN] = progress.networks[TRIAL]
+            progress.rounds[OWN] = reached
 
     def _try_out(self, t: int) -> None:
         """Bring the trial network up to round t, unless it ends before. If it has overfitted, the
@@ -207,8 +252,7 @@ class OwnModels:
         tensors = self._reused(f"{KEPT}{rounds[-1]}", partial(self._tried, rounds))
         progress.networks[TRIAL] = self._network_in(tensors, f"{TRIAL}/")
         progress.findings = within("findings/", tensors)
-        has_ended = _FACTOR in progress.findings or _STOP in progress.findings
-        progress.rounds[TRIAL] = until if has_ended else rounds[-1]
+        progress.rounds[TRIAL] = until if _has_ended(progress.findings) else rounds[-1]
         if _STOP in progress.findings:
             progress.networks.pop(OWN, None)
             progress.rounds.pop(OWN, None)
@@ -225,12 +269,12 @@ class OwnModels:
         """
         networks = self._own_networks
         manifest = networks.learner.manifest
-        plan, until = self.tracks[TRIAL]
+        plan, until, like = self.tracks[TRIAL]
         checkpoints = overfitting.checkpoints(until)
         network = self._as_trained(TRIAL)
         findings = self._progress.findings
         for t in rounds:
-            network = networks.trained(network, plan, range(t, t + 1))
+            network = networks.trained(network, plan, range(t, t + 1), like=like)
             if t not in checkpoints:
                 continue
             errors = self._validation_errors(network)
@@ -243,6 +287,9 @@ class OwnModels:
                 findings |= {_BEST_ERROR: error, _BEST_ROUND: np.array([t])}
             if t == until or (t == checkpoints[-2] and self._can_soften and has_stalled):
                 network, findings = self._ended(network, findings, is_best=is_best)
+                findings[_LAST] = np.array([t])
+                if self._plan.tailors_blend and is_best:
+                    findings[_IS_LEARNING] = np.ones(1, np.uint8)
                 break
         return under(f"{TRIAL}/", network.tensors(manifest)) | under("findings/", findings)
 
@@ -250,12 +297,7 @@ class OwnModels:
         self, last: Network, findings: LocalState, *, is_best: bool
     ) -> tuple[Network, LocalState]:
         """Return the final trial network and findings, of the `last` checkpoint."""
-
-        @cache
-        def errors_at(factor: float) -> Array:
-            return self._validation_errors(self._softened(last, factor))
-
-        factor = overfitting.best_factor(errors_at) if self._can_soften else 1.0
+        factor, errors = self._best_softening(last)
         softening = {_FACTOR: np.array([factor])}
         if is_best:
             return last, softening
@@ -263,10 +305,21 @@ class OwnModels:
         # [choice] After a later best round, a shorter schedule would cost much and change little.
         is_early = 2 * findings[_BEST_ROUND].item() < self.tracks[TRIAL].until
         if is_early and overfitting.is_clearly_worse(
-            errors_at(factor), self._validation_errors(best), is_softened=self._can_soften
+            errors, self._validation_errors(best), is_softened=self._can_soften
         ):
             return best, {_STOP: findings[_BEST_ROUND]}
         return last, findings | softening
+
+    def _best_softening(self, network: Network) -> tuple[float, Array]:
+        """Return the factor by which a network is best softened, and its validation errors [m]
+        with that."""
+
+        @cache
+        def errors_at(factor: float) -> Array:
+            return self._validation_errors(self._softened(network, factor))
+
+        factor = overfitting.best_factor(errors_at) if self._can_soften else 1.0
+        return factor, errors_at(factor)
 
     @property
     def _can_soften(self) -> bool:
@@ -289,8 +342,11 @@ class OwnModels:
         return Network.of(within(prefix, tensors), self._own_networks.learner.manifest)
 
     def _validation_errors(self, network: Network) -> Array:
-        """Return an own network's errors [m] on validation rows, as a verdict counts them."""
-        rows = self.validation[-MOST_SAMPLES:]
+        """Return an own network's errors [m] on validation rows."""
+        return self.errors_on(network, self.validation[-MOST_SAMPLES:])
+
+    def errors_on(self, network: Network, rows: Indices) -> Array:
+        """Return an own network's errors [m] on training rows [m], as a verdict counts them."""
         data = self._view if encoding_of(NETWORK, self.encoding) else self._data
         if not len(rows):
             return np.empty(0)
@@ -312,7 +368,8 @@ class OwnModels:
     def _trained(self, track: str, rounds: range) -> Network:
         """Return the network of a track after some more rounds."""
         networks = self._own_networks
-        train = partial(networks.trained, self._as_trained(track), self._track(track).plan, rounds)
+        plan, _, like = self._track(track)
+        train = partial(networks.trained, self._as_trained(track), plan, rounds, like=like)
         if self._store is None:
             return train()
         manifest = networks.learner.manifest

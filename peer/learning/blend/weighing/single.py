@@ -19,10 +19,11 @@ from peer.learning.blend.alone.own_models import OwnModels, residuals
 from peer.learning.blend.blend import LEAST_PROBABLE, Blend
 from peer.learning.blend.candidates import CANDIDATES, NETWORK, NetworkCandidate
 from peer.learning.blend.network_cost import BRIER, NetworkCost, SingleNetwork
-from peer.learning.blend.networks import Network, Networks
+from peer.learning.blend.networks import Networks
 from peer.learning.blend.progress import TRIAL, Progress
 from peer.learning.blend.summary import ErrorSummary
 from peer.learning.blend.weighing import weights
+from peer.learning.ending.network import Network
 from peer.learning.learner import Manifest, Vector, columns_of, local_state
 from peer.learning.training.prior import PRIOR
 from peer.learning.training.scoring import Scorer

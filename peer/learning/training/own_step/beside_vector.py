@@ -7,7 +7,7 @@ from functools import cached_property
 from torch import nn
 
 from peer.learning.learner import ATTRIBUTES, STEP, LocalState
-from peer.learning.modules.flat import FlatModule
+from peer.learning.modules.flat import FlatWeights
 from peer.learning.training.optimisation import kept_optimiser
 from peer.learning.training.own_step.attributes import Attributes
 from peer.learning.training.own_step.step import OwnStep
@@ -36,7 +36,7 @@ class BesideVector:
         """The part of the local state that a step has made."""
         return self._without_step | self.optimiser if self._step is None else self._step.state
 
-    def restore(self, flat: FlatModule, state: LocalState) -> None:
+    def restore(self, flat: FlatWeights, state: LocalState) -> None:
         """Give the module a local `state`. Raises ValueError for that of another model."""
         has_attributes = ATTRIBUTES in state or ATTRIBUTES in self.of_step
         if has_attributes:
@@ -49,7 +49,7 @@ class BesideVector:
         else:
             self._step.state = {name: own for name, own in state.items() if name.startswith(STEP)}
 
-    def restore_tensors(self, flat: FlatModule, tensors: LocalState) -> None:
+    def restore_tensors(self, flat: FlatWeights, tensors: LocalState) -> None:
         """Give the module the local `tensors` that it had before the step's call."""
         flat.restore(tensors | _set_by_attributes(flat) if ATTRIBUTES in self.of_step else tensors)
 
@@ -58,7 +58,7 @@ class BesideVector:
         self._attributes.load(self.of_step.get(ATTRIBUTES))
 
 
-def _set_by_attributes(flat: FlatModule) -> LocalState:
+def _set_by_attributes(flat: FlatWeights) -> LocalState:
     """Return the buffers that are not persistent. They count as attributes, which may even have
     changed their shapes."""
     return {n: own for n, own in flat.local_state().items() if n not in flat.manifest.local}

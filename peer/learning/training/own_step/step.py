@@ -26,7 +26,7 @@ from peer.compute.lightning.fit import Fit, with_fit_of_0_6
 from peer.compute.seeding import generators_left, seeded
 from peer.compute.steps import Step, StepStopped, only_making
 from peer.compute.tensor_memory import fingerprint
-from peer.errors import UserError
+from peer.errors import StepError, UserError
 from peer.learning.learner import ATTRIBUTES, LocalState
 from peer.learning.training.own_step.attributes import Attributes
 from peer.learning.training.own_step.kept_state import give_back, kept_by, saved, state_dicts
@@ -93,7 +93,7 @@ class OwnStep:
         self._calls += 1
         self.failure = ""
         batches = loader()
-        with user_code_errors("the training step failed"), torch.enable_grad():
+        with user_code_errors("the training step failed", kind=StepError), torch.enable_grad():
             try:
                 self._train(loader, batches, t, load_weights)
             except (Exception, SystemExit) as error:  # many a loop exits at a loss of NaN

@@ -10,10 +10,10 @@ from peer.data.dataset.dataset import Array
 from peer.learning.blend.access import at_blend_stage
 from peer.learning.blend.blend import Blend
 from peer.learning.blend.candidates import CANDIDATES, FROM_SUMS, MEAN
-from peer.learning.blend.networks import Network
 from peer.learning.blend.summary import ON_FOLDS, ErrorSummary, summarise
 from peer.learning.blend.weighing import weights
 from peer.learning.blend.weighing.site_candidates import Made
+from peer.learning.ending.network import Network
 from peer.learning.learner import Learner
 from peer.learning.training.schedule import Indices
 from peer.learning.training.tasks import REGRESSION, output_count

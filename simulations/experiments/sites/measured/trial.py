@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from peer.base.logs import warn_once
 from peer.base.sources import UNMEASURED
@@ -15,10 +15,11 @@ from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Dataset
 from peer.export.model import LearnedModel, model_of_tensors
 from peer.learning.blend.access import final_stage_in
-from peer.learning.blend.networks import Network
 from peer.learning.blend.progress import plan_alone
 from peer.learning.build import prepare
+from peer.learning.ending.network import Network
 from peer.learning.learner import Learner, columns_of, take_tensors
+from peer.learning.measured.learner import Measured
 from peer.learning.opaque.loaders import Loaders, site_loaders
 from peer.learning.selection.stage import SelectionStage
 from peer.metrics.rows import MetricRow
@@ -84,16 +85,17 @@ class MeasuredTrial(BaseTrial):
 
     def choosing(self, index: int) -> SelectionStage:
         """Return an unused learner of a site, whose model alone serves all methods. It is that of
-        a method with a blend, which may hold out samples that no candidate has trained on."""
+        a method with a blend, which may hold out samples that no candidate has trained on, and with
+        the most outer momentum."""
         plans = [*map(self.plan_of, self.methods)]
-        plan = next((own for own in plans if own.blends), plans[0])
+        plan = max(plans, key=lambda plan: (plan.blends, plan.outer_momentum))
         return _choosing_in(self.prepare(changed(plan, {"final.verdict": True}), index)[0])
 
     def loaders(self, index: int) -> Loaders:
         """Return the loaders of a site that `evaluate` gets."""
         if self.dataset is None:
             return site_loaders(self.compute.sources, self.plan, index)
-        return self.choosing(index).whole.loaders
+        return cast(Measured, self.choosing(index).whole).loaders
 
     def models(self, method: str) -> Iterator[LearnedModel]:
         """See `BaseTrial`."""
@@ -176,13 +178,15 @@ def _baseline(trial: MeasuredTrial, index: int) -> Baseline:
     plan = trial.plan
     choosing = trial.choosing(index)
     measured = choosing.whole
-    is_plain_loop = trial.dataset is None and not (measured.validates or plan.training.personal)
-    if is_plain_loop:  # nothing stops it early, so `local` has trained it already
+    assert isinstance(measured, Measured)
+    has_momentum = any(trial.plan_of(method).outer_momentum for method in trial.methods)
+    has_help = measured.validates or has_momentum or plan.training.personal
+    if trial.dataset is None and not has_help:  # `local` has trained it already
         network = measured.network(take_tensors(measured, trial.tensors(ALONE, index)))
     else:
         choosing.alone.train(plan.rounds + plan.training.fine_tune)
         network = choosing.alone.network()
-    scores = measured.scores_of(network, measured.loaders.test)
+    scores = measured.test_scores(network)
     row = MetricRow(t=plan.rounds, index=index, **columns_of(scores))
     return Baseline(network, row, choosing.alone.runner_up)
 

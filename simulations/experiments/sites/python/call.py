@@ -99,7 +99,7 @@ def simulate_sites(
         train: your own training step, which is called as train(module, batches, t) once a round.
         evaluate: your own measure, which is called as evaluate(module, loader) and returns a
             number, numbers by name, or an array with a value for each sample.
-        device: where to train: cpu, cuda or auto.
+        device: where to train: cpu, cuda, mps or auto.
         metric: the name of the metric that decides; with `evaluate`, one of its numbers.
         direction: "max" or "min", for whether that metric is better high or low.
         plan: keys of the plan to change, such as {"training.lr": 0.01}.

@@ -19,7 +19,8 @@ from peer.data.pretrained import features, library
 from peer.data.pretrained.base import Base
 from peer.data.pretrained.features import NORM
 from peer.errors import UserError
-from peer.learning.build import load_data, prepare
+from peer.learning.build import prepare
+from peer.learning.from_samples import load_data
 from simulations.engine.pool import Engine
 from simulations.running.maker import ComputeOptions, PopulationMaker
 from tests.support.bases import base_plan, texts, write_photographs, write_texts

@@ -16,7 +16,8 @@ from peer.data.pretrained import feature_cache, files
 from peer.data.pretrained.base import Base
 from peer.data.pretrained.features import NORM
 from peer.errors import UserError
-from peer.learning.build import load_data, prepare
+from peer.learning.build import prepare
+from peer.learning.from_samples import load_data
 from tests.peer.data.pretrained.test_lora import loaded_by_peft
 from tests.support.bases import LANGUAGE, LORA, SIZES, base_plan, write_photographs, write_texts
 from tests.support.trained import trained

@@ -12,7 +12,8 @@ from PIL import Image
 from panmesh import export_model, load_model
 from peer.data.pretrained import library
 from peer.errors import UserError
-from peer.learning.build import load_data, prepare
+from peer.learning.build import prepare
+from peer.learning.from_samples import load_data
 from peer.learning.learner import digest, tensors_of
 from peer.learning.modules import lora
 from simulations.running.maker import ComputeOptions, PopulationMaker

@@ -19,7 +19,8 @@ from peer.data.loading import array_data
 from peer.data.loading.loading import load_dataset
 from peer.data.sources import images
 from peer.errors import UserError
-from peer.learning.build import load_data, prepare
+from peer.learning.build import prepare
+from peer.learning.from_samples import load_data
 from simulations.populations.attacks import Threat
 from simulations.running import maker as makers
 from simulations.running import run

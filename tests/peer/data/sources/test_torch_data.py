@@ -20,7 +20,8 @@ from peer.compute.device import resolved_device
 from peer.data.dataset import lazy_rows
 from peer.data.dataset.splits import keep_sides
 from peer.errors import UserError
-from peer.learning.build import load_data, prepare
+from peer.learning.build import prepare
+from peer.learning.from_samples import load_data
 from simulations.running.maker import ComputeOptions, PopulationMaker
 from tests.support.predicting import read_inputs
 from tests.support.trained import trained
@@ -41,7 +42,7 @@ def mine(monkeypatch):
     """The user's module; a test gives it `data` and `model`."""
     module = SimpleNamespace(data=lambda: (X, Y), model=lambda shape, k: nn.Linear(*shape, k))
     monkeypatch.setitem(sys.modules, "mine", module)
-    monkeypatch.setattr("peer.learning.build._shared", {})
+    monkeypatch.setattr("peer.learning.from_samples._shared", {})
     return module
 
 

@@ -11,7 +11,8 @@ from torch import nn
 from peer.base.sources import Sources
 from peer.data.loading.loading import read_data
 from peer.errors import UserError
-from peer.learning.build import card_of, prepare
+from peer.learning.build import prepare
+from peer.learning.from_samples import card_of
 from peer.plan import Plan
 
 MODELS = {

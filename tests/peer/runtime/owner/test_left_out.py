@@ -11,7 +11,7 @@ from peer.base.sources import Sources
 from peer.data.encoding.summary import merge
 from peer.data.loading.loading import read_data
 from peer.errors import UserError
-from peer.learning.build import card_of
+from peer.learning.from_samples import card_of
 from peer.plan.tables.data import ColumnEncoding
 from peer.runtime.data.data_source import DataSource
 from peer.runtime.owner.floors import Floors

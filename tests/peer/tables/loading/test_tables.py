@@ -24,7 +24,8 @@ from peer.data.sources.spec import decoded, encoded
 from peer.errors import UserError
 from peer.export.inputs.table_tools import Given
 from peer.export.model import load_model, predict_file
-from peer.learning.build import load_data, prepare
+from peer.learning.build import prepare
+from peer.learning.from_samples import load_data
 from tests.support.predicting import model_inputs, read_inputs
 from tests.support.tables import card_of, read
 

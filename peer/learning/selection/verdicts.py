@@ -1,0 +1,47 @@
+"""Makes a verdict of two scores of the user's own."""
+
+from __future__ import annotations
+
+import math
+from typing import Literal
+
+from peer.learning.blend.candidates import NETWORK
+from peer.learning.selection.scored import Lead
+from peer.metrics.difference import MAX_SCORE, student
+from peer.metrics.headline import headline_of
+from peer.metrics.verdict import Verdict
+from peer.plan import Plan
+
+
+def empty_verdict(
+    plan: Plan, samples: int | None, measured_by: Literal["evaluate", "nothing"]
+) -> Verdict:
+    """Return a verdict without figures, of a site with so many test samples."""
+    return Verdict(
+        rows=samples or 0,
+        federated=None,
+        alone=None,
+        alone_model=NETWORK,
+        interval=None,
+        maximise=headline_of(plan).maximise,
+        measured_by=measured_by,
+    )
+
+
+def with_lead(verdict: Verdict, lead: Lead, luck: float, to_shown: float) -> Verdict:
+    """Return a verdict with the figures of the final network's `lead` over the model alone.
+
+    `luck` is how far that model's score is from its runner-up's. It widens the interval. The factor
+    `to_shown` turns a score into the user's number.
+    """
+    interval = None
+    if lead.spread is not None and abs(lead.size) + lead.spread.margin <= MAX_SCORE:
+        luck = luck if luck <= MAX_SCORE else 0.0
+        margin = abs(to_shown) * math.hypot(lead.spread.margin, student(0) * luck)
+        interval = to_shown * lead.size - margin, to_shown * lead.size + margin
+    ours, theirs = _shown(to_shown * lead.ours), _shown(to_shown * lead.theirs)
+    return verdict.model_copy(update={"federated": ours, "alone": theirs, "interval": interval})
+
+
+def _shown(number: float) -> float | None:
+    return number if abs(number) <= MAX_SCORE else None

@@ -1,0 +1,70 @@
+"""The model alone is a federation of one, so only the others' data can be a gain."""
+
+import numpy as np
+import pytest
+import torch
+from torch.utils.data import DataLoader
+
+from peer.base.sources import Sources
+from peer.learning.blend.progress import OWN
+from peer.learning.build import prepare
+from peer.learning.ending.alone import trained_alone
+from peer.learning.ending.network import Network
+from peer.learning.learner import innermost
+from peer.matching.base import Choice, MatcherSettings
+from peer.matching.registry import create_matcher
+from peer.rounds.local_work import LocalWork
+from tests.own_code.opaque.programs import (
+    federation,
+    hits,
+    last_scores,
+    network,
+    plan_for,
+    site,
+    step,
+)
+
+pytestmark = pytest.mark.ci
+CODES = {"module": {}, "step": {"step": step}, "both": {"step": step, "evaluate": hits}}
+
+
+@pytest.mark.filterwarnings("ignore")
+@pytest.mark.parametrize("code", CODES)
+def test_the_model_alone_is_what_the_rounds_make_of_a_site_that_meets_nobody(code):
+    plan = plan_for(2, rounds=9, network={"quantisation": 0.0}, task={})
+    assert plan.outer_momentum
+    sources = Sources(site(0), network, **CODES[code])
+    in_rounds, alone = (innermost(prepare(plan, 0, sources=sources)[0]) for _ in range(2))
+    work = LocalWork(
+        plan, 0, create_matcher(plan.method, MatcherSettings.from_plan(plan, 0)), in_rounds
+    )
+    for t in range(1, 10):
+        work.train(t)
+        work.pulled(t, {}, {})
+        work._mix(t, Choice([]))
+    model, _ = trained_alone(alone, Network(alone.initial(), {}), range(1, 10), plan)
+    np.testing.assert_allclose(model, work.state.model, atol=1e-6)
+
+
+@pytest.mark.filterwarnings("ignore")
+def test_with_a_validation_loader_a_step_trains_one_network_alone():
+    rounds = []
+
+    def counting(module, batches, t):
+        if isinstance(batches, DataLoader):  # and no dry run
+            rounds.append(t)
+        step(module, batches, t)
+
+    sources = Sources(site(0, validates=True), network, step=counting)
+    learner, _ = prepare(plan_for(2, rounds=8, task={}), 0, sources=sources)
+    for t in range(1, 8):
+        learner.alone.train(t)
+    assert learner.progress.rounds[OWN] == 7
+    assert rounds == [*range(1, 8)]
+
+
+@pytest.mark.filterwarnings("ignore")
+def test_sites_without_validation_that_gain_from_each_other_do_not_fall_back():
+    torch.manual_seed(0)
+    population = federation([site(number, train=12) for number in range(6)], rounds=12)
+    assert all(scores.verdict.parts == {"federated": 1} for scores in last_scores(population))
