@@ -183,7 +183,25 @@ def signs(count):
     return x, 2 * y - 1
 
 
+def noisy(loss, *, generator=None):
+    def of_noisy_inputs(module, x, *labels):
+        noise = torch.randn(x.shape, generator=generator and generator())
+        return loss(module, x + 0.3 * noise, *labels)
+
+    return of_noisy_inputs
+
+
+def flipping(module, x, y):
+    return plain(module, x.flip(-1) if torch.rand(()) < 0.5 else x, y)
+
+
 CERTAIN = {
+    "noise": (clouds, classifier, noisy(plain)),
+    "noise of its own generator": (clouds, classifier, noisy(plain, generator=torch.Generator)),
+    "noise and mixup": (clouds, classifier, noisy(mixup)),
+    "noise and quantile": (prices, regressor, noisy(pinball)),
+    "noise and dice": (masks, lambda: nn.Conv1d(2, 1, 1), noisy(dice)),
+    "flips": (clouds, trained_classifier, flipping),
     "language model": (
         tags,
         lambda: LanguageModel(4, 4),
@@ -212,6 +230,11 @@ CERTAIN = {
     "autoencoder": (clouds, lambda: nn.Linear(3, 3), lambda net, x, _: (net(x) - x).square().sum()),
 }
 UNCERTAIN = {
+    "noise and ranking": (answers, regressor, noisy(ranking)),
+    "noise and cox": (patients, regressor, noisy(cox)),
+    "noise on other inputs": (clouds, classifier, noisy(lambda net, x, y: plain(net, x - 5, y))),
+    "noise on smaller inputs": (clouds, classifier, noisy(lambda net, x, y: plain(net, x / 9, y))),
+    "noise on larger inputs": (clouds, classifier, noisy(lambda net, x, y: plain(net, 9 * x, y))),
     "cox": (patients, regressor, cox),
     "ranking": (answers, regressor, ranking),
     "log": (prices, regressor, lambda net, x, y: functional.mse_loss(net(x), y.log())),
@@ -298,7 +321,7 @@ def test_a_method_that_only_chooses_by_losses_says_that_it_has_none():
     sources = Sources(site(clouds), classifier, step=stepping(UNCERTAIN["other inputs"][2]))
     with collected_warnings() as notes:
         prepare(plan_of(method="panm-loss"), 0, sources=sources)
-    assert "panm-loss chooses by losses" in notes[-1]
+    assert any("panm-loss chooses by losses" in note for note in notes)
     assert sum("evaluate" in note for note in notes) == 1
 
 

@@ -6,7 +6,7 @@ When a fault is mended, remove its `fault` and `signs`, and keep the case.
 from typing import NamedTuple
 
 from tests.releases.drawn.choices import Choices
-from tests.releases.drawn.comparing import EXCEPTION, FILES, MISSING, NONE, SCORE
+from tests.releases.drawn.comparing import EXCEPTION, FILES, SCORE
 
 
 class Case(NamedTuple):
@@ -32,9 +32,7 @@ CASES = {
             labels="conflicting",
             samples=96,
             augmentation="noise",
-        ),
-        fault="a step that adds noise to its inputs loses its scores, its groups and its accuracy",
-        signs=(EXCEPTION, MISSING, NONE, SCORE),
+        )
     ),
     # In 0.7.0 this fleet also fell from 78 to 46 % at its renewal, since all peers came back.
     "a stored fleet whose step adds noise": Case(
@@ -49,9 +47,7 @@ CASES = {
             samples=96,
             augmentation="noise",
             is_resumed=True,
-        ),
-        fault="a stored fleet whose step adds noise to its inputs has None for its scores",
-        signs=(NONE,),
+        )
     ),
     "a step with a pair of loaders and a blend": Case(
         Choices(
@@ -62,14 +58,10 @@ CASES = {
             keys={"final.blend": True},
             labels="conflicting",
             samples=96,
-        ),
-        fault="with a step and (train, test), a site cannot fall back on its own model",
-        signs=(SCORE,),
+        )
     ),
     "a step and a plan without epochs": Case(
-        Choices(code="step", call="simulate_topology", method="dpsgd", rounds=6, samples=24),
-        fault="a step whose plan has no epochs gets half the training, without a warning",
-        signs=(SCORE,),
+        Choices(code="step", call="simulate_topology", method="dpsgd", rounds=6, samples=24)
     ),
     "Lightning that adds noise": Case(
         Choices(
@@ -78,9 +70,7 @@ CASES = {
             method="local",
             samples=96,
             augmentation="noise",
-        ),
-        fault="a LightningModule that adds noise to its inputs loses its scores",
-        signs=(EXCEPTION, MISSING, NONE),
+        )
     ),
     "a regression on a graph that adds noise": Case(
         Choices(
@@ -90,9 +80,7 @@ CASES = {
             task="number",
             augmentation="noise",
             has_out=True,
-        ),
-        fault="the rows and files of a study lose their scores if the step adds noise",
-        signs=(MISSING, NONE),
+        )
     ),
     "Lightning with a pair of loaders and a blend": Case(
         Choices(
@@ -102,14 +90,10 @@ CASES = {
             rounds=3,
             keys={"final.blend": True, "training.epochs": 3, "tailored": False},
             labels="conflicting",
-        ),
-        fault="with Lightning and (train, test), a site cannot fall back on its own model",
-        signs=(SCORE,),
+        )
     ),
     "Lightning and a plan without epochs": Case(
-        Choices(code="lightning", call="run", method="fedavg", rounds=4, samples=24),
-        fault="Lightning gets half the training if its plan has no epochs, without a warning",
-        signs=(SCORE,),
+        Choices(code="lightning", call="run", method="fedavg", rounds=4, samples=24)
     ),
     "a tailored module with few samples and a blend": Case(
         Choices(

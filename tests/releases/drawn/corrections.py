@@ -9,7 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.releases.drawn.comparing import MISSING, differences_between
+from tests.releases.drawn.comparing import MISSING, SCORE, differences_between
 
 ROOT = Path(__file__).parents[3]
 
@@ -44,6 +44,17 @@ CORRECTIONS = (
         # For a step that adds noise to its inputs, 0.6.0 did look, and found the groups.
         concerns=lambda choices: choices.augmentation != "noise",
         warning="up to release 0.6.0 it was [[*result.models]]",
+    ),
+    Correction(
+        after="44079994",
+        changelog="A step whose plan leaves its passes open warns that 0.6.0 made two.",
+        kind=SCORE,
+        place=r".*",
+        concerns=lambda choices: (
+            choices.code in ("step", "lightning")
+            and not {"training.epochs", "training.steps"} & choices.keys.keys()
+        ),
+        warning="up to release 0.6.0 it got two",
     ),
 )
 

@@ -2,13 +2,14 @@
 
 That is shown if one of torch's loss functions gets these two. Otherwise the step gets other values
 in place of the outputs, and its gradient must move them towards the label. For this a batch repeats
-one sample: mixing then changes nothing, and a loss that only ranks samples moves nothing.
+one sample: mixing then changes nothing, and a loss that only ranks samples moves nothing. Where
+the step only augments its inputs, the module gets the loader's own for these checks.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from functools import partial
 from itertools import islice
 from typing import Any, Final
@@ -31,6 +32,12 @@ PLACEHOLDERS: Final = "all test samples have the same label, which may be a plac
 
 _SAMPLES: Final = 3
 """[choice] Samples of different labels, on all of which the step must bear the guess out."""
+_DRAWS: Final = 8
+"""[choice] A step that augments half of its batches shows that in so many calls."""
+_MOST_SHIFT: Final = 0.5
+_MOST_STRETCH: Final = 2.0
+"""[choice] An augmentation moves the mean of the inputs by at most this share of their deviation,
+and changes that deviation by at most this factor."""
 _AGREEING: Final = 0.9
 """[choice] The share of a gradient that must lead towards the label."""
 _NEAR: Final = 0.02
@@ -57,6 +64,7 @@ class Certainty:
         self._label = label
         self._trains = True
         self._has_noise = False
+        self._is_augmented = False
         self.means_other_outputs = False
 
     def doubt(self, *, has_own_task: bool) -> str:
@@ -65,8 +73,61 @@ class Certainty:
         doubt = self._doubt(has_own_task=has_own_task)
         if doubt and self._has_noise:  # dropout may be all that has changed the outputs
             self._trains = False
-            return self._doubt(has_own_task=has_own_task) and doubt
+            doubt = self._doubt(has_own_task=has_own_task) and doubt
+        if doubt in (OTHER_INPUTS, OTHER_TARGET) and self._only_augments():
+            self._is_augmented, self._trains, self.means_other_outputs = True, True, False
+            return self.doubt(has_own_task=has_own_task)
         return doubt
+
+    def _only_augments(self) -> bool:
+        """Tell whether the step changes the inputs at random, and leaves their level and scale.
+
+        Inputs that it always changes alike, as by standardising them, are no longer those that a
+        score or a prediction would get.
+        """
+        if self._is_augmented:
+            return False
+        given, drawn = [], []
+        for batch in map(self._repeating, self._places()):
+            inputs = batches.inputs_of(batches.parts_of(batch), self._calling)
+            given += batches.tensors_in(inputs)[:1]
+            drawn.append(self._drawn_inputs(batch))
+        if not (given and all(drawn)):
+            return False
+        is_random = any(not _are_equal(x, draws[0]) for draws in drawn for x in draws)
+        # Noise widens single draws, and flips or crops blur their mean.
+        single = _values([x for draws in drawn for x in draws])
+        means = _values([_mean_of_draws(draws) for draws in drawn])
+        loaders = _values(given)
+        is_level = (single.mean() - loaders.mean()).abs() <= _MOST_SHIFT * single.std()
+        is_shrunk = _MOST_STRETCH * single.std() < loaders.std()
+        is_stretched = means.std() > _MOST_STRETCH * loaders.std()
+        return is_random and bool(is_level and not (is_shrunk or is_stretched))
+
+    def _drawn_inputs(self, batch: Any) -> list[Tensor]:
+        """Return what the step makes of the one sample of a batch, under several seeds."""
+        draws: list[Tensor] = []
+        for seed in range(_DRAWS):
+            with self._runs.begun(self._found, batch, trains=True, seed=seed) as seen:
+                for x in batches.tensors_in(seen.inputs)[:1]:
+                    # A generator of the step's own may begin alike in each call, but not each row.
+                    draws += [*x] if self._calling.is_batch_first and x.ndim else [x]
+        return draws
+
+    def _begun(
+        self, batch: Any, on_use: Callable[[Tensor], None] | None = None
+    ) -> AbstractContextManager[Seen]:
+        return self._runs.begun(
+            self._found,
+            batch,
+            trains=self._trains,
+            on_use=on_use,
+            undoes_changes=self._is_augmented,
+        )
+
+    def _repeating(self, place: int) -> Any:
+        """Return a batch that has only one sample."""
+        return self._scan.fixed_batch([place] * (1 if self._scan.is_apart else 2))
 
     def _doubt(self, *, has_own_task: bool) -> str:
         places = self._places()
@@ -87,7 +148,7 @@ class Certainty:
 
     def _doubt_on_single_samples(self, places: Sequence[int], *, has_own_task: bool) -> str:
         for place in places:
-            batch = self._scan.fixed_batch([place] * (1 if self._scan.is_apart else 2))
+            batch = self._repeating(place)
             seen, outputs = self._run(batch)
             if not self._keeps_inputs(seen, batch):
                 return OTHER_INPUTS
@@ -106,7 +167,7 @@ class Certainty:
         """Return what the step does, and what is scored of the module as the step has set it up."""
         calling = self._calling
         outputs = None
-        with self._runs.begun(self._found, batch, trains=self._trains) as seen:
+        with self._begun(batch) as seen:
             self._has_noise |= seen.has_drawn
             with suppress(Exception), seeded(0), torch.no_grad():
                 is_loss = self._label is None
@@ -211,9 +272,18 @@ class Certainty:
                 tensor.data = values.to(tensor).reshape(tensor.shape).clone()
                 places.append(tensor)
 
-        with self._runs.begun(self._found, batch, trains=self._trains, on_use=replace) as seen:
+        with self._begun(batch, on_use=replace) as seen:
             gradient = _gradient(seen, places)
         return gradient.reshape(outputs.shape) if gradient.numel() else torch.zeros_like(outputs)
+
+
+def _values(tensors: Sequence[Tensor]) -> Tensor:
+    """Return all values [m] of some tensors."""
+    return torch.cat([x.cpu().float().flatten().nan_to_num() for x in tensors])
+
+
+def _mean_of_draws(draws: Sequence[Tensor]) -> Tensor:
+    return torch.stack([x.float() for x in draws if x.shape == draws[0].shape]).mean(dim=0)
 
 
 def _around_numbers(gradient_at: Callable[[Tensor], Tensor], label: Tensor) -> list[Tensor]:
@@ -255,7 +325,7 @@ def _are_equal(x: Tensor, other: Tensor) -> bool:
         return False
     is_half = any(own.dtype in (torch.half, torch.bfloat16) for own in (x, other))
     x, other = (
-        own.detach().to("cpu", torch.complex128).flatten().nan_to_num() for own in (x, other)
+        own.detach().cpu().to(torch.complex128).flatten().nan_to_num() for own in (x, other)
     )
     return bool((x - other).abs().sum() <= (0.05 if is_half else 1e-4) * other.abs().sum())
 
