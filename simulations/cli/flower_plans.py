@@ -25,7 +25,7 @@ MOST_ROUNDS = 1000
 
 def default_plan(compute: ComputeOptions) -> Plan:
     """Return the plan of a command that names none. Raises UserError unless it names an app."""
-    if (app := compute.flower) is None:
+    if (app := compute.sources.flower) is None:
         raise UserError("no plan is named", "give a file, or a name that simulate list shows")
     name = re.sub("[^a-z0-9_-]+", "-", app.name.lower()).strip("-_")[:64] or FLOWER
     # Few partners, as in the demo, so that a handful of peers can form groups.
@@ -53,9 +53,11 @@ def for_server_app_alone(
 
     Raises the `refusal` of `with_app` if that is about the app's code or the options.
     """
-    assert compute.flower is not None
-    compute.flower.whole_run_config()
-    if refusal.__cause__ is not None or "partition-id" in config_of(compute.flower.node_config):
+    assert compute.sources.flower is not None
+    compute.sources.flower.whole_run_config()
+    if refusal.__cause__ is not None or "partition-id" in config_of(
+        compute.sources.flower.node_config
+    ):
         raise refusal
     warn_once(f"peers cannot run this app, so {BY_FLOWER} has nothing beside it: {refusal.message}")
     rounds = stated_keys(plan).get("rounds", MOST_ROUNDS)
@@ -67,7 +69,7 @@ def usual_with_app(plan: Plan, compute: ComputeOptions) -> list[str]:
     """Return the default methods. An app's ServerApp is first, so nothing has run if it fails."""
     from simulations.experiments.compare import usual_methods  # it imports matplotlib
 
-    return [BY_FLOWER, *usual_methods(plan)] if compute.flower else usual_methods(plan)
+    return [BY_FLOWER, *usual_methods(plan)] if compute.sources.flower else usual_methods(plan)
 
 
 def without_server_app(methods: Sequence[str], reason: str) -> list[str]:
@@ -90,7 +92,7 @@ def fixed_keys(
     option: str = "--set",
 ) -> dict[str, Any]:
     """Return the plan's keys that an `option` gives one value, if an app's plan must know them."""
-    if compute.flower is None:
+    if compute.sources.flower is None:
         return {}
     grid = parse_grid(variations or [], option)
     fixed = [(key, values) for key, values in grid if len(values) == 1 and key.startswith(prefix)]

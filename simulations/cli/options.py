@@ -220,6 +220,7 @@ class ComputeFlags:
 
     def resolve(self, attackers: AttackFlags) -> tuple[ComputeOptions, dict[str, Any]]:
         """Import the modules; return the options, and the changes to the plan. Raises UserError."""
+        from peer.base.sources import Sources
         from peer.learning.flower.importing import simulated_app
         from peer.learning.task_check import measure_keys, task_kind
         from simulations.running.maker import ComputeOptions
@@ -227,12 +228,21 @@ class ComputeFlags:
         import_methods(self.modules)
         threat = None if self.attack is None else attackers.threat(self.attack)
         kind = None if self.task is None else task_kind(self.task)
-        compute = ComputeOptions(
-            False, self.exact, self.device.resolved, self.data, self.model, threat,
-            self.precision.value, self.task if kind == "custom" else None, self.train,
-            flower=simulated_app(self.flower, self.run_config, self.node_config),
+        sources = Sources(
+            data=self.data,
+            model=self.model,
+            task=self.task if kind == "custom" else None,
+            step=self.train,
             evaluate=self.evaluate,
-        )  # fmt: skip
+            flower=simulated_app(self.flower, self.run_config, self.node_config),
+        )
+        compute = ComputeOptions(
+            exact=self.exact,
+            device=self.device.resolved,
+            sources=sources,
+            threat=threat,
+            precision=self.precision.value,
+        )
         data = None if self.data is None else OWN  # no run says that it had the plan's
         changes = {"task.kind": kind, "model": model_option(self.model), "data": data}
         return compute, changes | measure_keys(self.metric, self.direction)
@@ -270,12 +280,8 @@ class RayFlags:
             return None
         imports, gpus = [*(modules or [])], 0
         if compute is not None:
-            paths = (
-                None if model_option(compute.model) else compute.model,
-                compute.task,
-                compute.step,
-                compute.evaluate,
-            )
+            _, model, *functions = compute.sources.texts
+            paths = [None if model_option(model) else model, *functions]
             imports += [path.partition(":")[0] for path in paths if path]
             gpus = int(compute.device == "cuda")
         return RayOptions(self.ray, self.ray_cores, gpus, tuple(imports), wait=self.ray_wait)

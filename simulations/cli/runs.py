@@ -74,16 +74,12 @@ class RunRequest:
     @property
     def inputs(self) -> ProcessInputs:
         """What live peers get beside the plan."""
-        own = self.compute
-        return ProcessInputs(
-            own.data, own.model, tuple(self.modules), own.task, own.step, own.flower, own.evaluate
-        )
+        return ProcessInputs(sources=self.compute.sources, modules=tuple(self.modules))
 
     @property
     def suits_live_peers(self) -> bool:
         """Whether `compute` names nothing but what live peers can be given, too."""
-        own = self.compute
-        return own == ComputeOptions.of(own.sources)
+        return self.compute == ComputeOptions(sources=self.compute.sources)
 
     def refuse_models(self) -> None:
         """Raise UserError if --models or --no-models is given, which live peers do not take."""

@@ -8,6 +8,7 @@ from typing import Annotated
 
 import typer
 
+from peer.base.sources import Sources
 from peer.errors import UserError
 from peer.plan.catalog import OWN
 from peer.plan.methods import ALONE
@@ -96,7 +97,7 @@ def compare(
         changes = flower_plans.with_app(scenario.plan, changes, compute, "each method")
         scenario = scenario.changed({f"plan.{key}": value for key, value in changes.items()})
         names = parse_list(methods) if methods else comparison.usual_methods(scenario.plan)
-        if compute.flower:
+        if compute.sources.flower:
             names = flower_plans.without_server_app(
                 names, "the app's ServerApp knows no scenario's network"
             )
@@ -127,7 +128,7 @@ def compare(
     compute = compute.with_measure(chosen)
     chosen = runs.with_logged_metric(chosen, compute)
     names = flower_plans.usual_with_app(chosen, compute) if methods is None else parse_list(methods)
-    if compute.flower and compute.threat:
+    if compute.sources.flower and compute.threat:
         names = flower_plans.without_server_app(names, "attacks are on panmesh's own methods")
     run = partial(
         comparison.compare,
@@ -205,7 +206,8 @@ def attacks(
         parse_seeds(seeds),
         undefended=undefended,
     )
-    compute = ComputeOptions(device=device.resolved, data=data, precision=precision.value)
+    sources = Sources(data=data)
+    compute = ComputeOptions(device=device.resolved, sources=sources, precision=precision.value)
     run_matrix(
         matrix,
         out or Path("runs") / f"{chosen.name}-attacks",

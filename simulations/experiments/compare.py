@@ -52,7 +52,7 @@ def compare(
     compares every peer with its result alone. Raises UserError before anything runs when a
     variation or a method cannot be used.
     """
-    check_methods(methods, has_app=compute.flower is not None)
+    check_methods(methods, has_app=compute.sources.flower is not None)
     study = Study(
         base=plan,
         settings=_settings(variations, compute),

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import json
 import sys
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
 from peer.base.flower_app import FlowerApp
 from peer.base.logs import collected_warnings, warn_once
+from peer.base.sources import Sources
 from peer.base.user_code import import_module
 from peer.errors import UserError
 from peer.storage.run_directory import read_json, write_json
@@ -31,17 +32,19 @@ class CellOptions:
 
     def to_json(self) -> str:
         """Return the text that `from_json` reads."""
-        app = self.compute.flower
-        compute = replace(self.compute, flower=app and app.stored)
-        return json.dumps(asdict(replace(self, compute=compute)))
+        sources = self.compute.sources
+        app = sources.flower and asdict(sources.flower.stored)
+        compute = vars(self.compute) | {"sources": sources.texts._asdict()}
+        return json.dumps(vars(self) | {"compute": compute, "flower": app})
 
     @classmethod
     def from_json(cls, text: str) -> CellOptions:
         """Return the options that `to_json` has written."""
         given = json.loads(text)
-        app = given["compute"].pop("flower", None)
+        app = given["flower"]
         flower = app and FlowerApp.of(app["folder"], app["run_config"], app["node_config"])
-        compute = ComputeOptions(**given["compute"], flower=flower)
+        sources = Sources(**given["compute"].pop("sources"), flower=flower)
+        compute = ComputeOptions(**given["compute"], sources=sources)
         return cls(compute, tuple(given["modules"]), given["evaluate_every"])
 
 

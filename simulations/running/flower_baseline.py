@@ -46,7 +46,7 @@ class ServerAppTask(RunTask):
         import_flower()
         from simulations.populations.server_app.whole_run import run_server_app
 
-        app, plan, began = self.compute.flower, self.plan, time.monotonic()
+        app, plan, began = self.compute.sources.flower, self.plan, time.monotonic()
         assert app is not None
         try:
             run = run_server_app(app, plan, lambda t: on_rows(t * plan.n))

@@ -25,22 +25,20 @@ import psutil
 
 from bootstrap.methods.cfl.tree_store import TREE
 from peer.base.files.atomic import write_atomically
-from peer.base.flower_app import FlowerApp
 from peer.base.sources import Sources
 from peer.cli.process import ERROR, HINT, USER_ERROR
 from peer.errors import FederationError, UserError
-from peer.learning.task_check import check_app_plan
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.plan import Plan
-from peer.plan.catalog import ESTIMATORS, FLOWER, OWN
+from peer.plan.catalog import ESTIMATORS, FLOWER
 from peer.runtime.health.file_limit import allow_open_files
-from peer.runtime.start.plan_check import check_plan
 from peer.storage.run_directory import METRICS, PLAN, SUMMARY, find_runs, read_json
 from peer.storage.runs.merging import merge
 from peer.storage.runs.rows import RowReader, read_metrics
 from simulations.engine import children
 from simulations.engine.machine import cores, give_way, memory_of_process
 from simulations.running.fork_server import Fork, ForkServer
+from simulations.running.plans import check_sources
 
 POLL_SECONDS, POLL_SECONDS_A_PEER = 0.2, 0.004
 """The pause between two looks at the peers grows with their number, as a look's cost does."""
@@ -51,52 +49,32 @@ PEERS_A_CORE = 8
 TAIL_LINES = 15
 _OF_APPS = ("peer.learning.flower.learner", "torch", "scipy.stats")
 """What the peers of a Flower app may share. These imports start no thread."""
+ARGUMENTS = ("data", "model", "task", "train", "evaluate")
+"""What flags and messages call the `Texts` of sources."""
 
 OnRow = Callable[[int, MetricRow], None]
 
 
 @dataclass(frozen=True)
 class ProcessInputs:
-    """What processes get beside the plan: `data`, a data set instead of the plan's, `model`, the
-    factory of a custom model, and `modules` to import, for methods of one's own. `task` is what
-    --task says, `step` what --train says, and `evaluate` what --evaluate says. `flower` is an app
-    in place of them. `objects`: see `of`."""
+    """What processes get beside the plan: the user's `sources`, and `modules` to import, for
+    methods of one's own."""
 
-    data: str | None = None
-    model: str | None = None
+    sources: Sources = field(default_factory=Sources)
     modules: tuple[str, ...] = ()
-    task: str | None = None
-    step: str | None = None
-    flower: FlowerApp | None = None
-    evaluate: str | None = None
-    objects: Sources | None = None
-
-    @classmethod
-    def of(cls, sources: Sources) -> Self:
-        """Return the inputs for sources that may be objects. No flag can name those: only a
-        scenario's processes get them."""
-        objects = sources if sources.has_objects else None
-        return cls(**sources.texts._asdict(), flower=sources.flower, objects=objects)
-
-    @property
-    def sources(self) -> Sources:
-        """The data and the code."""
-        return self.objects or Sources(
-            self.data, self.model, self.task, self.step, flower=self.flower, evaluate=self.evaluate
-        )
 
     @property
     def peer_flags(self) -> list[str]:
-        """The flags of every peer."""
-        if self.objects is not None:
+        """The flags of every peer. None can name an object: only a scenario's processes get one."""
+        if self.sources.has_objects:
             return self.bootstrap_flags
-        data = [] if self.data is None else ["--data", self.data, "--dealt"]
-        model = [] if self.model is None else ["--model", self.model]
-        task = [] if self.task is None else ["--task", self.task]
-        step = [] if self.step is None else ["--train", self.step]
-        evaluate = [] if self.evaluate is None else ["--evaluate", self.evaluate]
-        app = [] if self.flower is None else [*self.flower.flags, "--dealt"]
-        return [*data, *model, *task, *step, *evaluate, *app, *self.bootstrap_flags]
+        flags = []
+        for name, text in zip(ARGUMENTS, self.sources.texts, strict=True):
+            if text is not None:
+                flags += ["--data", text, "--dealt"] if name == "data" else [f"--{name}", text]
+        if self.sources.flower is not None:
+            flags += [*self.sources.flower.flags, "--dealt"]
+        return [*flags, *self.bootstrap_flags]
 
     @property
     def bootstrap_flags(self) -> list[str]:
@@ -112,31 +90,19 @@ class ProcessInputs:
         from peer.data.pretrained.base import uses_base
         from peer.learning.from_samples import load_data
         from peer.learning.kinds.kind import kind_of
-        from peer.learning.opaque.loaders import check_all_sites
         from simulations.running.process_memory import check_processes, held_by_peer
 
-        check_plan(plan, central=True, data=self.data)
-        sources = self.sources
-        peers, forked = plan.n if peers is None else peers, forked and sys.platform == "linux"
-        if self.flower is not None:
-            check_app_plan(plan)
-            check_processes(plan, peers, 0, forked=forked)
-            return
-        kind_of(sources).check(plan)
-        if plan.data == OWN and self.data is None:
-            raise UserError(
-                "the plan wants each peer's own data", "name data to split: --data SPEC"
-            )
-        if sources.is_opaque:
-            check_all_sites(sources, plan)
-            check_processes(plan, peers, 0, forked=forked)
-            return
-        if uses_base(plan, self.model):
+        sources, kind = self.sources, kind_of(self.sources)
+        check_sources(plan, sources)
+        kind.check_all_sites(plan)
+        if kind.reads_samples and uses_base(plan, sources.texts.model):
             # Else every process would download the base, and compute the common test features.
             data = load_data(plan, sources, shared=True)
             for index in range(plan.n if plan.adapter is None else 0):
                 deal(data, plan, index, own=False)
-        check_processes(plan, peers, held_by_peer(plan, sources), forked=forked)
+        held = held_by_peer(plan, sources) if kind.reads_samples else 0
+        peers = plan.n if peers is None else peers
+        check_processes(plan, peers, held, forked=forked and sys.platform == "linux")
 
 
 NO_INPUTS = ProcessInputs()

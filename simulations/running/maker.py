@@ -2,28 +2,28 @@
 
 from __future__ import annotations
 
+import copy
 import hashlib
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Self
 
-from peer.base.flower_app import FlowerApp
 from peer.base.logs import warn_once
 from peer.base.sources import LOGGED, Sources
 from peer.data.dataset.dataset import Dataset
+from peer.data.pretrained.base import uses_base
 from peer.errors import StreamedDataError, UserError
-from peer.learning.task_check import TASK_METRICS, check_app_plan, check_metric, measure_keys
-from peer.learning.training.tasks import task_for
+from peer.learning.kinds.kind import kind_of
+from peer.learning.task_check import measure_keys
 from peer.matching.registry import is_algorithm
 from peer.plan import CentralPlan, CflPlan, DefencePlan, FinalPlan, MatchingPlan, Plan
-from peer.plan.catalog import OWN
 from peer.plan.tables.protection import UNDEFENDED
-from peer.runtime.start.plan_check import check_plan, warn_of_choice
+from peer.runtime.start.plan_check import warn_of_choice
 from peer.wording import flag
 from simulations.populations.attacks import Threat
 from simulations.populations.central import CentralPopulation, EngineClients, LearnerClients
 from simulations.populations.lockstep import Population
-from simulations.running.plans import simulated
+from simulations.running.plans import check_sources, simulated
 
 if TYPE_CHECKING:
     from simulations.engine.pool import Engine
@@ -39,55 +39,35 @@ class ComputeOptions:
 
     `reference`: one learner after another in this process. Else the engine; both on `device`.
     `exact`: it trains one peer at a time as a device does: results equal those of live peers in
-    lockstep bit by bit. `data`: a data set instead of the plan's. `model`: import path of the
-    factory of a custom model. `threat`: which peers attack, and how (not with `local`, which
-    exchanges nothing). `precision`: of the engine's products, float32 or bfloat16. `task`: import
-    path of a custom task. `step`: that of a training step. `objects`: see `of`.
-    `flower`: a Flower app, whose peers are always trained one after another.
-    `evaluate`: import path of the function that measures a module; then, too, peers are trained
-    one after another.
+    lockstep bit by bit. `sources`: the user's data and code, in place of the plan's. `threat`:
+    which peers attack, and how (not with `local`, which exchanges nothing). `precision`: of the
+    engine's products, float32 or bfloat16.
     """
 
     reference: bool = False
     exact: bool = False
     device: str = "cpu"
-    data: str | None = None
-    model: str | None = None
+    sources: Sources = field(default_factory=Sources)
     threat: Threat | None = None
     precision: str = "float32"
-    task: str | None = None
-    step: str | None = None
-    objects: Sources | None = field(default=None, compare=False, repr=False)
-    flower: FlowerApp | None = None
-    evaluate: str | None = None
 
-    @classmethod
-    def of(cls, sources: Sources, **options: Any) -> Self:
-        """Return the options for sources that may be objects."""
-        return cls(**sources.texts._asdict(), objects=sources, flower=sources.flower, **options)
-
-    @property
-    def sources(self) -> Sources:
-        """The data, model, task and step, as objects where they were given so."""
-        objects = self.objects or Sources()
-        objects = objects.changed(data=self.data, model=self.model, task=self.task, step=self.step)
-        return objects.changed(evaluate=self.evaluate).with_flower(self.flower)
+    def sources_for_run(self) -> Sources:
+        """Return the sources for the learners of one run. A function that a text names is called
+        anew, so that no loader has the state in which an earlier run has left it."""
+        return self.sources if self.sources.has_objects else copy.copy(self.sources)
 
     def with_measure(self, plan: Plan) -> Self:
         """Return the options with the step and the `evaluate` that the user's code implies under a
         plan. A command asks once, before it runs anything. Raises UserError."""
         from peer.learning.kinds.decision import with_measure
 
-        given = self.sources
-        if given.model is None:
-            return self
-        found = with_measure(given, metric=plan.task.metric, device=self.device)
-        return replace(self, **found.texts._asdict(), objects=found if found.has_objects else None)
+        sources = with_measure(self.sources, metric=plan.task.metric, device=self.device)
+        return replace(self, sources=sources)
 
     def measure_changes(self, plan: Plan) -> dict[str, Any]:
         """Return the dotted keys by which a number that a `validation_step` logs decides, where a
         plan leaves that open. Raises UserError."""
-        if self.evaluate != LOGGED:
+        if self.sources.texts.evaluate != LOGGED:
             return {}
         from peer.learning.kinds.own_methods import deciding_number  # it imports torch
 
@@ -98,22 +78,9 @@ class ComputeOptions:
 
     def check(self, plan: Plan) -> None:
         """Raise UserError when `plan` cannot be run with it, before anything is."""
-        from peer.learning.from_samples import check_step
-
-        check_plan(simulated(plan), central=True, data=self.data)
-        if self.sources.flower is not None:
-            self._check_app(plan)
-        else:
-            task_for(plan, self.sources.task)
-            check_step(plan, self.sources)
-        if self.evaluate is not None:
-            self._check_measure(plan)
-        elif self.flower is None and plan.task.kind in TASK_METRICS:
-            check_metric(plan, TASK_METRICS[plan.task.kind])
-        if plan.data == OWN and self.data is None and self.flower is None:
-            raise UserError(
-                "the plan wants each peer's own data", "name data to split: " + flag("data", "SPEC")
-            )
+        check_sources(simulated(plan), self.sources)
+        if self.needs_learners:
+            self._check_without_engine()
         if self._mixed and (self.exact or self.reference):
             raise UserError(
                 f"live peers train in float32, and so must an exact run: not {self.precision}",
@@ -124,40 +91,33 @@ class ComputeOptions:
             threat.check_method(plan.method)
         warn_of_choice(plan)
 
-    def _check_app(self, plan: Plan) -> None:
-        check_app_plan(plan)
-        if self._mixed or self.device != "cpu":
+    def _check_without_engine(self) -> None:
+        """Refuse the options that the user's code leaves no room for."""
+        is_app = self.sources.flower is not None
+        if is_app and (self._mixed or self.device != "cpu"):
             raise UserError(
                 "a Flower app chooses its own device and precision",
                 "leave out " + flag("precision" if self._mixed else "device"),
             )
-        if self.threat is not None and self.threat.means.poisons:
-            raise UserError(
-                f"{self.threat.attack} changes the data, which a Flower app loads itself",
-                "take an attack on the model, such as sign-flip",
-            )
-
-    def _check_measure(self, plan: Plan) -> None:
-        from peer.learning.kinds.kind import kind_of
-
-        sources = self.sources
-        kind_of(sources).check(plan)
         if self._mixed:
             raise UserError(
                 "with evaluate, peers are trained one at a time, and the engine's precision has no "
                 "effect",
                 "leave out " + flag("precision"),
             )
-        if sources.is_opaque and self.threat is not None and self.threat.means.poisons:
+        if self.threat and self.threat.means.poisons and not kind_of(self.sources).reads_samples:
+            changed = "samples, which only your code reads"
+            if is_app:
+                changed = "the data, which a Flower app loads itself"
             raise UserError(
-                f"{self.threat.attack} changes samples, which only your code reads",
+                f"{self.threat.attack} changes {changed}",
                 "take an attack on the model, such as sign-flip",
             )
 
     @property
     def needs_learners(self) -> bool:
         """Whether every peer needs a learner of its own, since the engine cannot run this code."""
-        return self.flower is not None or self.evaluate is not None
+        return not kind_of(self.sources).scores_outputs
 
     def model_marks(
         self, plan: Plan, engine: object = None, dataset: Dataset | None = None
@@ -167,25 +127,17 @@ class ComputeOptions:
 
         The run's `engine` or `dataset` saves a reading of the data. Raises UserError.
         """
-        if self.flower is not None:
+        texts = self.sources.texts
+        has_own_code = texts.step is not None or texts.evaluate is not None
+        if not (uses_base(plan, texts.model) or (texts.model is not None and has_own_code)):
             return {}
-        from peer.data.pretrained.base import uses_base
         from peer.export.model import export_marks
-        from peer.learning.from_samples import card_of, load_data
-        from peer.learning.measured.build import opaque_card
-        from simulations.engine.pool import Engine
+        from simulations.engine.pool import Engine  # it imports torch
 
-        has_own_code = self.step is not None or self.evaluate is not None
-        if not (uses_base(plan, self.model) or (self.model is not None and has_own_code)):
-            return {}
-        sources = self.sources
-        if sources.is_opaque:
-            card = opaque_card(plan, sources)
-        elif isinstance(engine, Engine) and engine.card.seed == plan.seed:
+        if isinstance(engine, Engine) and engine.card.seed == plan.seed:
             card = engine.card
         else:  # the learners, or the nodes, have got these data already
-            data = dataset or load_data(plan, sources, shared=True, device=self.device)
-            card = card_of(plan, data, sources)
+            card = kind_of(self.sources).card(plan, dataset, self.device)
         return export_marks(card, plan.digest, plan.rounds)
 
     def threat_to(self, plan: Plan) -> Threat | None:
@@ -199,8 +151,8 @@ class ComputeOptions:
     @property
     def inputs_digest(self) -> str:
         """Eight hex digits of the names of the sources; empty if none is given."""
-        if self.flower is not None:
-            return self.flower.digest[:8]
+        if (app := self.sources.flower) is not None:
+            return app.digest[:8]
         local = " ".join(text or "" for text in self.sources.texts).strip()
         return local and hashlib.sha256(local.encode()).hexdigest()[:8]
 
@@ -209,8 +161,9 @@ class ComputeOptions:
         # Such a plan has the digest of one with `epochs = 2`, and earlier releases ran it so.
         training = plan.training
         leaves_passes_open = not training.gives_epochs and training.steps is None
+        has_bare_step = self.sources.step is not None and not self.needs_learners
         parts = {
-            "one-pass": self.step is not None and self.evaluate is None and leaves_passes_open,
+            "one-pass": has_bare_step and leaves_passes_open,
             "exact": self.exact or self.reference,
             self.device: self.device != "cpu",
             self.precision: self._mixed,
@@ -284,9 +237,9 @@ class PopulationMaker:
     def _of_learners(self, plan: Plan, threat: Threat | None) -> Population:
         from simulations.populations.reference import ReferencePopulation, make_learners
 
-        own = self.compute
+        sources, device = self.compute.sources_for_run(), self.compute.device
         learners = make_learners(
-            plan, sources=own.sources, dataset=self._dataset, threat=threat, device=own.device
+            plan, sources=sources, dataset=self._dataset, threat=threat, device=device
         )
         if plan.traits.is_central:
             return CentralPopulation(plan, plan.method, LearnerClients(learners), threat=threat)
@@ -325,7 +278,7 @@ class PopulationMaker:
         from simulations.engine.pool import Engine
         from simulations.populations.stacked import poisoned_holdings
 
-        check_model(plan, self.compute.model)
+        check_model(plan, self.compute.sources.texts.model)
         matching = {
             "loss_samples": plan.matching.loss_samples,
             "sketch_buckets": plan.matching.sketch_buckets or plan.traits.sketch_buckets,

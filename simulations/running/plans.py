@@ -8,8 +8,12 @@ from importlib.resources import files
 from pathlib import Path
 
 from peer.base.logs import warn_once
+from peer.base.sources import Sources
 from peer.errors import UserError
 from peer.plan import Plan
+from peer.plan.catalog import OWN
+from peer.runtime.start.plan_check import check_plan
+from peer.wording import flag
 
 IN_CHECKOUT = Path("simulations", "plans")
 SET_N = "--set n=8"
@@ -74,3 +78,15 @@ def simulated(plan: Plan, how: str = _IN_PYTHON) -> Plan:
     # A rolling plan never trains on its validation samples, not even in its first T rounds.
     rolling = plan.rolls or plan.rolling
     return plan.model_copy(update={"until": None, "pace": 0.0, "renew": None, "rolling": rolling})
+
+
+def check_sources(plan: Plan, sources: Sources) -> None:
+    """Raise UserError unless all peers of a plan can run with the sources. It reads no data."""
+    from peer.learning.kinds.kind import kind_of  # it imports numpy
+
+    check_plan(plan, central=True, data=sources.texts.data)
+    kind_of(sources).check(plan)
+    if plan.data == OWN and sources.data is None and sources.flower is None:
+        raise UserError(
+            "the plan wants each peer's own data", "name data to split: " + flag("data", "SPEC")
+        )

@@ -194,9 +194,9 @@ def in_project() -> Iterator[None]:
 
 def on_this_node(compute: ComputeOptions) -> ComputeOptions:
     """Return the options with their Flower app in this process's copy of the project."""
-    if (app := compute.flower) is None or ProjectCopy.current is None:
+    if (app := compute.sources.flower) is None or ProjectCopy.current is None:
         return compute
     moved = replace(app, folder=ProjectCopy.current.base + app.folder)
     # The digest has come along in its cache. It names the run, so it must not follow the folder.
     vars(moved)["digest"] = app.digest
-    return replace(compute, flower=moved)
+    return replace(compute, sources=compute.sources.with_flower(moved))

@@ -179,7 +179,7 @@ def run_processes(
     finished run (see `overwrite`).
     """
     plan = simulated(plan)
-    check_plan(plan, central=True, data=inputs.data)
+    check_plan(plan, central=True, data=inputs.sources.texts.data)
     view = FederationView(plan)
 
     def tell(_: object, row: MetricRow) -> None:
@@ -187,7 +187,7 @@ def run_processes(
         if on_row is not None:
             on_row(row)
 
-    with closing(started_forks(plan, out / PROCESSES, inputs.data)) as forks:
+    with closing(started_forks(plan, out / PROCESSES, inputs.sources.texts.data)) as forks:
         inputs.check(plan)
         clear_run(out, overwrite=overwrite)
         federation = FederationProcesses(
@@ -200,7 +200,7 @@ def run_processes(
         federation.on_present = view.present
         with keeping_rounds(federation, out), view, federation:
             federation.wait(time_allowed(plan), on_row=tell)
-    of_app = inputs.flower.summary if inputs.flower else {}
+    of_app = inputs.sources.flower.summary if inputs.sources.flower else {}
     return federation.collect(out, extra={**of_app, **(extra or {})})
 
 
@@ -267,7 +267,7 @@ def run_population(
                 writer.write_model(i, population.tensors(i, model), marks)
         extra: dict[str, Any] = {**traffic(plan, last), "products": compute.precision}
         extra |= making.crossing
-        extra |= compute.flower.summary if compute.flower else {}
+        extra |= compute.sources.flower.summary if compute.sources.flower else {}
         if threat is not None:
             extra |= {"attack": threat.label, "attackers": attackers, "chosen": chosen.share}
             extra |= _harm(plan, threat, population, compute)

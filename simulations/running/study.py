@@ -264,7 +264,7 @@ def run_studies(
     tasks = {}
     for study, compute in studies:
         for plan in _plans(study).values():
-            is_by_flower = plan.method == BY_FLOWER and compute.flower is not None
+            is_by_flower = plan.method == BY_FLOWER and compute.sources.flower is not None
             compute.check(_alone(plan) if is_by_flower else plan)
             kind = ServerAppTask if is_by_flower else RunTask
             task = kind(plan, cell_folder(out, plan, compute), compute, evaluate_every)
@@ -291,11 +291,12 @@ def tell_reuse(reused: int, runs: int, out: Path) -> None:
 
 def _as_begun(compute: ComputeOptions, out: Path) -> ComputeOptions:
     """Return the options that give new runs the inputs of the finished runs in `out`."""
-    if compute.data is None or compute.evaluate is not None:  # no earlier release had evaluate
+    texts = compute.sources.texts
+    if texts.data is None or texts.evaluate is not None:  # no earlier release had evaluate
         return compute
     runs = (file.parent for file in (out / CELLS).glob(f"*-{compute.inputs_digest}*/{SUMMARY}"))
-    data = with_earlier_inputs(compute.data, runs, out, task=compute.task, model=compute.model)
-    return replace(compute, data=data)
+    data = with_earlier_inputs(texts.data, runs, out, task=texts.task, model=texts.model)
+    return replace(compute, sources=compute.sources.changed(data=data))
 
 
 def study_lines(study: Study, out: Path, compute: ComputeOptions) -> list[Line]:

@@ -86,4 +86,4 @@ def _inputs_of(scenario: Scenario, compute: ComputeOptions) -> ProcessInputs:
             "leave out " + flag(option) + ", or take " + flag("backend", VIRTUAL),
         )
     compute.check(scenario.plan)
-    return ProcessInputs.of(compute.sources)
+    return ProcessInputs(sources=compute.sources)

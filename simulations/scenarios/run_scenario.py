@@ -164,7 +164,7 @@ def _run_simulated(
 def _origin(scenario: Scenario, compute: ComputeOptions) -> dict[str, Any]:
     """Return what a summary says of the code and the graph, where the plan does not tell them."""
     labels = {"compute": compute.label(scenario.plan), "graph": graph_digest(scenario)}
-    of_app = compute.flower.summary if compute.flower else {}
+    of_app = compute.sources.flower.summary if compute.sources.flower else {}
     return of_app | {key: label for key, label in labels.items() if label}
 
 
@@ -173,9 +173,9 @@ def _learning(
 ) -> AbstractContextManager[DeferredTraining]:
     from simulations.scenarios.virtual.deferred_training import EngineLearning
 
-    if compute.flower is not None:
+    if compute.sources.flower is not None:
         return nullcontext(AppLearning(scenario, compute.sources))
-    if compute.evaluate is not None:
+    if compute.sources.texts.evaluate is not None:
         return nullcontext(MeasuredLearning(scenario, compute))
     return EngineLearning(scenario, compute, workers=workers)
 
@@ -196,7 +196,7 @@ def check_virtual(scenario: Scenario, compute: ComputeOptions) -> None:
     refuse_threat(compute)
     compute.check(plan)
     _check_attacks(scenario)
-    if compute.flower is not None:
+    if compute.sources.flower is not None:
         check_app_scenario(scenario)
     if compute.sources.is_opaque:
         check_opaque_scenario(scenario)
@@ -274,12 +274,12 @@ def check_processes(
 
     plan = scenario.plan
     check_real(scenario)
-    if inputs.flower is not None:
+    if inputs.sources.flower is not None:
         check_app_scenario(scenario)
-        assert inputs.flower.flags  # they refuse an app that only this program has
+        assert inputs.sources.flower.flags  # they refuse an app that only this program has
     if inputs.sources.is_opaque:
         check_opaque_scenario(scenario)
-    check_plan(plan, data=inputs.data)
+    check_plan(plan, data=inputs.sources.texts.data)
     _check_attacks(scenario)
     # Elsewhere than on Linux, containers have the memory of a virtual machine.
     are_here = isolation is not Isolation.CONTAINERS or sys.platform == "linux"
@@ -354,7 +354,7 @@ def run_real(
         "real_s": round(max(row.time for row in rows), 3),
         **honest_figures(plan, last),
         **agreement_figures(scenario, federation.measurements.consensus, last),
-        **_origin(scenario, ComputeOptions.of(inputs.sources)),
+        **_origin(scenario, ComputeOptions(sources=inputs.sources)),
     }
     write_atomically(out / SCENARIO, scenario.to_toml())
     write_json(out / SUMMARY, summary)

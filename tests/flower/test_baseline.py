@@ -10,6 +10,7 @@ import pytest
 from typer.testing import CliRunner
 
 from peer.base.flower_app import FlowerApp
+from peer.base.sources import Sources
 from peer.errors import UserError
 from peer.learning.flower.build import OpenApp
 from peer.plan import Plan
@@ -37,7 +38,7 @@ def run(app, rounds=4, **keys):
     """Return the summary and the rows of the app's own run."""
     plan = Plan(n=4, model="flower", method="flower", rounds=rounds, **keys)
     folder = Path(f"run-{len([*Path().glob('run-*')])}")
-    ServerAppTask(plan, folder, ComputeOptions(flower=FlowerApp.of(app))).run(None)
+    ServerAppTask(plan, folder, ComputeOptions(sources=Sources(flower=FlowerApp.of(app)))).run(None)
     return json.loads((folder / "summary.json").read_bytes()), read_metrics(folder)
 
 

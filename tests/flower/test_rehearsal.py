@@ -12,6 +12,7 @@ import pytest
 from peer.aggregation.defence import pool
 from peer.base.flower_app import FlowerApp
 from peer.base.logs import collected_warnings
+from peer.base.sources import Sources
 from peer.errors import UserError
 from peer.learning.flower.build import OpenApp
 from peer.learning.flower.planning import app_changes
@@ -77,7 +78,7 @@ def simulated(app, method="fedavg", n=5, **keys):
         named = FlowerApp.of(app)
         plan = Plan(n=n, method=method, **keys)
         plan = changed(plan, app_changes(named, {"n": n}, method=None))
-        population = PopulationMaker(ComputeOptions(flower=named)).make(plan)
+        population = PopulationMaker(ComputeOptions(sources=Sources(flower=named))).make(plan)
         *_, rows = population.run()
     marks = [name for name in rows[0]["metrics"] if name.startswith(UNLIKE_FLOWER)]
     arrays = [*population.tensors(0, population.exported[0]).values()]

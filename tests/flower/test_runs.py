@@ -18,6 +18,7 @@ from typer.testing import CliRunner
 import panmesh
 from panmesh import run as _  # noqa: F401 - this import lets `hosted.run` start coordinators
 from peer.base.flower_app import FlowerApp
+from peer.base.sources import Sources
 from peer.cli.main import app as peer_app
 from peer.errors import UserError
 from peer.plan import Plan
@@ -50,10 +51,12 @@ def final_arrays(driver, app, keys, run_config=None):
     if driver == "live":
         hosted.run(plan, state=driver, **given)
     elif driver == "virtual":
-        compute = ComputeOptions(flower=FlowerApp.of(app, run_config))
+        compute = ComputeOptions(sources=Sources(flower=FlowerApp.of(app, run_config)))
         run_scenario(Scenario(plan=plan), Path(driver), compute=compute)
     else:
-        maker = PopulationMaker(ComputeOptions(flower=FlowerApp.of(app, run_config)))
+        maker = PopulationMaker(
+            ComputeOptions(sources=Sources(flower=FlowerApp.of(app, run_config)))
+        )
         run_population(plan, Path(driver), maker=maker)
     files = sorted(Path(driver).rglob("peer-*.safetensors"), key=lambda file: file.name)
     assert len(files) == plan.n

@@ -12,6 +12,7 @@ import pytest
 import panmesh
 from peer.base.flower_app import FlowerApp
 from peer.base.logs import collected_warnings
+from peer.base.sources import Sources
 from peer.errors import UserError
 from peer.learning.flower.build import OpenApp
 from peer.learning.flower.importing import import_app, simulated_app
@@ -252,10 +253,10 @@ def test_a_restart_and_a_sweep_find_a_script_from_anywhere(tmp_path, monkeypatch
     first = PeerSettings(state=state, flower="own/script.py:old_fn", run_config="step=2")
     remember_sources(first)
     app = first.sources.flower
-    text = CellOptions(ComputeOptions(flower=app)).to_json()
+    text = CellOptions(ComputeOptions(sources=Sources(flower=app))).to_json()
     monkeypatch.chdir(state)
     assert with_last_data(PeerSettings(state=state), None).sources.flower == app
-    assert CellOptions.from_json(text).compute.flower == app
+    assert CellOptions.from_json(text).compute.sources.flower == app
     assert FlowerApp.of(app.flags[1], "step=2") == app
 
 

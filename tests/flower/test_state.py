@@ -10,6 +10,7 @@ from typer.testing import CliRunner
 from panmesh import run as _  # noqa: F401 - this import lets `hosted.run` start coordinators
 from peer.base.flower_app import FlowerApp
 from peer.base.logs import warn_once
+from peer.base.sources import Sources
 from peer.cli.main import app as peer_app
 from peer.learning.flower.running import import_flower
 from peer.learning.flower.state_arrays import CONTEXT, SCORES_REST_ON_THEM
@@ -54,7 +55,7 @@ def assert_has_score(arrays, index, reported):
 
 @pytest.mark.parametrize("backend", ["laboratory", "virtual"])
 def test_the_models_of_a_simulation_have_the_reported_scores(counting, tmp_path, caplog, backend):
-    compute = ComputeOptions(flower=FlowerApp.of(counting, None, NODE_CONFIG))
+    compute = ComputeOptions(sources=Sources(flower=FlowerApp.of(counting, None, NODE_CONFIG)))
     run = tmp_path / "run"
     if backend == "virtual":
         run_scenario(Scenario(plan=PLAN), run, compute=compute)

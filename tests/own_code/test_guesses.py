@@ -489,7 +489,7 @@ def with_resting_norm():
 
 
 def test_the_engine_stacks_no_module_with_a_part_in_evaluation_mode():
-    options = ComputeOptions(model=f"{__name__}:with_resting_norm")
+    options = ComputeOptions(sources=Sources(model=f"{__name__}:with_resting_norm"))
     with collected_warnings() as notes, PopulationMaker(options, workers=0) as maker:
         [*maker.make(Plan(n=2, rounds=1, model="custom", method="fedavg")).run()]
     assert any("stay in evaluation mode" in note for note in notes)

@@ -142,7 +142,7 @@ def test_a_built_in_data_set_drifts_under_evaluate():
 def test_the_state_of_a_live_peer_loads_and_exports(tmp_path):
     task = {"metric": "hits", "direction": "max"}
     plan = Plan.model_validate({"n": 2, "rounds": 3, "method": "auto", "task": task})
-    inputs = ProcessInputs(evaluate="tests.own_code.opaque.programs:hits")
+    inputs = ProcessInputs(sources=Sources(evaluate="tests.own_code.opaque.programs:hits"))
     assert run_processes(plan, tmp_path / "run", inputs=inputs)["score_worst"] > 0.3
     state = min(tmp_path.glob("run/processes/**/model.json")).parent
     export_model(state, tmp_path / "model.safetensors")

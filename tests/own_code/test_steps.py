@@ -357,6 +357,6 @@ def test_the_prior_of_auto_gives_way_to_a_step_on_tables_and_in_the_engine():
     frame = pd.DataFrame(x.flatten(1).numpy()).add_prefix("x").assign(y=y, site=np.arange(240) % 2)
     result = panmesh.simulate_sites(frame, "y", "site", train=step, methods="auto", rounds=2)
     assert reported(result) > 0.95
-    with PopulationMaker(ComputeOptions(step=step), workers=0) as maker:
+    with PopulationMaker(ComputeOptions(sources=Sources(step=step)), workers=0) as maker:
         *_, last = maker.make(Plan(n=2, rounds=2, method="auto")).run()
     assert last[0]["accuracy"] > 0.8

@@ -6,6 +6,7 @@ from safetensors.numpy import load_file
 from torch import nn
 
 from peer import Plan, load_model
+from peer.base.sources import Sources
 from peer.learning.blend.blend import SINGLE
 from peer.plan.methods import METHODS
 from peer.storage.runs.rows import read_metrics
@@ -19,7 +20,7 @@ from tests.support.bootstrapped import federate, power_cut
 from tests.support.stacked import Laboratory
 
 MODEL = f"{__name__}:three_roles"
-EXACT = ComputeOptions(model=MODEL, exact=True)
+EXACT = ComputeOptions(exact=True, sources=Sources(model=MODEL))
 PLAIN_END = {"training.prior": False, "final.blend": False}
 
 
@@ -63,7 +64,9 @@ def virtual(plan, out, script=()):
 
 
 def check_simulations(plan, folder):
-    expected = laboratory(plan, folder / "reference", ComputeOptions(model=MODEL, reference=True))
+    expected = laboratory(
+        plan, folder / "reference", ComputeOptions(reference=True, sources=Sources(model=MODEL))
+    )
     np.testing.assert_equal(laboratory(plan, folder / "exact"), expected)
     np.testing.assert_equal(virtual(plan, folder / "virtual"), expected)
     return expected

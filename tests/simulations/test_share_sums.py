@@ -5,6 +5,7 @@ import pytest
 from safetensors.numpy import load_file
 
 from peer import Plan
+from peer.base.sources import Sources
 from peer.errors import UserError
 from peer.masking import means
 from peer.masking.means import Part, mean_of
@@ -79,7 +80,10 @@ def test_masked_averaging_is_fedavg_for_any_model(model):
 @pytest.mark.parametrize("keys", [{}, {"share": "sums"}])
 def test_the_engine_fits_the_models_from_sums(keys, tmp_path):
     plan, spec = sites(tmp_path, 3, **keys)
-    assert min(from_sums(row["verdict"]) for row in exported(plan, data=spec)[1]) > 0.3
+    assert (
+        min(from_sums(row["verdict"]) for row in exported(plan, sources=Sources(data=spec))[1])
+        > 0.3
+    )
 
 
 def test_epsilon_refuses_data_that_get_no_models_from_sums():
@@ -94,7 +98,9 @@ def test_the_virtual_network_has_the_bits_of_the_laboratory(keys, tmp_path):
     plan, spec = sites(tmp_path, 3, **keys)
     plan = with_public_ranges(plan, spec, "regression", "cpu")
     rows = virtual(plan, spec, tmp_path / "virtual")
-    with PopulationMaker(ComputeOptions(True, data=spec), workers=0) as maker:
+    with PopulationMaker(
+        ComputeOptions(reference=True, sources=Sources(data=spec)), workers=0
+    ) as maker:
         run_population(plan, tmp_path / "laboratory", maker=maker, models=True)
     for i in range(3):
         name = f"models/peer-{i:03}.safetensors"

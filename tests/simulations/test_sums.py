@@ -6,6 +6,7 @@ from safetensors.numpy import load_file
 
 from peer import Plan
 from peer.base.logs import warn_once
+from peer.base.sources import Sources
 from peer.errors import UserError
 from peer.learning.blend.candidates import FROM_SUMS
 from peer.metrics.verdict_figures import with_partners
@@ -33,7 +34,9 @@ def sites(folder, count, rows=100, change=lambda _, table: table, **keys):
 
 
 def last_rows(plan, spec, **options):
-    with PopulationMaker(ComputeOptions(True, data=spec, **options), workers=0) as maker:
+    with PopulationMaker(
+        ComputeOptions(reference=True, **options, sources=Sources(data=spec)), workers=0
+    ) as maker:
         *_, last = maker.make(plan).run(evaluate_every=plan.rounds)
     return last
 
@@ -44,7 +47,7 @@ def from_sums(verdict):
 
 def virtual(plan, spec, out, **tables):
     scenario = Scenario.model_validate({"plan": plan.model_dump(exclude_none=True), **tables})
-    compute = ComputeOptions(exact=True, data=spec)
+    compute = ComputeOptions(exact=True, sources=Sources(data=spec))
     run_scenario(scenario, out, compute=compute, workers=0, models=True)
     return {row.index: row for row in read_metrics(out)}
 
@@ -102,7 +105,9 @@ def test_simulate_sites_gives_them_to_methods_with_a_blend_unless_told():
 @pytest.mark.usefixtures("small_forests")
 def test_the_virtual_network_has_the_bits_of_the_laboratory_and_counts_the_bytes(method, tmp_path):
     plan, spec = sites(tmp_path, 3, method=method)
-    with PopulationMaker(ComputeOptions(True, data=spec), workers=0) as maker:
+    with PopulationMaker(
+        ComputeOptions(reference=True, sources=Sources(data=spec)), workers=0
+    ) as maker:
         run_population(plan, tmp_path / "laboratory", maker=maker, models=True)
     rows = virtual(plan, spec, tmp_path / "virtual")
     for i in range(3):

@@ -17,6 +17,7 @@ import numpy as np
 import pytest
 
 from peer import Plan
+from peer.base.sources import Sources
 from peer.errors import UserError
 from peer.learning.build import prepare
 from peer.metrics.rows import MetricRow
@@ -75,8 +76,8 @@ def scores(rows: Iterable[MetricRow]) -> dict[tuple[int, int, str], float]:
     }
 
 
-def laboratory(plan: Plan, out: Path, **options: Any) -> dict[Any, Any]:
-    with PopulationMaker(ComputeOptions(**options), workers=0) as maker:
+def laboratory(plan: Plan, out: Path, data: str, **options: Any) -> dict[Any, Any]:
+    with PopulationMaker(ComputeOptions(sources=Sources(data=data), **options), workers=0) as maker:
         run_population(plan, out, maker=maker, overwrite=True)
     return scores(read_metrics(out))
 
@@ -89,7 +90,11 @@ def check(plan: Plan, data: str, out: Path) -> dict[Any, Any]:
     assert laboratory(plan, out, data=data) == pytest.approx(expected, rel=rounding)
     scenario = Scenario.model_validate({"plan": plan.model_dump(exclude_none=True)})
     run_scenario(
-        scenario, out, compute=ComputeOptions(exact=True, data=data), workers=0, overwrite=True
+        scenario,
+        out,
+        compute=ComputeOptions(exact=True, sources=Sources(data=data)),
+        workers=0,
+        overwrite=True,
     )
     assert scores(read_metrics(out)) == expected
     return expected

@@ -14,6 +14,7 @@ import pandas as pd
 
 from panmesh import load_model
 from peer.base.logs import collected_warnings, warn_once
+from peer.base.sources import Sources
 from peer.learning.blend.registry import tell_of_limits
 from peer.plan.tables.data import TablePlan
 from peer.tables.export.rows import any_rows
@@ -160,7 +161,12 @@ def fit_sites(tables, folder, **changes):
         data = read_sites(spec, plan, task)
         dialects = [site.table.dialect for site in data.sites]
         trial = jobs.Trial(
-            plan, data.dataset(), ComputeOptions(True, data=spec), folder, True, dialects
+            plan,
+            data.dataset(),
+            ComputeOptions(reference=True, sources=Sources(data=spec)),
+            folder,
+            True,
+            dialects,
         )
         tell_of_limits(plan, trial.dataset, len(data.sites[0].train), task)
     jobs._method(trial, "auto")

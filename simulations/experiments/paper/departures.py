@@ -128,7 +128,8 @@ def _draws_loss_samples(plan: Plan) -> bool:
 
 
 def _of_setup(plans: Sequence[Plan], setup: PaperSetup, compute: ComputeOptions) -> Iterator[str]:
-    data = [compute.data or plan.data for plan in plans]
+    texts = compute.sources.texts
+    data = [texts.data or plan.data for plan in plans]
     if set(data) != set(setup.data):
         yield f"The data are {_listed(data, 'and')}; the paper has {_listed(setup.data, 'and')}."
     for key, in_paper in setup.values.items():
@@ -141,7 +142,7 @@ def _of_setup(plans: Sequence[Plan], setup: PaperSetup, compute: ComputeOptions)
             f" images; in the paper each has a local test set of {setup.test_samples}."
         )
     yield (
-        f"The model ({compute.model or _values(plans, 'model')}), its optimiser and the size "
+        f"The model ({texts.model or _values(plans, 'model')}), its optimiser and the size "
         f"({_values(plans, 'rounds')} rounds; {_values(plans, 'partition.train_per_peer')} "
         "training samples a peer) are chosen here, and may differ from the paper's."
     )

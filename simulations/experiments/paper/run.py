@@ -126,7 +126,7 @@ def _part(study: Study, only: Sequence[str]) -> Study:
 
 def _with_data(study: Study, compute: ComputeOptions, console: Console) -> Study:
     """Return the study without the settings whose data are not there, and say which."""
-    if compute.data is not None:
+    if compute.sources.texts.data is not None:
         return study
     there = []
     for setting in study.settings:

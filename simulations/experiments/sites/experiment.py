@@ -110,7 +110,7 @@ class Experiment:
         if uses_base(plan, sources.texts.model) or plan.model in ESTIMATORS:
             device = "cpu"  # a head is too small to gain from a GPU, and scikit-learn uses none
         of_jobs = sources.without_data().changed(task=custom_task)
-        self.compute = ComputeOptions.of(of_jobs, reference=True, device=device)
+        self.compute = ComputeOptions(sources=of_jobs, reference=True, device=device)
         for method in self.methods:
             keys: dict[str, Any] = {"method": method}
             if plan.groups_by_gain and method != plan.method:  # the trial does not give it auto's k
@@ -176,11 +176,11 @@ class Experiment:
         if trial.plan.model == CUSTOM and trial.dataset.base is None:
             trial.card(ALONE)  # a module that does not fit must not cost an earlier experiment
         sources = {} if is_object(self._sources.data) else data.files()
-        is_spec_of_images = str(trial.compute.data).startswith("images:")
+        is_spec_of_images = str(trial.compute.sources.texts.data).startswith("images:")
         form = "FILE"
         if is_spec_of_images or has_folders(self._sources.data):
             form = "images:FOLDER"
-        elif HELD in (trial.compute.data or "") and not trial.dataset.features:
+        elif HELD in (trial.compute.sources.texts.data or "") and not trial.dataset.features:
             form = "MODULE:FUNCTION"
         plan = with_sums(trial.plan, trial.plan.final.sums)
         begin(trial, plan, sources, form, has_base=trial.dataset.base is not None)
@@ -252,17 +252,19 @@ def begin(
         shutil.rmtree(out / name, ignore_errors=True)
     names = [plan.name_of(index) for index in range(plan.n)]
     sites = [{"index": i, "name": name, "file": sources.get(name)} for i, name in enumerate(names)]
-    write_json(out / SITES, {"version": 1, "data": trial.compute.data, "sites": sites})
+    write_json(
+        out / SITES, {"version": 1, "data": trial.compute.sources.texts.data, "sites": sites}
+    )
     flags = f"--data {form}"
     if plan.model == CUSTOM and not has_base:
         flags += " --model MODULE:FUNCTION"
-    elif trial.compute.model is not None:
+    elif trial.compute.sources.texts.model is not None:
         flags += " --model hf:FOLDER" if plan.model == CUSTOM else f" --model {plan.model}"
-    if trial.compute.task is not None:
+    if trial.compute.sources.texts.task is not None:
         flags += " --task MODULE:NAME"
-    if trial.compute.step is not None:
+    if trial.compute.sources.texts.step is not None:
         flags += " --train MODULE:FUNCTION"
-    if trial.compute.evaluate not in (None, UNMEASURED):
+    if trial.compute.sources.texts.evaluate not in (None, UNMEASURED):
         flags += " --evaluate MODULE:FUNCTION"
     named = plan.model_dump(include={"method", "model", "rounds", "seed"})
     write_output(

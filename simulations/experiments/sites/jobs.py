@@ -89,7 +89,9 @@ class Trial(BaseTrial):
             return changed(plan, self.settings) if plan.tailors_blend else plan
         calling = self.dataset.calling
         has_own_loss = calling is not None and (calling.has_step or calling.returns_loss)
-        takes_prior = not (has_own_loss or self.compute.step or self.dataset.is_tallied)
+        takes_prior = not (
+            has_own_loss or self.compute.sources.texts.step or self.dataset.is_tallied
+        )
         if self.plan.tailors_blend and takes_prior:
             plan = changed(plan, {"training.prior": self.plan.prior})
         return plan_alone(plan) if plan.blends else plan
@@ -115,7 +117,10 @@ class Trial(BaseTrial):
         """Whether networks may take any time, as with the user's code, or with images."""
         if self.dataset.base is not None or self.plan.model in ESTIMATORS:
             return False
-        is_own = CUSTOM in (self.plan.model, self.plan.task.kind) or self.compute.step is not None
+        is_own = (
+            CUSTOM in (self.plan.model, self.plan.task.kind)
+            or self.compute.sources.texts.step is not None
+        )
         return is_own or not self.dataset.features
 
     @property

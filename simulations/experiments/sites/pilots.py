@@ -92,7 +92,9 @@ def chosen_settings(trial: Trial, methods: Sequence[str], workers: Workers) -> d
 def _can_choose(trial: Trial, plan: Plan) -> bool:
     """Tell whether panmesh's own AdamW trains, for long enough that pilots are short beside it."""
     calling = trial.dataset.calling
-    has_step = trial.compute.step is not None or (calling is not None and calling.has_step)
+    has_step = trial.compute.sources.texts.step is not None or (
+        calling is not None and calling.has_step
+    )
     is_ours = plan.training.optimiser == "adamw" and not (has_step or is_uncertain(calling))
     return is_ours and plan.rounds >= 2 * ROUNDS
 

@@ -161,7 +161,7 @@ def simulate_topology(
             stated = {"data": OWN, **arguments.keys_of(plan)}
             stated |= {"n": len(named[0].nodes), "rounds": rounds}
             changes |= app_changes(app, stated, method="each method")
-        compute = ComputeOptions.of(sources, device=device if app else checked_device(device))
+        compute = ComputeOptions(sources=sources, device=device if app else checked_device(device))
         compute, changes = _measuring(compute, plan, named[0], changes, variants[0])
         root = _root(out, stack)
         runs = []

@@ -89,7 +89,7 @@ def read_trial(run: Run, setup: Setup) -> Trial:
 def one_thread(compute: ComputeOptions) -> Iterator[None]:
     """Compute as the commands and the workers do, so that sums are rounded alike."""
     with plain_torch(), ExitStack() as stack:
-        if compute.flower is None or "torch" in sys.modules:
+        if compute.sources.flower is None or "torch" in sys.modules:
             import torch
 
             stack.callback(torch.set_num_threads, torch.get_num_threads())

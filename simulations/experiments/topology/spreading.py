@@ -72,7 +72,7 @@ class Spreader:
     def _may_spread(self) -> bool:
         """A GPU has no room for copies. What an app or an imported module does cannot be seen."""
         compute = self._setup.compute
-        is_seen = compute.flower is None and not self._modules
+        is_seen = compute.sources.flower is None and not self._modules
         return len(self._left) > 2 and cores() > 1 and compute.device == "cpu" and is_seen
 
     def _try_here(self) -> Generator[Run, None, int]:

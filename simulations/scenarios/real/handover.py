@@ -21,12 +21,12 @@ from peer.matching.registry import adopt_methods, own_methods
 from peer.metrics.rows import METRICS, OwnMetric
 from peer.plan import Plan
 from peer.wording import flag
-from simulations.running.launcher import ProcessInputs
+from simulations.running.launcher import ARGUMENTS, ProcessInputs
 from simulations.running.pickling import pickled, unpickled
 
 FLAG = "--handover"
 """Names the descriptor in a child's command."""
-_ARGUMENTS = dict(zip(Texts._fields, ("data", "model", "task", "train", "evaluate"), strict=True))
+_ARGUMENTS = dict(zip(Texts._fields, ARGUMENTS, strict=True))
 
 
 @dataclass(frozen=True)
@@ -42,7 +42,8 @@ class Handover:
         """Return what peers need beside their flags. Own methods may build on each other, so a
         plan that names one gets them all."""
         methods = own_methods()
-        return cls(methods if plan.method in methods else {}, dict(METRICS), inputs.objects)
+        sources = inputs.sources if inputs.sources.has_objects else None
+        return cls(methods if plan.method in methods else {}, dict(METRICS), sources)
 
     @property
     def parts(self) -> dict[str, object]:

@@ -25,7 +25,7 @@ pytestmark = pytest.mark.ci
 
 def compute_for(sites, **options):
     sources = Sources(dict(enumerate(sites)), network, step=step, evaluate=hits)
-    return ComputeOptions.of(sources, **options)
+    return ComputeOptions(sources=sources, **options)
 
 
 @pytest.mark.parametrize("method", ["auto", "fedavg"])
@@ -45,7 +45,7 @@ def test_an_attack_on_samples_is_refused():
 
 
 def test_one_sites_loaders_are_not_given_to_all_peers():
-    compute = ComputeOptions.of(Sources(site(0), network, step=step, evaluate=hits))
+    compute = ComputeOptions(sources=Sources(site(0), network, step=step, evaluate=hits))
     with pytest.raises(UserError, match="one site's loaders"):
         PopulationMaker(compute).make(plan_for(3))
 
@@ -59,7 +59,7 @@ def complete(plan, **tables):
 )
 def test_a_virtual_run_has_the_bits_of_the_reference(tmp_path, method, train):
     sites = {str(i): site(i, shift=i % 2, validates=train is not None) for i in range(3)}
-    compute = ComputeOptions.of(Sources(sites, network, step=train, evaluate=hits))
+    compute = ComputeOptions(sources=Sources(sites, network, step=train, evaluate=hits))
     plan = plan_for(3, method, rounds=3, partition={"kind": "sites", "names": [*sites]})
     run_scenario(complete(plan), tmp_path / "virtual", compute=compute)
     with PopulationMaker(compute) as maker:

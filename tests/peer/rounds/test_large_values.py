@@ -8,6 +8,7 @@ from safetensors.numpy import load_file
 from torch import nn
 
 from peer import Plan
+from peer.base.sources import Sources
 from peer.errors import ProtocolError
 from peer.learning.learner import Entry, Manifest
 from peer.masking import means
@@ -55,7 +56,10 @@ def plan_of(**keys):
 def test_the_unit_of_the_inputs_does_not_matter(keys, reference, tmp_path):
     accuracies = []
     for unit in (1, 1000, 1e6):
-        options = ComputeOptions(reference, data=incomes(tmp_path / "x.npz", unit), model=MODEL)
+        options = ComputeOptions(
+            reference=reference,
+            sources=Sources(data=incomes(tmp_path / "x.npz", unit), model=MODEL),
+        )
         with PopulationMaker(options, workers=0) as maker:
             rounds = [*maker.make(plan_of(**keys)).run()]
         assert not any(row["diverged"] for rows in rounds for row in rows)

@@ -125,13 +125,13 @@ def test_a_factory_that_makes_another_model_each_time_is_refused(
 def test_a_run_that_cannot_begin_leaves_an_earlier_one_where_it_was(tmp_path: Path) -> None:
     plan, out = make_plan(), tmp_path / "run"
     with PopulationMaker(
-        ComputeOptions(model="tests.support.odd_models:plain", reference=True)
+        ComputeOptions(reference=True, sources=Sources(model="tests.support.odd_models:plain"))
     ) as maker:
         run_population(plan, out, maker=maker)
     before = {file: file.read_bytes() for file in out.rglob("*") if file.is_file()}
     for reference in (False, True):
         compute = ComputeOptions(
-            model="tests.support.odd_models:fails_in_training", reference=reference
+            reference=reference, sources=Sources(model="tests.support.odd_models:fails_in_training")
         )
         with (
             PopulationMaker(compute) as maker,
@@ -149,7 +149,7 @@ def test_a_run_that_cannot_begin_leaves_an_earlier_one_where_it_was(tmp_path: Pa
 
 def test_the_virtual_network_refuses_with_the_same_words(tmp_path: Path) -> None:
     scenario = Scenario.model_validate({"name": "odd", "plan": make_plan().model_dump()})
-    compute = ComputeOptions(model="tests.support.odd_models:fails_in_training")
+    compute = ComputeOptions(sources=Sources(model="tests.support.odd_models:fails_in_training"))
     with pytest.raises(UserError, match="cannot be trained: RuntimeError: this model"):
         run_scenario(scenario, tmp_path / "run", compute=compute, workers=0)
     assert not (tmp_path / "run").exists()

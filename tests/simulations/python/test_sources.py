@@ -123,8 +123,10 @@ def test_commands_pass_the_step_on(tmp_path, steps_of_learners):
     done = CliRunner().invoke(app, line.split())
     assert done.exit_code == 0, done.output
     assert steps_of_learners == {step}
-    assert ProcessInputs(step=path).peer_flags == ["--train", path]
-    assert ComputeOptions(step=path).inputs_digest != ComputeOptions().inputs_digest
+    assert ProcessInputs(sources=Sources(step=path)).peer_flags == ["--train", path]
+    assert (
+        ComputeOptions(sources=Sources(step=path)).inputs_digest != ComputeOptions().inputs_digest
+    )
 
 
 @pytest.mark.parametrize("call", CALLS)

@@ -9,6 +9,7 @@ import pytest
 from typer.testing import CliRunner
 
 from peer import run
+from peer.base.sources import Sources
 from peer.errors import FederationError, UserError
 from peer.plan import Plan
 from peer.storage.runs.rows import read_metrics, read_topology
@@ -40,7 +41,9 @@ def blobs(file: Path) -> str:
 
 def test_no_row_and_no_report_names_a_cluster_that_nobody_knows(tmp_path: Path) -> None:
     out = tmp_path / "run"
-    with PopulationMaker(ComputeOptions(reference=True, data=blobs(tmp_path / "a.npz"))) as maker:
+    with PopulationMaker(
+        ComputeOptions(reference=True, sources=Sources(data=blobs(tmp_path / "a.npz")))
+    ) as maker:
         summary = run_population(PLAN, out, maker=maker)
     assert (summary["precision"], summary["recall"]) == (None, None)
     assert {row.cluster for row in read_metrics(out)} == {None}
@@ -106,7 +109,7 @@ def images(file: Path) -> str:
 
 def test_live_peers_take_the_shares_that_the_laboratory_deals(tmp_path: Path) -> None:
     data = images(tmp_path / "a.npz")
-    with PopulationMaker(ComputeOptions(reference=True, data=data)) as maker:
+    with PopulationMaker(ComputeOptions(reference=True, sources=Sources(data=data))) as maker:
         run_population(SWAPPED, tmp_path / "run", maker=maker)
     rows = {(row.t, row.index): row for row in read_metrics(tmp_path / "run")}
     for result in run(SWAPPED, data=data, dealt=True, state=tmp_path / "live"):
@@ -160,7 +163,7 @@ def test_containers_do_not_see_this_machine_s_files(tmp_path: Path) -> None:
     with pytest.raises(UserError, match="containers do not see it"):
         run_real(
             Scenario(plan=SWAPPED), tmp_path / "run", isolation=Isolation.CONTAINERS,
-            inputs=ProcessInputs(data=images(tmp_path / "a.npz")),
+            inputs=ProcessInputs(sources=Sources(data=images(tmp_path / "a.npz"))),
         )  # fmt: skip
     assert not (tmp_path / "run").exists()
 
@@ -168,10 +171,10 @@ def test_containers_do_not_see_this_machine_s_files(tmp_path: Path) -> None:
 @pytest.mark.release
 def test_peers_of_a_scenario_take_the_shares_that_the_laboratory_deals(tmp_path: Path) -> None:
     data = images(tmp_path / "a.npz")
-    with PopulationMaker(ComputeOptions(reference=True, data=data)) as maker:
+    with PopulationMaker(ComputeOptions(reference=True, sources=Sources(data=data))) as maker:
         run_population(SWAPPED, tmp_path / "run", maker=maker)
     scenario = Scenario.model_validate({"plan": SWAPPED.model_dump(), "peers": {"speed": 2000}})
-    run_real(scenario, tmp_path / "real", inputs=ProcessInputs(data=data))
+    run_real(scenario, tmp_path / "real", inputs=ProcessInputs(sources=Sources(data=data)))
     for i in range(SWAPPED.n):
         name = f"models/peer-{i:03}.safetensors"
         assert (tmp_path / "real" / name).read_bytes() == (tmp_path / "run" / name).read_bytes()

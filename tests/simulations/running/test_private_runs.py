@@ -10,6 +10,7 @@ import pytest
 from torch import nn
 
 from peer import run
+from peer.base.sources import Sources
 from peer.plan import Plan
 from peer.storage.run_directory import SUMMARY, read_json
 from peer.storage.runs.rows import read_metrics
@@ -62,7 +63,7 @@ def test_what_a_method_comes_to_does_not_depend_on_those_before_it(
         model = f"{__name__}:counting_factory"
         plan = plan.model_copy(update={"privacy": Plan(n=2).privacy, "model": "custom"})
     compute, methods = (
-        ComputeOptions(reference=reference, model=model),
+        ComputeOptions(reference=reference, sources=Sources(model=model)),
         ["local", "fedavg", "random"],
     )
     with PopulationMaker(compute) as maker:

@@ -15,6 +15,7 @@ from typing import Any
 
 import pytest
 
+from peer.base.sources import Sources
 from peer.data.loading.loading import load_dataset
 from peer.errors import FederationError, UserError, install
 from peer.plan import Plan
@@ -93,7 +94,7 @@ def test_nodes_get_data_that_this_machine_alone_has(
     monkeypatch.setattr(ray_cluster, "load_data", lambda *_, **__: digits)
     plan = PLAN.model_copy(update={"data": "own"})
     study = Study(plan, [StudySetting({})], [Variant("local", "local")], (0,), baseline=False)
-    compute = ComputeOptions(data="csv:/nowhere.csv#label=y")
+    compute = ComputeOptions(sources=Sources(data="csv:/nowhere.csv#label=y"))
     (line,) = run_study(study, tmp_path, compute=compute, ray=RayOptions(cluster.address))
     assert line.accuracy_mean is not None
 
@@ -110,7 +111,12 @@ def test_a_sweep_of_a_scenario_has_the_rows_of_this_machine(cluster: Any, tmp_pa
 def test_nodes_make_the_loaders_of_an_own_step_and_measure(cluster: Any, tmp_path: Path) -> None:
     code = "tests.own_code.opaque.programs"
     compute = ComputeOptions(
-        data=f"{code}:site", model=f"{code}:network()", step=f"{code}:step", evaluate=f"{code}:hits"
+        sources=Sources(
+            data=f"{code}:site",
+            model=f"{code}:network()",
+            step=f"{code}:step",
+            evaluate=f"{code}:hits",
+        )
     )
     study = Study(plan_for(3, rounds=2), [StudySetting({})], [Variant("auto", "auto")], (0,))
     (there,) = run_study(study, tmp_path / "ray", compute=compute, ray=RayOptions(cluster.address))
@@ -245,7 +251,7 @@ def test_one_population_on_two_nodes_has_the_rows_of_this_machine(
 def test_two_shards_fit_the_models_from_sums_of_this_machine(cluster: Any, tmp_path: Path) -> None:
     cluster.add_node(num_cpus=1, object_store_memory=100_000_000)
     plan, spec = sites(tmp_path, 3)
-    compute = ComputeOptions(exact=True, data=spec)
+    compute = ComputeOptions(exact=True, sources=Sources(data=spec))
     with RayCluster(RayOptions(cluster.address)) as ray:
         start = partial(sharded_engine, ray, compute=compute)
         with PopulationMaker(compute, sharded=start) as maker:

@@ -17,6 +17,7 @@ import pytest
 import tomli_w
 
 from bootstrap.methods.cfl.tree_store import INDEX, TREE, read_index
+from peer.base.sources import Sources
 from peer.errors import UserError
 from peer.plan import Plan
 from peer.storage.run_directory import read_plan
@@ -266,7 +267,7 @@ def test_live_peers_have_one_precision(tmp_path: Path) -> None:
     [
         ({"data": "own"}, ProcessInputs(), "each peer's own data"),
         ({"model": "custom"}, ProcessInputs(), "the plan's model is custom"),
-        ({}, ProcessInputs(model="wide:wide"), "not custom"),
+        ({}, ProcessInputs(sources=Sources(model="wide:wide")), "not custom"),
         ({"method": "remember"}, ProcessInputs(), "no method remember"),
     ],
 )

@@ -16,6 +16,7 @@ import numpy as np
 import pytest
 from rich.console import Console
 
+from peer.base.sources import Sources
 from peer.errors import UserError
 from peer.plan import Plan
 from peer.storage.run_directory import SUMMARY, read_json
@@ -215,7 +216,7 @@ def test_other_equipment_has_runs_of_its_own() -> None:
         cell_folder(Path("out"), PLAN, compute)
         for compute in (
             ComputeOptions(), ComputeOptions(exact=True), ComputeOptions(device="cuda"),
-            ComputeOptions(data="digits"),
+            ComputeOptions(sources=Sources(data="digits")),
             ComputeOptions(precision="bfloat16"),
         )
     }  # fmt: skip

@@ -10,6 +10,7 @@ import numpy as np
 import pytest
 
 from peer import load_model, run
+from peer.base.sources import Sources
 from peer.errors import UserError
 from peer.export.model import predict_file
 from peer.learning.build import prepare
@@ -70,7 +71,7 @@ def test_the_engine_trains_it_as_the_device_does(
 
 
 def test_a_run_tells_its_perplexity(spec: str, tmp_path: Path) -> None:
-    with PopulationMaker(ComputeOptions(reference=True, data=spec)) as maker:
+    with PopulationMaker(ComputeOptions(reference=True, sources=Sources(data=spec))) as maker:
         summary = run_population(PLAN, tmp_path / "run", maker=maker)
     losses = [row.loss for row in read_metrics(tmp_path / "run") if row.t == 3]
     assert summary["perplexity"] == pytest.approx(math.exp(sum(filter(None, losses)) / 4))

@@ -11,6 +11,7 @@ import numpy as np
 import pytest
 
 from peer.base.logs import collected_warnings
+from peer.base.sources import Sources
 from simulations.engine import children
 from simulations.experiments.grid import parse_grid
 from simulations.experiments.sweep import make_cells, run_sweep
@@ -54,7 +55,7 @@ def test_a_finished_run_counts_for_its_own_inputs_only(file: Path, tmp_path: Pat
     grid = parse_grid(["topology.file=fast.graphml"])
     (cell,) = make_cells(scenario, grid, tmp_path, home=file.parent)
     run_scenario(cell.scenario, cell.folder, workers=0)
-    options = CellOptions(ComputeOptions(model="mine:net"), ("mine",), 2)
+    options = CellOptions(ComputeOptions(sources=Sources(model="mine:net")), ("mine",), 2)
     assert CellOptions.from_json(options.to_json()) == options
     assert not make_cells(scenario, [], tmp_path, options)[0].finished
     with collected_warnings() as notes:

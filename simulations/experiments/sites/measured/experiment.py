@@ -58,7 +58,7 @@ class MeasuredExperiment:
         else:
             self._plan, self._task = _plan_of_samples(sources, roles, wanted, changes, device)
         self.methods = with_local_last(methods or self._possible(wanted))
-        self._compute = ComputeOptions.of(sources, reference=True, device=device)
+        self._compute = ComputeOptions(sources=sources, reference=True, device=device)
 
     def _possible(self, methods: Sequence[str]) -> Sequence[str]:
         """Return the default methods without those that would have nothing to choose by."""

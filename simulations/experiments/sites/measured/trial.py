@@ -63,7 +63,7 @@ class MeasuredTrial(BaseTrial):
     @property
     def has_measure(self) -> bool:
         """Whether anything scores the models."""
-        return self.compute.evaluate != UNMEASURED
+        return self.compute.sources.texts.evaluate != UNMEASURED
 
     def plan_of(self, method: str) -> Plan:
         """See `BaseTrial`. `local` is the plain loop, and every other method has verdicts."""

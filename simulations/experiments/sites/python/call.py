@@ -250,7 +250,7 @@ def _round_takes(trial: Trial, seconds: float) -> bool:
         learner, card = trial.prepare(trial.plan_of(ALONE), index)
         began = time.perf_counter()
         times = 1.0
-        if trial.compute.step is not None or (card.calling and card.calling.has_step):
+        if trial.compute.sources.texts.step is not None or (card.calling and card.calling.has_step):
             # A user's step is called once a round and no more, so a forward pass must tell.
             learner.train_losses([learner.initial()], 1)
             scored = min(trial.plan.matching.loss_samples, learner.samples)

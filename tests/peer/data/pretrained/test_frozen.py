@@ -12,6 +12,7 @@ import torch
 from PIL import Image
 from typer.testing import CliRunner
 
+from peer.base.sources import Sources
 from peer.cli.main import app
 from peer.data.dataset.partition import deal
 from peer.data.dataset.splits import keep_sides
@@ -245,7 +246,7 @@ def test_the_engine_stacks_heads_and_agrees_with_the_reference(base, tmp_path):
         assert engine.stacked
     models = []
     for how in ({"reference": True}, {"exact": True}):
-        with PopulationMaker(ComputeOptions(**how, **given), workers=0) as maker:
+        with PopulationMaker(ComputeOptions(**how, sources=Sources(**given)), workers=0) as maker:
             population = maker.make(plan)
             *_, last = population.run()
             models.append(np.array(population.exported))

@@ -10,6 +10,7 @@ import torch
 from PIL import Image
 
 from panmesh import export_model, load_model
+from peer.base.sources import Sources
 from peer.data.pretrained import library
 from peer.errors import UserError
 from peer.learning.build import prepare
@@ -132,7 +133,9 @@ def test_the_engine_agrees_with_the_reference_and_gives_a_verdict(base, table, m
     plan = base_plan(**LANGUAGE, **keys, n=4, method=method, rounds=2)
     found = []
     for how in ({"reference": True}, {}):
-        compute = ComputeOptions(**how, data=f"{table}#group=topic", model=base("gpt2"))
+        compute = ComputeOptions(
+            **how, sources=Sources(data=f"{table}#group=topic", model=base("gpt2"))
+        )
         with PopulationMaker(compute, workers=0) as maker:
             *_, last = maker.make(plan).run()
         found.append([row["metrics"]["perplexity"] for row in last])
@@ -150,7 +153,9 @@ def test_the_export_says_what_images_of_another_size_need(base, tmp_path):
 
 
 def test_the_models_of_a_laboratorys_run_are_exports(base, table, tmp_path):
-    with PopulationMaker(ComputeOptions(data=table, model=base("gpt2")), workers=0) as maker:
+    with PopulationMaker(
+        ComputeOptions(sources=Sources(data=table, model=base("gpt2"))), workers=0
+    ) as maker:
         run_population(base_plan(**LANGUAGE, rounds=1), tmp_path / "run", maker=maker)
     assert export_model("run/models/peer-001.safetensors", "adapter") == "peft"
     assert Path("adapter/adapter_config.json").is_file()

@@ -11,6 +11,7 @@ from PIL import Image
 from typer.testing import CliRunner
 
 from panmesh import Plan
+from peer.base.sources import Sources
 from peer.cli.main import app
 from peer.data.dataset import lazy_rows
 from peer.data.dataset.partition import deal
@@ -80,7 +81,7 @@ def test_the_laboratory_streams_what_its_engine_cannot_hold(spec, monkeypatch):
 
     def models():
         with makers.PopulationMaker(
-            makers.ComputeOptions(exact=True, data=spec), workers=0
+            makers.ComputeOptions(exact=True, sources=Sources(data=spec)), workers=0
         ) as maker:
             population = maker.make(turned)
             assert len([*population.run()]) == 3
@@ -100,7 +101,9 @@ def test_the_laboratory_streams_what_its_engine_cannot_hold(spec, monkeypatch):
 
 def test_a_backdoor_is_measured_on_streamed_images(spec, monkeypatch):
     monkeypatch.setattr(lazy_rows, "HELD", 100)
-    compute = makers.ComputeOptions(True, data=spec, threat=Threat("backdoor", 0.5))
+    compute = makers.ComputeOptions(
+        reference=True, threat=Threat("backdoor", 0.5), sources=Sources(data=spec)
+    )
     summary = run.run_population(PLAN, Path("out"), maker=makers.PopulationMaker(compute))
     assert 0 <= summary["backdoor"] <= 1
 

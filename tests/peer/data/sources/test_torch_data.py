@@ -16,6 +16,7 @@ from torch.nn.utils.rnn import pad_sequence
 from torch.utils import data as td
 
 from panmesh import Plan
+from peer.base.sources import Sources
 from peer.compute.device import resolved_device
 from peer.data.dataset import lazy_rows
 from peer.data.dataset.splits import keep_sides
@@ -166,7 +167,9 @@ def test_augmentation_is_fresh_in_every_epoch_and_comes_from_the_seed(mine, draw
     assert len({noise for i, noise in seen if i == 50}) > 8
     draw()
     assert np.array_equal(weights(), first)
-    with PopulationMaker(ComputeOptions(data=DATA)) as maker:  # the engine would fix one draw
+    with PopulationMaker(
+        ComputeOptions(sources=Sources(data=DATA))
+    ) as maker:  # the engine would fix one draw
         seen.clear()
         assert len([*maker.make(plan()).run()]) == 4
     assert len({noise for i, noise in seen if i == 50}) > 8

@@ -9,6 +9,7 @@ from safetensors.numpy import load_file
 
 from panmesh import Peer, PeerSettings, load_model
 from peer.base.audit import read_audit
+from peer.base.sources import Sources
 from peer.data.encoding.summary import merge
 from peer.data.loading.loading import read_data
 from peer.errors import StateError, UserError
@@ -134,7 +135,9 @@ def test_live_peers_have_the_bits_of_the_laboratory_also_after_a_restart(noise, 
     if noise:
         plan = private_plan(data, privacy={"repeatable": True}, **keys)
     spec = "table:" + "|".join(map(data.format, range(3)))
-    with PopulationMaker(ComputeOptions(True, data=spec), workers=0) as maker:
+    with PopulationMaker(
+        ComputeOptions(reference=True, sources=Sources(data=spec)), workers=0
+    ) as maker:
         run_population(plan, tmp_path / "laboratory", maker=maker, models=True)
     with power_cut(3, tmp_path / "resumed"):
         results = federate(plan, tmp_path / "live", data)
@@ -243,7 +246,9 @@ def test_live_peers_adapt_to_tails_as_the_laboratory_does(share, tmp_path):
     data = str(tmp_path / "{}.csv")
     plan = summed_plan(share=share, adaptive=True, partition={"kind": "sites", "names": [*"012"]})
     spec = "table:" + "|".join(map(data.format, range(3)))
-    with PopulationMaker(ComputeOptions(True, data=spec), workers=0) as maker:
+    with PopulationMaker(
+        ComputeOptions(reference=True, sources=Sources(data=spec)), workers=0
+    ) as maker:
         run_population(plan, tmp_path / "laboratory", maker=maker, models=True)
     for i, result in enumerate(federate(plan, tmp_path, data)):
         model = load_model(result.state)

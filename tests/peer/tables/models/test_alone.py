@@ -10,6 +10,7 @@ import torch
 from safetensors.numpy import load_file
 
 from peer import Plan, load_model
+from peer.base.sources import Sources
 from peer.data.loading.loading import read_data
 from peer.export.model import model_of_tensors
 from peer.learning.blend.access import concluded, summary_of
@@ -204,7 +205,7 @@ def live(tmp_path_factory):
 @pytest.mark.ci
 def test_the_batched_laboratory_has_the_own_models_of_live_peers(live, tmp_path):
     folder, results = live
-    with PopulationMaker(ComputeOptions(data=f"{folder}/*.csv")) as maker:
+    with PopulationMaker(ComputeOptions(sources=Sources(data=f"{folder}/*.csv"))) as maker:
         run_population(PLAN, tmp_path / "run", maker=maker, models=True)
     ours = load_file(tmp_path / "run/models/peer-002.safetensors")
     theirs = load_model(results[ODD].state).arrays

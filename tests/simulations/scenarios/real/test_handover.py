@@ -158,7 +158,7 @@ def test_the_part_that_cannot_be_sent_is_named() -> None:
     def train(_module: object, _batches: object, _t: int) -> None:
         lock.acquire()
 
-    inputs = ProcessInputs.of(Sources(model=lambda: None, step=train))
+    inputs = ProcessInputs(sources=Sources(model=lambda: None, step=train))
     with (
         pytest.raises(UserError, match=r"^train cannot be sent .*lock"),
         handover.offered(small_scenario({}).plan, inputs),
@@ -168,7 +168,7 @@ def test_the_part_that_cannot_be_sent_is_named() -> None:
 
 def test_data_too_large_for_all_peers_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(handover, "free_for_processes", lambda: 4000)
-    inputs = ProcessInputs.of(Sources(data=[bytes(2000)]))
+    inputs = ProcessInputs(sources=Sources(data=[bytes(2000)]))
     with (
         pytest.raises(UserError, match="no room for a copy of the data"),
         handover.offered(small_scenario({}).plan, inputs),

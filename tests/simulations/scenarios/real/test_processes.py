@@ -11,6 +11,7 @@ import psutil
 import pytest
 from typer.testing import CliRunner
 
+from peer.base.sources import Sources
 from peer.errors import UserError
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.storage.runs.rows import read_metrics, read_topology
@@ -114,7 +115,7 @@ def test_they_fit_the_models_from_sums_of_the_virtual_network(tmp_path: Path) ->
     scenario = Scenario.model_validate(
         {"plan": plan.model_dump(exclude_none=True), "peers": {"speed": 1e6}}
     )
-    run_real(scenario, tmp_path / "real", inputs=ProcessInputs(data=spec))
+    run_real(scenario, tmp_path / "real", inputs=ProcessInputs(sources=Sources(data=spec)))
     found = {row.index: row.verdict for row in read_metrics(tmp_path / "real")}
     expected = virtual(plan, spec, tmp_path / "virtual")
     assert found == {index: row.verdict for index, row in expected.items()}

@@ -4,6 +4,7 @@ import numpy as np
 import pytest
 from safetensors.numpy import load_file
 
+from peer.base.sources import Sources
 from peer.tables.common import common
 from simulations.running.maker import ComputeOptions, PopulationMaker
 from simulations.running.run import run_population
@@ -43,7 +44,9 @@ def test_two_groups_have_the_bits_of_the_laboratory(driver, count, keys, tmp_pat
     monkeypatch.setattr(common, "_fitted", noted)
     final = {"sums": True, "groups": True, "blend": True}
     plan, spec = sites(tmp_path, count, 150, opposed, final=final, adaptive=True, **keys)
-    with PopulationMaker(ComputeOptions(True, data=spec), workers=0) as maker:
+    with PopulationMaker(
+        ComputeOptions(reference=True, sources=Sources(data=spec)), workers=0
+    ) as maker:
         run_population(plan, tmp_path / "laboratory", maker=maker, models=True)
     expected = fits.pop()
     assert groups_in(expected) == [tuple(range(first, count, 2)) for first in (0, 1)]

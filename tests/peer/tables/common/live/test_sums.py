@@ -9,6 +9,7 @@ import torch
 from safetensors.numpy import load_file
 
 from peer import load_model
+from peer.base.sources import Sources
 from peer.learning.blend.candidates import FROM_SUMS
 from peer.storage.runs.rows import read_metrics
 from simulations.running.maker import ComputeOptions, PopulationMaker
@@ -79,7 +80,9 @@ async def test_peers_with_tickets_and_relays_have_the_bits_of_the_laboratory(tmp
         peers = [made.peer(f"{i}", data=data.format(i), **listen[i]) for i in range(4)]
         results = await asyncio.gather(*peers)
     spec = "table:" + "|".join(map(data.format, range(4)))
-    with PopulationMaker(ComputeOptions(True, data=spec), workers=0) as maker:
+    with PopulationMaker(
+        ComputeOptions(reference=True, sources=Sources(data=spec)), workers=0
+    ) as maker:
         run_population(plan, tmp_path / "laboratory", maker=maker, models=True)
     for result in results:
         name = f"models/peer-{result.index:03}.safetensors"
