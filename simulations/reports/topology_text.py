@@ -24,7 +24,7 @@ from simulations.scenarios.spec.scenario import Scenario
 from simulations.scenarios.spec.script import AddEdge, RemoveEdge
 from simulations.scenarios.spec.topology import has_one_way_edges
 from simulations.scenarios.spectral_gap import MOST_PEERS, draws_graph
-from simulations.scenarios.virtual.app_learning import COMMON_PEERS
+from simulations.scenarios.virtual.serial_learning import COMMON_PEERS
 
 DISTANCE = "the root mean square distance of the peers' last parameters from their mean"
 NO_COMMON_TEST = "not measured, because these peers cannot be tested on common samples"

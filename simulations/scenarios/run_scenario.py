@@ -34,8 +34,8 @@ from simulations.scenarios.laboratory import LaboratoryFederation, beyond_labora
 from simulations.scenarios.run_figures import agreement_figures, honest_figures, traffic_figures
 from simulations.scenarios.spec.scenario import SCENARIO, Scenario
 from simulations.scenarios.spec.user_graphs import CLUSTER
-from simulations.scenarios.virtual.app_learning import AppLearning, check_app_scenario
 from simulations.scenarios.virtual.measured_learning import MeasuredLearning, check_opaque_scenario
+from simulations.scenarios.virtual.serial_learning import AppLearning, check_app_scenario
 
 if TYPE_CHECKING:
     from simulations.scenarios.virtual.deferred_training import DeferredTraining

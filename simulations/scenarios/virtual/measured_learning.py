@@ -12,8 +12,8 @@ from simulations.engine.common_samples import has_own_tests
 from simulations.running.maker import ComputeOptions
 from simulations.scenarios.spec.devices import poison_of
 from simulations.scenarios.spec.scenario import Scenario
-from simulations.scenarios.virtual.app_learning import change_of_data
 from simulations.scenarios.virtual.deferred_training import Judgement, Training
+from simulations.scenarios.virtual.serial_learning import change_of_data
 
 
 def check_opaque_scenario(scenario: Scenario) -> None:
