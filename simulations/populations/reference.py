@@ -12,19 +12,10 @@ from typing import TYPE_CHECKING, Any
 from peer.base.sources import Sources
 from peer.data.dataset.dataset import Dataset
 from peer.learning.blend.access import summary_of
-from peer.learning.flower.build import app_learners
-from peer.learning.learner import (
-    Learner,
-    LocalState,
-    Scores,
-    Vector,
-    digest,
-    enter_round,
-    tensors_of,
-)
-from peer.learning.opaque.loaders import check_all_sites
+from peer.learning.from_samples import Site
+from peer.learning.kinds.kind import kind_of
+from peer.learning.learner import Learner, LocalState, Scores, Vector, enter_round, tensors_of
 from peer.learning.training.budget import spent_by
-from peer.learning.trial import check_same_model
 from peer.matching.abilities import runs_algorithm
 from peer.matching.base import PulledModels
 from peer.matching.graphs import RoundGraphs
@@ -58,29 +49,12 @@ def make_learners(
     `threat` may poison the data of some. `sources` and `dataset` are as in `prepare`. Raises
     UserError.
     """
-    from peer.learning.build import prepare
-
-    if sources is not None and sources.flower is not None:
-        return app_learners(sources, plan)
-    if sources is not None and sources.is_opaque:
-        check_all_sites(sources, plan)
     poisons = {} if threat is None else threat.poisons(plan)
-    learners = [
-        prepare(
-            plan,
-            i,
-            dealt=True,
-            sources=sources,
-            dataset=dataset,
-            device=device,
-            poison=poisons.get(i),
-        )[0]
+    sites = [
+        Site(plan, i, dealt=True, device=device, poison=poisons.get(i), dataset=dataset)
         for i in range(plan.n)
     ]
-    first = digest(learners[0])
-    for i, learner in enumerate(learners):
-        check_same_model(i, digest(learner), first)
-    return learners
+    return kind_of(sources or Sources()).learners(sites)
 
 
 class ReferencePopulation(Lockstep):

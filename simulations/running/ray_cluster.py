@@ -29,6 +29,7 @@ from peer.data.dataset.lazy_rows import unread
 from peer.data.loading.loading import data_key
 from peer.errors import FederationError, UserError, install
 from peer.learning.from_samples import load_data
+from peer.learning.kinds.kind import kind_of
 from peer.learning.training.tasks import task_for
 from peer.plan import Plan
 from peer.storage.run_directory import SUMMARY
@@ -218,7 +219,7 @@ class RayCluster:
     def needs(self, plan: Plan, sources: Sources) -> Needs:
         """Return what a node needs for a run, and send its data set. Raises UserError."""
         needs = Needs(releases(), bool(self._folders), self.options.modules)
-        if sources.is_opaque or sources.flower is not None:
+        if not kind_of(sources).reads_samples:
             return needs  # the user's code loads the data on the node
         key = data_key(sources, plan, task_for(plan, sources.task).targets)
         if repr(key) not in self._sent:

@@ -28,6 +28,7 @@ from peer.base.sources import Sources
 from peer.base.user_code import import_module
 from peer.data.sources.registry import reader_of
 from peer.errors import UserError
+from peer.learning.kinds.kind import kind_of
 from peer.metrics.formatting import human_bytes
 from peer.wording import flag
 from simulations.engine import children
@@ -53,8 +54,8 @@ def project_folders(modules: Sequence[str], sources: Sources) -> list[Path]:
             )
         return sorted({here, Path(app.folder)})
     places = filter(None, map(_place_of, imported))
-    has_own_code = sources.is_opaque or any(place.is_relative_to(here) for place in places)
-    return [here] if has_own_code else []
+    has_own_code = any(place.is_relative_to(here) for place in places)
+    return [here] if has_own_code or not kind_of(sources).reads_samples else []
 
 
 def runtime_environment(folders: Sequence[Path], sources: Sources, scratch: Path) -> dict[str, Any]:
@@ -90,7 +91,7 @@ def _selection(folders: Sequence[Path], sources: Sources) -> Selection:
         for folder in folders:
             selection.add(folder)
     except UserError as error:
-        if sources.is_opaque or sources.flower is not None:  # a node would lack its data
+        if not kind_of(sources).reads_samples:  # a node would lack its data
             raise
         warn_once(f"{error.message}; so they get only the modules that are imported")
         selection = Selection(selection.read_here)
@@ -104,7 +105,7 @@ def _selection(folders: Sequence[Path], sources: Sources) -> Selection:
 
 def _data_files(sources: Sources) -> set[Path]:
     """Return what --data names. A table may have columns that no run is to see."""
-    if not isinstance(sources.data, str) or sources.is_opaque:
+    if not isinstance(sources.data, str) or not kind_of(sources).reads_samples:
         return set()
     patterns = reader_of(sources)[1].parts
     names = [name for own in patterns for name in (own, *glob.glob(own, recursive=True))]  # noqa: PTH207 - it may be absolute

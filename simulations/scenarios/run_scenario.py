@@ -34,8 +34,7 @@ from simulations.scenarios.laboratory import LaboratoryFederation, beyond_labora
 from simulations.scenarios.run_figures import agreement_figures, honest_figures, traffic_figures
 from simulations.scenarios.spec.scenario import SCENARIO, Scenario
 from simulations.scenarios.spec.user_graphs import CLUSTER
-from simulations.scenarios.virtual.measured_learning import MeasuredLearning, check_opaque_scenario
-from simulations.scenarios.virtual.serial_learning import AppLearning, check_app_scenario
+from simulations.scenarios.virtual.serial_learning import SerialLearning, check_changes_of_data
 
 if TYPE_CHECKING:
     from simulations.scenarios.virtual.deferred_training import DeferredTraining
@@ -173,10 +172,8 @@ def _learning(
 ) -> AbstractContextManager[DeferredTraining]:
     from simulations.scenarios.virtual.deferred_training import EngineLearning
 
-    if compute.sources.flower is not None:
-        return nullcontext(AppLearning(scenario, compute.sources))
-    if compute.sources.texts.evaluate is not None:
-        return nullcontext(MeasuredLearning(scenario, compute))
+    if compute.needs_learners:
+        return nullcontext(SerialLearning(scenario, compute))
     return EngineLearning(scenario, compute, workers=workers)
 
 
@@ -196,10 +193,7 @@ def check_virtual(scenario: Scenario, compute: ComputeOptions) -> None:
     refuse_threat(compute)
     compute.check(plan)
     _check_attacks(scenario)
-    if compute.sources.flower is not None:
-        check_app_scenario(scenario)
-    if compute.sources.is_opaque:
-        check_opaque_scenario(scenario)
+    check_changes_of_data(scenario, compute.sources)
     if scenario.has_nat:
         raise UserError("the virtual network has no NAT", _NAT_HINT)
     if compute.reference:
@@ -274,11 +268,9 @@ def check_processes(
 
     plan = scenario.plan
     check_real(scenario)
+    check_changes_of_data(scenario, inputs.sources)
     if inputs.sources.flower is not None:
-        check_app_scenario(scenario)
         assert inputs.sources.flower.flags  # they refuse an app that only this program has
-    if inputs.sources.is_opaque:
-        check_opaque_scenario(scenario)
     check_plan(plan, data=inputs.sources.texts.data)
     _check_attacks(scenario)
     # Elsewhere than on Linux, containers have the memory of a virtual machine.

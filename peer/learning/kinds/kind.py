@@ -12,9 +12,10 @@ from peer.data.pretrained.base import uses_base
 from peer.errors import UserError
 from peer.learning import from_samples
 from peer.learning.from_samples import Site
-from peer.learning.learner import Learner
+from peer.learning.learner import Learner, digest
 from peer.learning.task_check import TASK_METRICS, check_app_plan, check_measured_plan, check_metric
 from peer.learning.training.tasks import task_for
+from peer.learning.trial import check_same_model
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM, model_of
 from peer.wording import flag
@@ -52,6 +53,9 @@ class Kind:
     def check_all_sites(self, plan: Plan) -> None:
         """Refuse data that do not serve all peers of a simulation."""
 
+    def check_scenario(self, change: str) -> None:
+        """Refuse a scenario that makes a `change` of the peers' data, such as "poisons data"."""
+
     def learner(self, site: Site) -> tuple[Learner, ModelCard]:
         """Return the unused learner of a site, and what is needed to build its model again."""
         self.check(site.plan)
@@ -60,7 +64,11 @@ class Kind:
     def learners(self, sites: Sequence[Site]) -> list[Learner]:
         """Return the unused learners of all sites of a simulation."""
         self.check_all_sites(sites[0].plan)
-        return [self.learner(site)[0] for site in sites]
+        learners = [self.learner(site)[0] for site in sites]
+        first = digest(learners[0])
+        for index, learner in enumerate(learners):
+            check_same_model(index, digest(learner), first)
+        return learners
 
     def card(self, plan: Plan, dataset: Dataset | None = None, device: str = "cpu") -> ModelCard:
         """Return the card of a simulation's models. Its `dataset` saves a reading of the data."""
@@ -152,6 +160,13 @@ class Opaque(Kind):
 
         check_all_sites(self.sources, plan)
 
+    def check_scenario(self, change: str) -> None:
+        """See `Kind`."""
+        raise UserError(
+            f"the scenario {change}, but only your code reads their samples",
+            "leave that out, and give each site the loaders that it should have",
+        )
+
     def learner(self, site: Site) -> tuple[Learner, ModelCard]:
         """See `Kind`."""
         from peer.learning.measured.build import opaque_learner
@@ -189,6 +204,13 @@ class App(Kind):
     def check(self, plan: Plan) -> None:
         """See `Kind`."""
         check_app_plan(plan)
+
+    def check_scenario(self, change: str) -> None:
+        """See `Kind`."""
+        raise UserError(
+            f"the scenario {change}, but a Flower app loads its data itself",
+            "leave that out, and let the app do it by partition-id and server-round",
+        )
 
     def learners(self, sites: Sequence[Site]) -> list[Learner]:
         """See `Kind`. All sites share one import of the app."""

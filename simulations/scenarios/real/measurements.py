@@ -20,6 +20,7 @@ from peer.base.sources import Sources
 from peer.data.dataset.partition import to_inputs
 from peer.errors import UserError
 from peer.learning.from_samples import load_data
+from peer.learning.kinds.kind import kind_of
 from peer.learning.learner import Learner, Scores, Vector, WithOtherTests
 from simulations.engine.common_samples import common_tests, has_own_tests
 from simulations.engine.shares import Holding
@@ -68,11 +69,12 @@ class PeerGauge:
         self, learner: Learner, model: Vector, own: Scores, cluster: int
     ) -> Scores | None:
         plan, sources = self._plan, self._sources
-        if sources.flower is not None or sources.is_opaque:
+        kind = kind_of(sources)
+        if not kind.reads_samples:
             return None
         if not has_own_tests(plan):
             return own
-        if sources.evaluate is not None:
+        if not kind.scores_outputs:
             return None
         dataset = load_data(plan, sources, shared=True)
         tests = common_tests(dataset, plan, [Holding(self._index, cluster)])

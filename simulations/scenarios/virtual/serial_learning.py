@@ -1,4 +1,4 @@
-"""The training of virtual peers that run a Flower app, one after another in this process."""
+"""The training of virtual peers whose code the engine cannot run, one after another."""
 
 from __future__ import annotations
 
@@ -8,20 +8,22 @@ import numpy as np
 
 from peer.base.rng import Purpose, generator
 from peer.base.sources import Sources
-from peer.errors import UserError
-from peer.learning.flower.build import app_learners
-from peer.learning.learner import Scores, app_in, enter_round, tensors_of
+from peer.learning.from_samples import Site
+from peer.learning.kinds.kind import kind_of
+from peer.learning.learner import Scores, app_in, enter_round, local_state, restore, tensors_of
+from simulations.engine.common_samples import has_own_tests
+from simulations.running.maker import ComputeOptions
 from simulations.scenarios.spec.devices import poison_of
 from simulations.scenarios.spec.scenario import Scenario
 from simulations.scenarios.virtual.deferred_training import Judgement, Training
 
 COMMON_PEERS = 16
-"""[choice] The common test set is the evaluation data of at most so many peers. Only the app can
-read them, so each model costs a call at each of them, and only a peer's last model is tested."""
+"""[choice] A Flower app's common test set is the evaluation data of at most so many peers. Only the
+app can read them, so each model costs a call at each, and only a peer's last model is tested."""
 
 
-def change_of_data(scenario: Scenario) -> str | None:
-    """Say what a scenario does to its peers' data; None if it leaves them as they are."""
+def check_changes_of_data(scenario: Scenario, sources: Sources) -> None:
+    """Raise UserError if a scenario changes the peers' data, and only the user's code can."""
     plan = scenario.plan
     states = scenario.states
     changes = {
@@ -29,50 +31,65 @@ def change_of_data(scenario: Scenario) -> str | None:
         "moves peers to other clusters": any(c != plan.cluster_of(i) for i, c, _ in states),
         "poisons data": any(poison_of(attack, plan, i) for i, _, attack in states),
     }
-    return next((text for text, is_made in changes.items() if is_made), None)
+    for change, is_made in changes.items():
+        if is_made:
+            kind_of(sources).check_scenario(change)
 
 
-def check_app_scenario(scenario: Scenario) -> None:
-    """Raise UserError if a scenario changes the peers' data, which only their app can."""
-    if change := change_of_data(scenario):
-        raise UserError(
-            f"the scenario {change}, but a Flower app loads its data itself",
-            "leave that out, and let the app do it by partition-id and server-round",
-        )
+class SerialLearning:
+    """A `DeferredTraining` with a learner for each peer. All methods may raise UserError."""
 
-
-class AppLearning:
-    """A `DeferredTraining` of the app of `sources`. All methods raise UserError if that fails."""
-
-    def __init__(self, scenario: Scenario, sources: Sources) -> None:
+    def __init__(self, scenario: Scenario, compute: ComputeOptions) -> None:
+        self._scenario = scenario
         self._plan = plan = scenario.plan
-        self.learners = app_learners(sources, plan)
+        self._device = compute.device
+        self._kind = kind_of(compute.sources_for_run())
+        self._shares_tests = self._kind.reads_samples and not has_own_tests(plan)
+        self._roles = [(plan.cluster_of(i), own.attack) for i, own in enumerate(scenario.devices)]
+        self.learners = self._kind.learners([*map(self._site, range(plan.n))])
         self.manifest = self.learners[0].manifest
         self.initial = self.learners[0].initial()
         gone = [away for away in scenario.absences if away.back > plan.rounds]
         self._last_rounds = {away.peer: away.first - 1 for away in gone}
 
+    def _site(self, i: int) -> Site:
+        cluster, attack = self._roles[i]
+        return Site(
+            self._plan,
+            i,
+            dealt=True,
+            device=self._device,
+            poison=poison_of(attack, self._plan, i),
+            cluster=cluster,
+            part=self._scenario.devices[i].data,
+        )
+
     def train(self, trainings: Sequence[Training]) -> None:
         """Fill in the trained models."""
         for own in trainings:
-            own.after = self.learners[own.index].fit(own.before, own.t)
+            own.after = self.learners[own.index].fit(own.start, own.t)
 
     def judge(self, judgements: Sequence[Judgement]) -> None:
-        """Fill in the scores, and in a peer's last round those on the common test set."""
+        """Fill in the scores. They are the common ones, too, where all peers have one test set."""
         for own in judgements:
             enter_round(self.learners[own.index], own.t)
             own.scores = self.learners[own.index].evaluate(own.model)
-            if own.t == self._last_rounds.get(own.index, self._plan.rounds):
-                own.common = self._commonly(own)
+            if self._shares_tests:
+                own.common = own.scores
+            elif own.t == self._last_rounds.get(own.index, self._plan.rounds):
+                own.common = self._scored_by_apps(own)
 
-    def _commonly(self, own: Judgement) -> Scores | None:
-        """Return the mean of a model's scores at the peers of its cluster, by their examples."""
+    def _scored_by_apps(self, own: Judgement) -> Scores | None:
+        """Return the mean of a model's scores at the peers of its cluster, by their examples. Only
+        the peers of a Flower app can score another's model."""
         plan = self._plan
         alike = [i for i in range(plan.n) if plan.cluster_of(i) == plan.cluster_of(own.index)]
         drawn = generator(plan.seed, Purpose.TEST_SPLIT).permutation(alike)[:COMMON_PEERS]
+        apps = [app for i in sorted(drawn) if (app := app_in(self.learners[i]))]
+        if not apps:
+            return None
         arrays = tensors_of(self.learners[own.index], own.model)
-        apps = (app_in(self.learners[i]) for i in sorted(drawn))
-        found = [app.scores_of(arrays, own.t) for app in apps if app]
+        found = [app.scores_of(arrays, own.t) for app in apps]
         if None in found:
             return None
         scores, weights = zip(*filter(None, found), strict=True)
@@ -85,4 +102,11 @@ class AppLearning:
         return Scores(means.pop("accuracy", None), loss, named=means)
 
     def hold(self, i: int, cluster: int, attack: str | None) -> None:
-        """Do nothing: `check_app_scenario` has seen to it that the data stay."""
+        """Give peer i a learner of its new data, which goes on from the state of the last one."""
+        # Where only the user's code reads them, `check_changes_of_data` has seen that they stay.
+        if not self._kind.reads_samples or self._roles[i] == (cluster, attack):
+            return
+        state = local_state(self.learners[i])
+        self._roles[i] = cluster, attack
+        self.learners[i], _ = self._kind.learner(self._site(i))
+        restore(self.learners[i], state)
