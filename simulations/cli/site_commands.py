@@ -33,7 +33,7 @@ from simulations.experiments.sites import DEFAULT_METHODS
 
 if TYPE_CHECKING:
     from simulations.experiments.sites.experiment import Experiment
-    from simulations.experiments.sites.measured.experiment import MeasuredExperiment
+    from simulations.experiments.sites.measured.planning import MeasuredExperiment
     from simulations.experiments.sites.workers import Workers
 
 _METHODS = ",".join(DEFAULT_METHODS)
@@ -136,7 +136,7 @@ def sites(
         with on_ctrl_c(lambda: planning.kept_in(out)), table.in_terms_of_flags() as notes:
             from peer.learning.kinds.decision import with_measure
             from simulations.experiments.sites.experiment import Experiment
-            from simulations.experiments.sites.measured.experiment import MeasuredExperiment
+            from simulations.experiments.sites.measured.planning import MeasuredExperiment
 
             sources = with_measure(
                 sources, metric=changes["task.metric"], device=device.resolved, names_metric=True

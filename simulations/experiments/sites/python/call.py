@@ -40,7 +40,7 @@ from peer.runtime.python.progress import call_progress
 from peer.wording import for_python
 from simulations.experiments.sites.experiment import Audience, Experiment, run_summaries
 from simulations.experiments.sites.jobs import Trial
-from simulations.experiments.sites.measured.experiment import MeasuredExperiment
+from simulations.experiments.sites.measured.planning import MeasuredExperiment
 from simulations.experiments.sites.planning import check_out, measure_changes
 from simulations.experiments.sites.python import arguments
 from simulations.experiments.sites.python.result import SitesResult, result_of
