@@ -33,7 +33,6 @@ from simulations.experiments.sites import DEFAULT_METHODS
 
 if TYPE_CHECKING:
     from simulations.experiments.sites.experiment import Experiment
-    from simulations.experiments.sites.measured.planning import MeasuredExperiment
     from simulations.experiments.sites.workers import Workers
 
 _METHODS = ",".join(DEFAULT_METHODS)
@@ -136,14 +135,11 @@ def sites(
         with on_ctrl_c(lambda: planning.kept_in(out)), table.in_terms_of_flags() as notes:
             from peer.learning.kinds.decision import with_measure
             from simulations.experiments.sites.experiment import Experiment
-            from simulations.experiments.sites.measured.planning import MeasuredExperiment
 
             sources = with_measure(
                 sources, metric=changes["task.metric"], device=device.resolved, names_metric=True
             )
-            kind: type[Experiment | MeasuredExperiment]
-            kind = Experiment if sources.evaluate is None else MeasuredExperiment
-            experiment = kind(
+            experiment = Experiment(
                 sources,
                 roles,
                 methods=None if methods == _METHODS else names,
@@ -155,7 +151,7 @@ def sites(
 
 
 def _run_and_print(
-    experiment: Experiment | MeasuredExperiment, out: Path, workers: Workers, notes: Sequence[str]
+    experiment: Experiment, out: Path, workers: Workers, notes: Sequence[str]
 ) -> None:
     from simulations.experiments.sites.experiment import Audience, run_summaries, written_line
     from simulations.experiments.sites.terminal import print_findings

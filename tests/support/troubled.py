@@ -161,12 +161,12 @@ def fit_sites(tables, folder, **changes):
         data = read_sites(spec, plan, task)
         dialects = [site.table.dialect for site in data.sites]
         trial = jobs.Trial(
-            plan,
-            data.dataset(),
-            ComputeOptions(reference=True, sources=Sources(data=spec)),
-            folder,
-            True,
-            dialects,
+            plan=plan,
+            dataset=data.dataset(),
+            compute=ComputeOptions(reference=True, sources=Sources(data=spec)),
+            out=folder,
+            exports=True,
+            dialects=dialects,
         )
         tell_of_limits(plan, trial.dataset, len(data.sites[0].train), task)
     jobs._method(trial, "auto")

@@ -13,12 +13,14 @@ import tomli_w
 
 from peer.base.files.spreadsheet import csv_text
 from peer.base.files.user_files import write_output
+from peer.base.logs import warn_once
+from peer.base.names import shown
 from peer.base.sources import UNMEASURED, Sources, is_object
 from peer.base.user_code import HELD
-from peer.data.dataset.calling import is_uncertain
 from peer.data.pretrained.base import uses_base
 from peer.data.sources.objects import has_folders
 from peer.learning.blend.registry import tell_of_limits
+from peer.learning.kinds.kind import kind_of
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM, ESTIMATORS
 from peer.plan.methods import ALONE, traits_of
@@ -26,7 +28,10 @@ from peer.plan.tables.data import TablePlan
 from peer.storage.run_directory import MODELS, PLAN, SUMMARY, read_json, write_json
 from simulations.experiments.sites import DEFAULT_METHODS
 from simulations.experiments.sites.findings import Findings
-from simulations.experiments.sites.jobs import Trial, run_trial
+from simulations.experiments.sites.jobs import Trial
+from simulations.experiments.sites.measured.planning import plan_measured
+from simulations.experiments.sites.measured.results import MeasuredResults
+from simulations.experiments.sites.measured.trial import MeasuredTrial
 from simulations.experiments.sites.outputs import OutputResults
 from simulations.experiments.sites.own_training import usual_k
 from simulations.experiments.sites.page import write_report
@@ -42,7 +47,7 @@ from simulations.experiments.sites.planning import (
 )
 from simulations.experiments.sites.results import Results
 from simulations.experiments.sites.samples import SiteData
-from simulations.experiments.sites.trials import BaseTrial
+from simulations.experiments.sites.trials import BaseTrial, WorkersFor
 from simulations.experiments.sites.workers import Workers
 from simulations.reports.html import PLOTS, SITES_PAGE
 from simulations.running.maker import ComputeOptions
@@ -77,7 +82,7 @@ class Experiment:
 
     `methods` are `DEFAULT_METHODS` if not given, and `changes` are the user's dotted keys of the
     plan. Networks train on `device`, or a pretrained model computes its features there.
-    Raises UserError.
+    A `BaseTrial` runs each seed, and `Results` score it. Raises UserError.
     """
 
     def __init__(
@@ -91,19 +96,29 @@ class Experiment:
         device: str = "cpu",
     ) -> None:
         self._has_default_methods = methods is None
-        methods = default_methods(changes) if methods is None else methods
-        self.methods = with_local_last(methods)
+        if methods is None:
+            by_sums = changes.get("share") == "sums" or changes.get("epsilon")
+            methods = DEFAULT_METHODS[:1] if by_sums else DEFAULT_METHODS  # the others need models
+        self.methods = [*dict.fromkeys(name for name in methods if name != ALONE), ALONE]
         self.seeds = list(dict.fromkeys(seeds))
         self._sources = sources
+        self._kind = kind_of(sources)
         self._device = device
-        changes = {"seed": self.seeds[0], **changes}
-        self._changes = changes
+        self._changes = changes = {"seed": self.seeds[0], **changes}
         self._settings: Mapping[str, float] = {}
-        self.planned = plan_sites(
-            sources, roles, sources.texts.task, methods, changes, device=device
-        )
+        if self._kind.scores_outputs:
+            task = sources.texts.task
+            self.planned = plan_sites(sources, roles, task, methods, changes, device=device)
+            self._plan_jobs()
+        else:
+            self.planned = plan_measured(sources, roles, methods, changes, device)
+            self._plan = self.planned.plan
+            self.compute = ComputeOptions(sources=sources, reference=True, device=device)
+
+    def _plan_jobs(self) -> None:
+        """Make the plan and the options of trials whose jobs get the data as they were read."""
+        sources, changes, device = self._sources, self._changes, self._device
         plan = self.planned.plan
-        self._sums = plan.final.sums if "final.sums" in changes else None
         # A trial derives each method's plan from this one, and drops a key without effect.
         self._plan = changed(plan, {"final.groups": wants_groups(plan, changes)})
         custom_task = self.planned.task if plan.task.kind == CUSTOM else None
@@ -117,37 +132,44 @@ class Experiment:
                 keys["matching.k"] = changes.get("matching.k", usual_k(plan.n))
             self.compute.check(changed(self._plan, keys))
 
-    def run(
-        self, out: Path, workers_for: Callable[[Trial], Workers], audience: Audience
-    ) -> Findings:
+    def run(self, out: Path, workers_for: WorkersFor, audience: Audience) -> Findings:
         """Run all seeds into `out`, which `check_out` has allowed. Raises UserError.
 
-        `workers_for` chooses the workers by the first trial.
+        `workers_for` is asked once at most, and its workers serve all seeds.
         """
+        chosen: list[Workers] = []
+
+        def workers(work: BaseTrial | float) -> Workers:
+            if not chosen:
+                chosen.append(workers_for(work))
+            return chosen[0]
 
         def show(seeds_done: int, jobs_done: float, jobs: int) -> None:
             audience.progress(seeds_done * jobs + jobs_done, len(self.seeds) * jobs)
 
-        results = None
+        trial, data = self._trial(self.seeds[0], out)
+        trial.exports = audience.keeps_files
+        if self._has_default_methods:
+            self.methods = trial.methods = _possible_methods(trial)
+        results = self._begin(trial, data)
+        audience.introduce(results.introduction)
+        if isinstance(trial, Trial) and (
+            settings := chosen_settings(trial, self.methods, workers(trial))
+        ):
+            trial = self._with_settings(trial, settings)
+            results = self._begin(trial, data)
         for place, seed in enumerate(self.seeds):
-            trial, data = self._trial(seed, out)
-            trial.exports = audience.keeps_files and results is None
-            if results is None:
-                if self._has_default_methods and is_uncertain(trial.dataset.calling):
-                    self.methods = without_choosers(self.methods)
-                results = OutputResults(self.planned, trial, self.methods)
-                self._begin(trial, data)
-                audience.introduce(results.introduction)
-                workers = workers_for(trial)
-                if settings := chosen_settings(trial, self.methods, workers):
-                    trial = self._with_settings(trial, settings)
-                    results = OutputResults(self.planned, trial, self.methods)
-                    self._begin(trial, data)
-            run_trial(trial, self.methods, workers, partial(show, place))
+            if place:
+                trial, data = self._trial(seed, out)
+            trial.run(workers, partial(show, place))
             results.add(trial, data)
-            write_scores(results)
-        assert results is not None
-        return conclude(results, audience, self.planned.plan)
+            if results.predictions:
+                write_output(out / PREDICTIONS, csv_text(results.predictions))
+            write_output(out / SCORES, csv_text(results.records()))
+        findings = Findings(results)
+        _write_findings(findings)
+        write_report(self.planned.plan, findings, audience.notes, audience.reword)
+        return findings
 
     def _with_settings(self, trial: Trial, settings: Mapping[str, float]) -> Trial:
         """Return the first trial with the keys that pilots have chosen, and keep them."""
@@ -158,64 +180,64 @@ class Experiment:
         self.planned = self.planned._replace(plan=changed(self.planned.plan, settings))
         return replace(trial, plan=changed(trial.plan, settings), settings=settings)
 
-    def _trial(self, seed: int, out: Path) -> tuple[Trial, SiteData]:
-        how = (self.planned.task, self._device)
-        plan = with_public_ranges(changed(self._plan, {"seed": seed}), self._sources, *how)
-        data = read_sites(self._sources, plan, *how)
-        trial = Trial(plan, data.dataset(), self.compute, out, sums=self._sums)
-        trial.changes = self._changes
-        trial.settings = self._settings
-        trial.dialects = data.dialects()
-        if trial.dataset.base is not None:
-            trial.dataset = trial.dataset.in_memory()
+    def _trial(self, seed: int, out: Path) -> tuple[BaseTrial, SiteData | None]:
+        """Return the trial of a seed, and the sites' data if panmesh can read them."""
+        plan, data = changed(self._plan, {"seed": seed}), None
+        if self._kind.reads_samples:
+            how = (self.planned.task, self._device)
+            plan = with_public_ranges(plan, self._sources, *how)
+            data = read_sites(self._sources, plan, *how)
+        shared: dict[str, Any] = {"plan": plan, "compute": self.compute, "out": out}
+        shared |= {"methods": self.methods, "changes": self._changes}
+        if data is None or not self._kind.scores_outputs:
+            return MeasuredTrial(dataset=None if data is None else data.dataset(), **shared), data
+        dataset = data.dataset()
+        trial = Trial(dataset=dataset, dialects=data.dialects(), settings=self._settings, **shared)
+        if "final.sums" in self._changes:
+            trial.sums = self.planned.plan.final.sums
+        if dataset.base is not None:
+            trial.dataset = dataset.in_memory()
         return trial, data
 
-    def _begin(self, trial: Trial, data: SiteData) -> None:
+    def _begin(self, trial: BaseTrial, data: SiteData | None) -> Results:
+        """Begin the directory, and return the empty results of the first trial. What cannot run is
+        refused first, so that it does not cost an earlier experiment."""
+        if isinstance(trial, MeasuredTrial):
+            for method in self.methods:
+                self.compute.check(trial.plan_of(method))
+                trial.card(method)
+            measured = MeasuredResults(trial)
+            _begin_files(trial, trial.plan, {}, "MODULE:FUNCTION", has_base=False)
+            return measured
+        assert isinstance(trial, Trial) and data is not None
+        results = OutputResults(self.planned, trial)
         most = max(len(site.train) for site in data.sites)
         tell_of_limits(trial.plan, trial.dataset, most, self.planned.task)
         if trial.plan.model == CUSTOM and trial.dataset.base is None:
-            trial.card(ALONE)  # a module that does not fit must not cost an earlier experiment
+            trial.card(ALONE)
         sources = {} if is_object(self._sources.data) else data.files()
-        is_spec_of_images = str(trial.compute.sources.texts.data).startswith("images:")
+        spec = trial.compute.sources.texts.data or ""
         form = "FILE"
-        if is_spec_of_images or has_folders(self._sources.data):
+        if spec.startswith("images:") or has_folders(self._sources.data):
             form = "images:FOLDER"
-        elif HELD in (trial.compute.sources.texts.data or "") and not trial.dataset.features:
+        elif HELD in spec and not trial.dataset.features:
             form = "MODULE:FUNCTION"
         plan = with_sums(trial.plan, trial.plan.final.sums)
-        begin(trial, plan, sources, form, has_base=trial.dataset.base is not None)
+        _begin_files(trial, plan, sources, form, has_base=trial.dataset.base is not None)
+        return results
 
 
-def default_methods(changes: Mapping[str, Any]) -> Sequence[str]:
-    """Return the methods for a user who names none, and makes these `changes` of the plan."""
-    by_sums = changes.get("share") == "sums" or changes.get("epsilon")
-    return DEFAULT_METHODS[:1] if by_sums else DEFAULT_METHODS  # the others need single models
-
-
-def without_choosers(methods: Sequence[str]) -> list[str]:
-    """Return the methods that do not choose their partners by a measure."""
-    return [method for method in methods if not traits_of(method).chooses_by_loss]
-
-
-def with_local_last(methods: Sequence[str]) -> list[str]:
-    """Return each method once, and `local` at the end in any case."""
-    return [*dict.fromkeys(name for name in methods if name != ALONE), ALONE]
-
-
-def write_scores(results: Results) -> None:
-    """Write the scores and the predictions of the seeds so far."""
-    out = results.first.out
-    if results.predictions:
-        write_output(out / PREDICTIONS, csv_text(results.predictions))
-    write_output(out / SCORES, csv_text(results.records()))
-
-
-def conclude(results: Results, audience: Audience, planned: Plan) -> Findings:
-    """Return the findings of all seeds, and write their files and the page."""
-    findings = Findings(results)
-    _write_findings(findings)
-    write_report(planned, findings, audience.notes, audience.reword)
-    return findings
+def _possible_methods(trial: BaseTrial) -> list[str]:
+    """Return the default methods without those that would have nothing to choose partners by."""
+    choosers = [method for method in trial.methods if traits_of(method).chooses_by_loss]
+    if choosers and trial.has_measure:
+        if not trial.trains_on_tests():
+            return [*trial.methods]
+        warn_once(
+            f"{shown(choosers)} is left out, since a site trains on its test loader, and no choice "
+            "may see that; give (train, validation, test)"
+        )
+    return [method for method in trial.methods if method not in choosers]
 
 
 def run_summaries(out: Path) -> list[dict[str, Any]]:
@@ -239,12 +261,12 @@ def _write_findings(findings: Findings) -> None:
         write_json(out / VERDICTS, facts | choice | {"methods": findings.figures})
 
 
-def begin(
+def _begin_files(
     trial: BaseTrial, plan: Plan, sources: dict[str, str], form: str, *, has_base: bool
 ) -> None:
     """Remove an earlier experiment's files, and no others; write the `plan` for devices. `sources`
     are the sites' files, and `form` is how a device names its data."""
-    out = trial.out
+    out, texts = trial.out, trial.compute.sources.texts
     out.mkdir(parents=True, exist_ok=True)
     for name in (REPORT, SITES_PAGE, PREDICTIONS, SCORES, VERDICTS, GROUPS):
         (out / name).unlink(missing_ok=True)
@@ -252,19 +274,17 @@ def begin(
         shutil.rmtree(out / name, ignore_errors=True)
     names = [plan.name_of(index) for index in range(plan.n)]
     sites = [{"index": i, "name": name, "file": sources.get(name)} for i, name in enumerate(names)]
-    write_json(
-        out / SITES, {"version": 1, "data": trial.compute.sources.texts.data, "sites": sites}
-    )
+    write_json(out / SITES, {"version": 1, "data": texts.data, "sites": sites})
     flags = f"--data {form}"
     if plan.model == CUSTOM and not has_base:
         flags += " --model MODULE:FUNCTION"
-    elif trial.compute.sources.texts.model is not None:
+    elif texts.model is not None:
         flags += " --model hf:FOLDER" if plan.model == CUSTOM else f" --model {plan.model}"
-    if trial.compute.sources.texts.task is not None:
+    if texts.task is not None:
         flags += " --task MODULE:NAME"
-    if trial.compute.sources.texts.step is not None:
+    if texts.step is not None:
         flags += " --train MODULE:FUNCTION"
-    if trial.compute.sources.texts.evaluate not in (None, UNMEASURED):
+    if texts.evaluate not in (None, UNMEASURED):
         flags += " --evaluate MODULE:FUNCTION"
     named = plan.model_dump(include={"method", "model", "rounds", "seed"})
     write_output(

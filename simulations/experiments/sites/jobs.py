@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -12,22 +12,21 @@ from typing import Any
 
 import numpy as np
 
-from peer.base.home import temporary_home
-from peer.base.logs import collected_warnings, warn_once
+from peer.data.dataset.calling import is_uncertain
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Array, Dataset
 from peer.data.dataset.dialect import Dialect
 from peer.data.dataset.lazy_rows import unread
 from peer.data.dataset.partition import to_inputs
-from peer.export.model import LearnedModel, model_of_tensors
+from peer.export.model import LearnedModel
 from peer.learning.blend.access import blend_stage_in
 from peer.learning.blend.alone.own_models import OwnModels
 from peer.learning.blend.alone.reuse import Store, reusing
 from peer.learning.blend.progress import OWN, TRIAL, plan_alone
 from peer.learning.blend.stage import BlendStage
 from peer.learning.blend.weighing.single import checked_samples, fold_prior
-from peer.learning.build import prepare, rebuild
-from peer.learning.learner import Learner, LocalState, take_tensors
+from peer.learning.build import rebuild
+from peer.learning.learner import LocalState, take_tensors
 from peer.learning.training.prior import PRIOR
 from peer.learning.training.scoring import Scorer
 from peer.learning.training.tallied_tasks import task_of_labels
@@ -42,27 +41,23 @@ from simulations.experiments.sites.local_runs import LocalRun, run_site, write_r
 from simulations.experiments.sites.own_training import with_training
 from simulations.experiments.sites.planning import with_sums
 from simulations.experiments.sites.store import stored_in
-from simulations.experiments.sites.trials import BaseTrial, evaluated_every
+from simulations.experiments.sites.trials import BaseTrial, WorkersFor, evaluated_every, results_of
 from simulations.experiments.sites.workers import MOST_WORKERS, Workers
-from simulations.running.maker import ComputeOptions, PopulationMaker
+from simulations.running.maker import PopulationMaker
 from simulations.running.plans import simulated
-from simulations.running.run import Progress, changed, run_population
+from simulations.running.run import Progress, changed
 
 _POOLING = "pooled models"
 _PARTS = 6
 """Jobs among which the sites' own models are shared."""
 
 
-@dataclass
+@dataclass(kw_only=True)
 class Trial(BaseTrial):
-    """One seed: its plan and data, and then the `scores` of all test rows by method, and the kind
-    of each site's blend alone. With `exports`, every site's model is written by name."""
+    """A trial whose models panmesh scores by their outputs. `run` adds the `scores` of all test
+    rows by method, and the kind of each site's blend alone."""
 
-    plan: Plan
     dataset: Dataset
-    compute: ComputeOptions
-    out: Path
-    exports: bool = False
     dialects: Sequence[Dialect] = ()
     """How each site's file is written: its model reads new rows so."""
     sums: bool | None = None
@@ -73,10 +68,6 @@ class Trial(BaseTrial):
     trainings: list[Sequence[Array]] = field(default_factory=list)
     """By site, the `Scored.trainings` of its model alone."""
     chosen: list[str] = field(default_factory=list)
-    pooled: str = ""
-    changes: Mapping[str, Any] = field(default_factory=dict)
-    """The user's dotted keys of the plan."""
-    settings: Mapping[str, float] = field(default_factory=dict)
 
     def plan_of(self, method: str) -> Plan:
         """Return the plan of a method. `local` is the plain network, whatever the others blend; the
@@ -96,21 +87,39 @@ class Trial(BaseTrial):
             plan = changed(plan, {"training.prior": self.plan.prior})
         return plan_alone(plan) if plan.blends else plan
 
-    def card(self, method: str) -> ModelCard:
-        """Return the card of a method's models, after a trial step. Raises UserError."""
-        return self.prepare(self.plan_of(method), 0)[1]
+    def run(self, workers_for: WorkersFor, done: Callable[[float, int], None]) -> None:
+        """See `BaseTrial`."""
+        workers = workers_for(self) if self.suits_workers else Workers((), in_process=True)
+        results: dict[str, Any] = {}
 
-    def prepare(self, plan: Plan, index: int) -> tuple[Learner, ModelCard]:
-        """Return an unused learner of a site, and its card. Raises UserError."""
-        compute = self.compute
-        return prepare(
-            plan,
-            index,
-            dealt=True,
-            dataset=self.dataset,
-            sources=compute.sources,
-            device=compute.device,
-        )
+        def after_round(_method: str, t: int) -> None:
+            done(len(results) + t / (self.plan.rounds + 1), len(jobs))
+
+        with TemporaryDirectory(prefix="panmesh-", ignore_cleanup_errors=True) as folder:
+            # The blend of the plan's own method has the very models that the baselines are.
+            first = self.plan.method
+            store = partial(stored_in, Path(folder)) if self.plan_of(first).blends else None
+            jobs = _jobs(self, store, after_round if workers.in_process else None)
+            if workers.in_process and store is not None and self.has_costly_networks:
+                jobs[first] = jobs.pop(
+                    first
+                )  # it can take the networks of `local`, but not give them
+            for name, result in results_of(workers, jobs):
+                results[name] = result
+                done(len(results), len(jobs))
+        pooled = results.pop(_POOLING, None)
+        found = _Found()
+        for result in results.values():
+            found.add(result)
+        _fill(self, found)
+        if pooled is not None:
+            self.scores |= pooled.scores
+            self.pooled = pooled.best
+
+    @property
+    def has_measure(self) -> bool:
+        """See `BaseTrial`."""
+        return not is_uncertain(self.dataset.calling)
 
     @property
     def has_costly_networks(self) -> bool:
@@ -155,12 +164,15 @@ class Trial(BaseTrial):
             return x
         return np.hstack([x, model.card.own.inputs(data.test_cells[rows])])
 
-    def models(self, method: str) -> Iterator[LearnedModel]:
-        """See `BaseTrial`."""
-        plan = self.plan_of(method)
-        common = self.card(method)
-        for index in range(plan.n):
-            yield _site_model(self, plan, index, common, self.tensors(method, index))
+    def site_model(
+        self, plan: Plan, index: int, card: ModelCard, tensors: LocalState
+    ) -> LearnedModel:
+        """See `BaseTrial`. It reads new rows as the site's file has them."""
+        dialect = self.dialects[index] if self.dialects else None
+        card = replace(card, dialect=dialect, site=self.dataset.site_table_of(index))
+        if plan.method == ALONE and self.plan.tailors_blend and PRIOR in tensors:
+            tensors = _with_prior_in_bias(self, index, card, tensors)
+        return super().site_model(plan, index, card, tensors)
 
     def tests_of(self, index: int | None) -> Array:
         """Return the test rows of a peer; for None, those of the sites without a peer."""
@@ -198,69 +210,26 @@ class _Found:
         self.local |= other.local
 
 
-def run_trial(
-    trial: Trial, methods: Sequence[str], workers: Workers, done: Callable[[float, int], None]
-) -> None:
-    """Fill a trial's results. `done` is told how many jobs are finished, and how many there are.
-
-    Raises UserError.
-    """
-    if not trial.suits_workers:
-        workers = Workers((), in_process=True)
-    results: dict[str, Any] = {}
-
-    def after_round(_method: str, t: int) -> None:
-        done(len(results) + t / (trial.plan.rounds + 1), len(jobs))
-
-    with TemporaryDirectory(prefix="panmesh-", ignore_cleanup_errors=True) as folder:
-        # The blend of the plan's own method has the very models that the baselines are.
-        first = trial.plan.method
-        store = partial(stored_in, Path(folder)) if trial.plan_of(first).blends else None
-        jobs = _jobs(trial, methods, store, after_round if workers.in_process else None)
-        if workers.in_process and store is not None and trial.has_costly_networks:
-            jobs[first] = jobs.pop(first)  # it can take the networks of `local`, but not give them
-        noting = {name: partial(with_notes, job) for name, job in jobs.items()}
-        for name, (result, notes) in workers.run(noting):
-            results[name] = result
-            for note in notes:
-                warn_once(note)
-            done(len(results), len(jobs))
-    pooled = results.pop(_POOLING, None)
-    found = _Found()
-    for result in results.values():
-        found.add(result)
-    _fill(trial, methods, found)
-    if pooled is not None:
-        trial.scores |= pooled.scores
-        trial.pooled = pooled.best
-
-
-def _fill(trial: Trial, methods: Sequence[str], found: _Found) -> None:
+def _fill(trial: Trial, found: _Found) -> None:
     sites = range(trial.plan.n)
     if found.local:
         write_run(trial.plan_of(ALONE), trial.folder(ALONE), [found.local[i] for i in sites])
     trial.chosen = [found.chosen[i] for i in sites]
     trial.trainings = [found.scored[BEST, i].trainings for i in sites]
-    for name in dict.fromkeys([*methods, *(name for name, _ in found.scored)]):
+    for name in dict.fromkeys([*trial.methods, *(name for name, _ in found.scored)]):
         parts = [found.scored[name, i] for i in sites]
         trial.scores[name] = trial.joined([part.scores for part in parts])
         trial.outputs[name] = [part.outputs for part in parts if part.outputs is not None]
 
 
-def with_notes(job: Callable[[], Any]) -> tuple[Any, list[str]]:
-    """Return a job's result and its notes, which nobody would hear in a worker."""
-    with collected_warnings() as notes, temporary_home():
-        return job(), notes
-
-
 def _jobs(
-    trial: Trial, methods: Sequence[str], store: Store | None, progress: Progress | None
+    trial: Trial, store: Store | None, progress: Progress | None
 ) -> dict[str, Callable[[], Any]]:
     """Return the jobs by name, in the order in which workers take them."""
     plan = trial.plan
     jobs: dict[str, Callable[[], Any]] = {
         name: partial(_method, trial, name, store if name == plan.method else None, progress)
-        for name in methods
+        for name in trial.methods
         if name != ALONE
     }
     count = min(plan.n, MOST_WORKERS if trial.has_costly_networks else _PARTS)
@@ -299,14 +268,7 @@ def _method(
     """Run a method as live peers would, bit by bit; return each peer's scores."""
     plan = trial.plan_of(method)
     with PopulationMaker(trial.compute, dataset=trial.dataset) as maker, reusing(store):
-        run_population(
-            plan,
-            trial.folder(method),
-            maker=maker,
-            evaluate_every=evaluated_every(plan),
-            models=True,
-            progress=progress,
-        )
+        trial.run_method(plan, maker, evaluated_every(plan), progress)
     models = enumerate(trial.models(method))
     return _Found({(method, i): _scored(trial, method, i, model) for i, model in models})
 
@@ -319,16 +281,6 @@ def _scored(trial: Trial, method: str, index: int, model: LearnedModel) -> Score
     if trial.exports:
         trial.export(method, index, model)
     return Scored(scores, model.outputs_of(x) if trial.keeps_outputs else None)
-
-
-def _site_model(
-    trial: Trial, plan: Plan, index: int, card: ModelCard, tensors: LocalState
-) -> LearnedModel:
-    dialect = trial.dialects[index] if trial.dialects else None
-    card = replace(card, dialect=dialect, site=trial.dataset.site_table_of(index))
-    if plan.method == ALONE and trial.plan.tailors_blend and PRIOR in tensors:
-        tensors = _with_prior_in_bias(trial, index, card, tensors)
-    return model_of_tensors(card, tensors, plan.digest, plan.rounds, device=trial.compute.device)
 
 
 def _with_prior_in_bias(
@@ -388,13 +340,13 @@ def _local(trial: Trial, indices: Sequence[int]) -> _Found:
     for index in indices:
         learner, card = trial.prepare(plan, index)
         run = run_site(plan, index, learner, evaluated_every(plan))
-        model = _site_model(trial, plan, index, card, run.tensors)
+        model = trial.site_model(plan, index, card, run.tensors)
         if PRIOR in model.checkpoint.local and not trial.plan.training.prior:
             # No bias takes the prior in, and the file of `local` must fit the user's class.
             plain = changed(plan, {"training.prior": False})
             run = run_site(plain, index, trial.prepare(plain, index)[0], evaluated_every(plan))
             run = run._replace(lacks_prior=True)
-            model = _site_model(trial, plan, index, card, run.tensors)
+            model = trial.site_model(plan, index, card, run.tensors)
         found.local[index] = run
         found.scored[ALONE, index] = _scored(trial, ALONE, index, model)
     return found

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
 from typing import Any
 
 import numpy as np
 
 from peer.base.names import shown
 from peer.base.user_code import HELD
-from peer.data.dataset.calling import is_uncertain
 from peer.data.dataset.dataset import Array, Dataset
 from peer.data.dataset.partition import deal
 from peer.export.answers.printing import prediction_cells
@@ -31,6 +29,7 @@ from simulations.experiments.sites.page import what_leaves
 from simulations.experiments.sites.planning import Planned
 from simulations.experiments.sites.results import NO_SCORES, Results
 from simulations.experiments.sites.samples import SiteData
+from simulations.experiments.sites.trials import BaseTrial
 from simulations.reports.verdicts import VerdictTable, verdict_table
 from simulations.running.study import final_scores
 
@@ -40,12 +39,11 @@ class OutputResults(Results):
 
     first: Trial
 
-    def __init__(self, planned: Planned, first: Trial, methods: Sequence[str]) -> None:
+    def __init__(self, planned: Planned, first: Trial) -> None:
         groups = (first.dataset.train_group, first.dataset.test_group)
         sizes = [np.bincount(np.asarray(g), minlength=first.plan.n).tolist() for g in groups]
-        super().__init__(first, methods, sizes, positive_of(first.plan, first.dataset.class_names))
+        super().__init__(first, sizes, positive_of(first.plan, first.dataset.class_names))
         self._planned = planned
-        self.has_scores = not is_uncertain(first.dataset.calling)
         self.predictions = [("method", "seed", "site", "row", "prediction")]
 
     @property
@@ -53,8 +51,9 @@ class OutputResults(Results):
         """See `Results`."""
         return alike.UNTESTED if self.has_scores else super().why_no_groups
 
-    def add(self, trial: Trial, data: SiteData) -> None:
-        """Take in a finished trial of the sites of `data`."""
+    def add(self, trial: BaseTrial, data: SiteData | None) -> None:
+        """See `Results`."""
+        assert isinstance(trial, Trial) and data is not None
         plan, dataset = trial.plan, trial.dataset
         task = trial.task
         y = unscaled(dataset.test_y, dataset.target)

@@ -17,7 +17,6 @@ import numpy as np
 from peer.aggregation.mean import average
 from peer.base.contrast import Contrast
 from peer.base.rng import Purpose, generator
-from peer.data.dataset.calling import is_uncertain
 from peer.data.dataset.dataset import Array
 from peer.learning.blend.access import blend_stage_in
 from peer.learning.blend.blend import Blend
@@ -27,7 +26,8 @@ from peer.learning.blend.stage import BlendStage
 from peer.learning.ending.network import Network
 from peer.plan import Plan
 from peer.plan.module_settings import STEPS
-from simulations.experiments.sites.jobs import Trial, with_notes
+from simulations.experiments.sites.jobs import Trial
+from simulations.experiments.sites.trials import with_notes
 from simulations.experiments.sites.workers import Workers
 from simulations.running.run import changed
 
@@ -95,7 +95,7 @@ def _can_choose(trial: Trial, plan: Plan) -> bool:
     has_step = trial.compute.sources.texts.step is not None or (
         calling is not None and calling.has_step
     )
-    is_ours = plan.training.optimiser == "adamw" and not (has_step or is_uncertain(calling))
+    is_ours = plan.training.optimiser == "adamw" and trial.has_measure and not has_step
     return is_ours and plan.rounds >= 2 * ROUNDS
 
 

@@ -18,6 +18,7 @@ from peer.observing.overview import METHODS, OTHER_METHOD, SUMMED
 from peer.plan.methods import ALONE, AUTO
 from simulations.experiments.sites.baselines import BEST, OWN_ESTIMATORS
 from simulations.experiments.sites.pooling import BOOSTING, LINEAR
+from simulations.experiments.sites.samples import SiteData
 from simulations.experiments.sites.trials import BaseTrial
 from simulations.reports.latex import Column, Sheet, Value
 from simulations.reports.verdicts import VerdictTable
@@ -48,22 +49,21 @@ class Results(ABC):
     knows them. `positive` is that one of two classes.
     """
 
-    has_scores = True
-
     def __init__(
-        self,
-        first: BaseTrial,
-        methods: Sequence[str],
-        sizes: Sequence[Sequence[int | None]],
-        positive: str | None = None,
+        self, first: BaseTrial, sizes: Sequence[Sequence[int | None]], positive: str | None = None
     ) -> None:
-        self.first, self.methods = first, methods
+        self.first, self.methods = first, first.methods
+        self.has_scores = first.has_measure
         self.sizes = sizes
         self.positive = positive
         self.headline = headline_of(first.plan).for_class(positive)
         self.metrics: dict[str, dict[int, list[Metrics]]] = {}
         self.chosen: dict[int, list[str]] = {}
         self.predictions: list[tuple[object, ...]] = []
+
+    @abstractmethod
+    def add(self, trial: BaseTrial, data: SiteData | None, /) -> None:
+        """Take in a finished trial like the first, with its `data` if panmesh has read them."""
 
     @abstractmethod
     def verdicts(self, method: str) -> VerdictTable | None:

@@ -22,7 +22,7 @@ from peer.errors import UserError
 from peer.metrics.headline import headline_of
 from peer.plan.tables.data import TablePlan
 from simulations.cli.main import app as simulate
-from simulations.experiments.sites import experiment, jobs
+from simulations.experiments.sites import jobs
 from simulations.experiments.sites.planning import plan_sites, read_sites
 from simulations.running.launcher import FederationProcesses
 from tests.support.live_federation import rows
@@ -150,12 +150,14 @@ def test_a_run_does_not_replace_the_folder(study, tmp_path):
 
 
 def test_one_count_for_all_seeds_and_ctrl_c_says_what_stays(tmp_path, monkeypatch):
+    run = jobs.Trial.run
+
     def until_the_second_seed(trial, *rest):
         if trial.plan.seed:
             raise KeyboardInterrupt
-        jobs.run_trial(trial, *rest)
+        run(trial, *rest)
 
-    monkeypatch.setattr(experiment, "run_trial", until_the_second_seed)
+    monkeypatch.setattr(jobs.Trial, "run", until_the_second_seed)
     monkeypatch.setattr("simulations.running.jobs.LINE_EVERY", 0, raising=False)
     clinic(0, 60).assign(site=["a", "b"] * 30).to_csv(tmp_path / "all.csv", index=False)
     out = tmp_path / "out"

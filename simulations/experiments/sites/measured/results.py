@@ -10,6 +10,7 @@ from peer.storage.runs.rows import final_rows, read_metrics, read_topology
 from simulations.experiments.sites.baselines import BEST
 from simulations.experiments.sites.measured.trial import MeasuredTrial
 from simulations.experiments.sites.results import NO_SCORES, Results
+from simulations.experiments.sites.trials import BaseTrial
 from simulations.reports.verdicts import VerdictTable, verdict_table
 
 _WITH_VALIDATION = {
@@ -32,15 +33,15 @@ class MeasuredResults(Results):
         loaders = [*map(first.loaders, range(first.plan.n))]
         trained = [samples_in(site.train) for site in loaders]
         tested = [samples_in(site.test) for site in loaders]
-        super().__init__(first, first.methods, [trained, tested])
-        self.has_scores = first.has_measure
+        super().__init__(first, [trained, tested])
         self._validating = sum(site.validation is not None for site in loaders)
         tests = [getattr(site.test, "dataset", site.test) for site in loaders]
         self._shares_test = all(test is tests[0] for test in tests)
         self._candidates: dict[tuple[str, int, int], str] = {}
 
-    def add(self, trial: MeasuredTrial) -> None:
-        """Take in a finished trial."""
+    def add(self, trial: BaseTrial, _data: object, /) -> None:
+        """See `Results`."""
+        assert isinstance(trial, MeasuredTrial)
         rows = {method: final_rows(read_metrics(trial.folder(method))) for method in self.methods}
         if trial.baselines:
             rows[BEST] = [baseline.row for baseline in trial.baselines]

@@ -3,20 +3,14 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
-from pathlib import Path
 from typing import Any, NamedTuple, cast
 
-from peer.base.logs import warn_once
 from peer.base.sources import UNMEASURED
-from peer.data.dataset.card import ModelCard
-from peer.data.dataset.dataset import Dataset
-from peer.export.model import LearnedModel, model_of_tensors
 from peer.learning.blend.access import final_stage_in
 from peer.learning.blend.progress import plan_alone
-from peer.learning.build import prepare
 from peer.learning.ending.network import Network
 from peer.learning.learner import Learner, columns_of, take_tensors
 from peer.learning.measured.learner import Measured
@@ -25,16 +19,15 @@ from peer.learning.selection.stage import SelectionStage
 from peer.metrics.rows import MetricRow
 from peer.plan import Plan
 from peer.plan.methods import ALONE
-from simulations.experiments.sites.jobs import with_notes
 from simulations.experiments.sites.own_training import usual_k, with_training
-from simulations.experiments.sites.trials import BaseTrial, evaluated_every
+from simulations.experiments.sites.trials import BaseTrial, WorkersFor, evaluated_every, results_of
 from simulations.experiments.sites.workers import Workers
 from simulations.populations.central import CentralPopulation
 from simulations.populations.lockstep import Population
 from simulations.populations.reference import ReferencePopulation
-from simulations.running.maker import ComputeOptions, PopulationMaker
+from simulations.running.maker import PopulationMaker
 from simulations.running.plans import simulated
-from simulations.running.run import Progress, changed, run_population
+from simulations.running.run import Progress, changed
 
 
 class Baseline(NamedTuple):
@@ -46,23 +39,16 @@ class Baseline(NamedTuple):
     runner_up: Network | None
 
 
-@dataclass
+@dataclass(kw_only=True)
 class MeasuredTrial(BaseTrial):
-    """One seed of some `methods`. `changes` are the user's dotted keys of the plan. There is a
-    `dataset` only where panmesh's own step trains. `run_measured` adds each site's `baselines`,
-    if any are needed."""
+    """A trial whose learners score their own models. `run` adds each site's `baselines`, if any are
+    needed."""
 
-    plan: Plan
-    compute: ComputeOptions
-    out: Path
-    methods: Sequence[str]
-    changes: Mapping[str, Any]
-    dataset: Dataset | None = None
     baselines: list[Baseline] = field(default_factory=list)
 
     @property
     def has_measure(self) -> bool:
-        """Whether anything scores the models."""
+        """See `BaseTrial`."""
         return self.compute.sources.texts.evaluate != UNMEASURED
 
     def plan_of(self, method: str) -> Plan:
@@ -76,12 +62,10 @@ class MeasuredTrial(BaseTrial):
             return with_training(plan, self.dataset, self.changes)
         return plan_alone(plan) if method == ALONE else plan
 
-    def prepare(self, plan: Plan, index: int) -> tuple[Learner, ModelCard]:
-        """Return an unused learner of a site, and its card. Raises UserError."""
-        sources, device = self.compute.sources, self.compute.device
-        return prepare(
-            plan, index, dealt=True, dataset=self.dataset, sources=sources, device=device
-        )
+    def trains_on_tests(self) -> bool:
+        """See `BaseTrial`."""
+        sites = map(self.loaders, range(self.plan.n)) if self.dataset is None else ()
+        return any(site.validation is None and site.train is site.test for site in sites)
 
     def choosing(self, index: int) -> SelectionStage:
         """Return an unused learner of a site, whose model alone serves all methods. It is that of
@@ -97,65 +81,43 @@ class MeasuredTrial(BaseTrial):
             return site_loaders(self.compute.sources, self.plan, index)
         return cast(Measured, self.choosing(index).whole).loaders
 
-    def models(self, method: str) -> Iterator[LearnedModel]:
-        """See `BaseTrial`."""
-        plan = self.plan_of(method)
-        _, card = self.prepare(plan, 0)
-        for index in range(plan.n):
-            tensors = self.tensors(method, index)
-            yield model_of_tensors(
-                card, tensors, plan.digest, plan.rounds, device=self.compute.device
-            )
+    def run(self, workers_for: WorkersFor, done: Callable[[float, int], None]) -> None:
+        """See `BaseTrial`. The time that `local` takes chooses the workers of the others."""
+        others = [method for method in self.methods if method != ALONE]
+        needs_baselines = bool(others) and self.has_measure
+        runs = 1 + needs_baselines + len(others)
+        finished = 0.0
 
+        def after_round(_method: str, t: int) -> None:
+            done(finished + t / (self.plan.rounds + 1), runs)
 
-def run_measured(
-    trial: MeasuredTrial,
-    workers_for: Callable[[float], Workers],
-    done: Callable[[float, int], None],
-) -> None:
-    """Run the methods into the trial's directory. Raises UserError.
-
-    `workers_for` chooses the workers by the seconds that the jobs after `local` would take on one
-    core. `done` is told how many runs are finished, and how many there are.
-    """
-    others = [method for method in trial.methods if method != ALONE]
-    needs_baselines = bool(others) and trial.has_measure
-    runs = 1 + needs_baselines + len(others)
-    finished = 0.0
-
-    def after_round(_method: str, t: int) -> None:
-        done(finished + t / (trial.plan.rounds + 1), runs)
-
-    # It comes first, so that a loader with a state of its own is as in the user's own loop.
-    began = time.perf_counter()
-    _run_method(trial, ALONE, after_round)
-    seconds = (time.perf_counter() - began) * (runs - 1)
-    finished = 1
-    done(finished, runs)
-    is_shared = len(others) > 1 and trial.can_travel
-    workers = workers_for(seconds) if is_shared else Workers((), in_process=True)
-    if needs_baselines:
-        sites = range(trial.plan.n)
-        jobs = {str(index): partial(_baseline, trial, index) for index in sites}
-        found = {}
-        for name, baseline in _results(workers, jobs):
-            found[int(name)] = baseline
-            done(finished + len(found) / len(sites), runs)
-        trial.baselines = [found[index] for index in sites]
-        finished += 1
-    progress = after_round if workers.in_process else None
-    for _ in _results(workers, {own: partial(_run_method, trial, own, progress) for own in others}):
-        finished += 1
+        # It comes first, so that a loader with a state of its own is as in the user's own loop.
+        began = time.perf_counter()
+        _run_method(self, ALONE, after_round)
+        seconds = (time.perf_counter() - began) * (runs - 1)
+        finished = 1
         done(finished, runs)
-
-
-def _results(workers: Workers, jobs: Mapping[str, Callable[[], Any]]) -> Iterator[tuple[str, Any]]:
-    """Yield each job's name and result, after its notes."""
-    noting = {name: partial(with_notes, job) for name, job in jobs.items()}
-    for name, (result, notes) in workers.run(noting):
-        for note in notes:
-            warn_once(note)
-        yield name, result
+        is_shared = len(others) > 1 and self.can_travel
+        workers = workers_for(seconds) if is_shared else Workers((), in_process=True)
+        if needs_baselines:
+            sites = range(self.plan.n)
+            jobs = {str(index): partial(_baseline, self, index) for index in sites}
+            found = {}
+            for name, baseline in results_of(workers, jobs):
+                found[int(name)] = baseline
+                done(finished + len(found) / len(sites), runs)
+            self.baselines = [found[index] for index in sites]
+            finished += 1
+        progress = after_round if workers.in_process else None
+        for _ in results_of(
+            workers, {own: partial(_run_method, self, own, progress) for own in others}
+        ):
+            finished += 1
+            done(finished, runs)
+        if self.exports:
+            for method in self.methods:
+                for index, model in enumerate(self.models(method)):
+                    self.export(method, index, model)
 
 
 def _run_method(trial: MeasuredTrial, method: str, progress: Progress | None) -> None:
@@ -163,14 +125,7 @@ def _run_method(trial: MeasuredTrial, method: str, progress: Progress | None) ->
     # Between the rounds of `local`, nothing may touch what the user's loaders share.
     every = plan.rounds if method == ALONE else evaluated_every(plan)
     with _WithBaselines(trial) as maker:
-        run_population(
-            plan,
-            trial.folder(method),
-            maker=maker,
-            evaluate_every=every,
-            models=True,
-            progress=progress,
-        )
+        trial.run_method(plan, maker, every, progress)
 
 
 def _baseline(trial: MeasuredTrial, index: int) -> Baseline:

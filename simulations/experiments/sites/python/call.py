@@ -27,6 +27,7 @@ from peer.data.sources.objects import IMAGE_OPTIONS
 from peer.data.sources.spec import encoded
 from peer.errors import UserError
 from peer.learning.kinds.decision import with_measure
+from peer.learning.kinds.kind import kind_of
 from peer.learning.training.schedule import samples_per_round
 from peer.learning.training.tasks import Task
 from peer.metrics import METRICS
@@ -40,10 +41,10 @@ from peer.runtime.python.progress import call_progress
 from peer.wording import for_python
 from simulations.experiments.sites.experiment import Audience, Experiment, run_summaries
 from simulations.experiments.sites.jobs import Trial
-from simulations.experiments.sites.measured.planning import MeasuredExperiment
 from simulations.experiments.sites.planning import check_out, measure_changes
 from simulations.experiments.sites.python import arguments
 from simulations.experiments.sites.python.result import SitesResult, result_of
+from simulations.experiments.sites.trials import BaseTrial
 from simulations.experiments.sites.workers import Workers
 from simulations.running.divergence import tell_divergence
 
@@ -148,7 +149,7 @@ def simulate_sites(
             sources, metric=given.changes.get("task.metric"), device=device, names_metric=True
         )
         if roles is None:
-            roles = TablePlan() if sources.is_opaque else _roles_of(data, options)
+            roles = _roles_of(data, options) if kind_of(sources).reads_samples else TablePlan()
         changes = measure_changes(sources, given.direction, given.changes, device)
         if model is not None:
             changes["model"] = (
@@ -162,10 +163,8 @@ def simulate_sites(
                 check_out(folder, overwrite=given.overwrite)
         stack.enter_context(_one_thread())
         show = stack.enter_context(call_progress("training"))
-        kind: type[Experiment | MeasuredExperiment]
-        kind = Experiment if sources.evaluate is None else MeasuredExperiment
         with arguments.blaming_plan_only_for(given.plan):
-            experiment = kind(
+            experiment = Experiment(
                 sources,
                 roles,
                 methods=given.methods,
@@ -177,7 +176,7 @@ def simulate_sites(
         audience = Audience(notes, progress=show, reword=reword, keeps_files=given.out is not None)
         with ExitStack() as running:
 
-            def workers_for(work: Trial | float) -> Workers:
+            def workers_for(work: BaseTrial | float) -> Workers:
                 gains = _gains_by_workers(experiment, work)
                 is_table = isinstance(work, Trial) and not work.has_costly_networks
                 workers = Workers((), in_process=not gains, fits_tables=is_table)
@@ -220,16 +219,16 @@ def _roles_of(data: Any, options: Mapping[str, Any]) -> TablePlan:
     return TablePlan()
 
 
-def _gains_by_workers(experiment: Experiment | MeasuredExperiment, work: Trial | float) -> bool:
-    """Tell whether the `work`, a first trial or the seconds of all, is long, and needs no method or
+def _gains_by_workers(experiment: Experiment, work: BaseTrial | float) -> bool:
+    """Tell whether the `work`, a first trial or the seconds of one, is long, and needs no method or
     metric that only this process has."""
     methods = experiment.methods
     if METRICS or not METHODS.keys() >= set(methods):
         return False
-    if not isinstance(work, Trial):
-        return work > _SECONDS_WITHOUT_WORKERS
+    if not isinstance(work, BaseTrial):
+        return work * len(experiment.seeds) > _SECONDS_WITHOUT_WORKERS
     trial, plan = work, work.plan
-    if not trial.suits_workers:
+    if not (isinstance(trial, Trial) and trial.suits_workers):
         return False
     rounds = len(experiment.seeds) * plan.n * plan.rounds
     if trial.has_costly_networks:
