@@ -23,7 +23,6 @@ from peer.plan.tables.data import TablePlan
 from peer.runtime.python.calls import python_call
 from peer.runtime.python.objects import sources_of
 from simulations.experiments.sites.experiment import Experiment
-from simulations.experiments.sites.measured.experiment import MeasuredExperiment
 from simulations.experiments.sites.planning import measure_changes
 from simulations.populations.reference import ReferencePopulation
 from simulations.running.run import changed
@@ -115,10 +114,8 @@ def planned(sites, code, seed, model, rate=None):
     sources = sources_of(sites, {}, model=model, task=None, step=train, evaluate=measure)
     sources = with_measure(sources, metric=None, device="cpu", names_metric=True)
     changes = measure_changes(sources, None, changes, "cpu")
-    kind = Experiment if measure is None else MeasuredExperiment
-    experiment = kind(sources, TablePlan(), methods=["auto"], seeds=[seed], changes=changes)
-    trial = experiment._trial(seed, Path("unused"))
-    trial = trial[0] if measure is None else trial
+    experiment = Experiment(sources, TablePlan(), methods=["auto"], seeds=[seed], changes=changes)
+    trial, _ = experiment._trial(seed, Path("unused"))
     plan = changed(trial.plan_of("auto"), {"final.verdict": False})
     return plan, lambda index: trial.prepare(plan, index)[0]
 

@@ -55,7 +55,8 @@ def test_without_a_prior_a_site_trains_one_network_alone(monkeypatch):
         return fit(self, model, t)
 
     monkeypatch.setattr(TorchLearner, "fit", counted)
-    simulate_sites(sites(), model=Net, methods="auto", rounds=3, plan={"training.prior": False})
+    plan = {"training.prior": False, "matching.outer_momentum": 0.0}  # `local` has neither
+    simulate_sites(sites(), model=Net, methods="auto", rounds=3, plan=plan)
     assert rounds[3] == 2 * len(sites())
 
 
