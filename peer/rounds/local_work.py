@@ -28,7 +28,7 @@ from peer.learning.learner import (
     proximal,
     restore,
 )
-from peer.learning.outer_momentum import against_drift, works_against_drift
+from peer.learning.relaxation import relaxes
 from peer.matching.abilities import Arrays, Networks, runs_algorithm, seeks_groups
 from peer.matching.base import Choice, Matcher, PulledModels
 from peer.network.wire.changes import Packed, changed
@@ -256,9 +256,9 @@ class LocalWork:
     def start_of(self, t: int, model: Vector) -> Vector:
         """Return the vector [e] at which the training of a `model` [e] in round t begins."""
         # Without a previous model, the peer's own last one has no part in this one.
-        if self.state.previous is None or not works_against_drift(self.plan, self.learner):
+        if self.state.previous is None or not relaxes(self.plan, t, self.learner):
             return model
-        return against_drift(self.plan, t, model, self._own(), self._trainable)
+        return rules.against_drift(model, self._own(), self._trainable)
 
     def as_sent(self, t: int, before: Vector, model: Vector) -> tuple[Vector, Rounded | None]:
         """Return a `model` [e] made of `before` [e] as it is sent, and any integers of it."""

@@ -17,7 +17,7 @@ from peer.base.blocks import blocks
 from peer.base.rng import Purpose, generator
 from peer.errors import UserError
 from peer.learning.learner import Learner, Manifest, Vector, has_own_step
-from peer.learning.outer_momentum import momentum_step
+from peer.learning.relaxation import RELAXATION
 from peer.matching.auto.direction import direction_similarities
 from peer.matching.base import Choice, Evidence, Losses, Matcher, PulledModels, choice_of
 from peer.matching.panm.compared import similarity_of
@@ -128,6 +128,15 @@ def model_to_train(plan: Plan, t: int, learner: Learner, model: Vector, initial:
     return faded(plan, t, model, initial, learner.manifest.trainable)
 
 
+def against_drift(model: Vector, own: Values, trainable: int) -> Vector:
+    """Return where a round begins that `peer.learning.relaxation.relaxes`: beyond the mean, `model`
+    [e], as seen from the peer's `own` last model [e]."""
+    start = model.copy()
+    for block in blocks(trainable):
+        start[block] += np.float32(RELAXATION) * (model[block] - own[block])
+    return start
+
+
 def rounded_for(
     plan: Plan, index: int, t: int, *, before: Vector, model: Vector, initial: Vector
 ) -> Rounded | None:
@@ -230,13 +239,13 @@ def outer_step(
     """Return a `part` of beta (w^{t-1} - w^{t-2}), which outer momentum adds to the trained values
     of round t's average; None where it adds nothing. `previous` is w^{t-2} [e], if there is one.
 
-    [choice] It has no part in the rounds that merge at the end, and none where training has
-    diverged.
+    Heavy-ball momentum (B. T. Polyak, 1964) on whole rounds instead of steps. [choice] It has no
+    part in the rounds that merge at the end, and none where training has diverged.
     """
     beta = plan.outer_momentum_in(t)
     if not beta or previous is None or training.diverged:
         return None
-    return momentum_step(beta, training.start[part], previous[part])
+    return (training.start[part] - previous[part]) * np.float32(beta)
 
 
 def gate(plan: Plan, pulled: PulledModels, losses: Sequence[float]) -> PulledModels:

@@ -57,7 +57,7 @@ class Sparing:
         self._saved_digests = {checkpoint.t: vector_digest(checkpoint.model)}
         if before is None or has_diverged:
             return checkpoint
-        # See `peer.learning.outer_momentum.against_drift`.
+        # See `peer.rounds.rules.against_drift`.
         needs_own = plan.groups_by_gain and checkpoint.t < plan.rounds
         return referring_back(checkpoint, before, needs_own=needs_own)
 

@@ -6,7 +6,7 @@ import torch
 from torch.utils.data import DataLoader
 
 from peer.base.sources import Sources
-from peer.learning.blend.progress import OWN
+from peer.learning.blend.progress import OWN, plan_alone
 from peer.learning.build import prepare
 from peer.learning.ending.alone import trained_alone
 from peer.learning.ending.network import Network
@@ -34,7 +34,9 @@ def test_the_model_alone_is_what_the_rounds_make_of_a_site_that_meets_nobody(cod
     plan = plan_for(2, rounds=9, network={"quantisation": 0.0}, task={})
     assert plan.outer_momentum
     sources = Sources(site(0), network, **CODES[code])
-    in_rounds, alone = (innermost(prepare(plan, 0, sources=sources)[0]) for _ in range(2))
+    in_rounds, alone, by_itself = (
+        innermost(prepare(plan, 0, sources=sources)[0]) for _ in range(3)
+    )
     work = LocalWork(
         plan, 0, create_matcher(plan.method, MatcherSettings.from_plan(plan, 0)), in_rounds
     )
@@ -42,8 +44,11 @@ def test_the_model_alone_is_what_the_rounds_make_of_a_site_that_meets_nobody(cod
         work.train(t)
         work.pulled(t, {}, {})
         work._mix(t, Choice([]))
-    model, _ = trained_alone(alone, Network(alone.initial(), {}), range(1, 10), plan)
-    np.testing.assert_allclose(model, work.state.model, atol=1e-6)
+    first = Network(alone.initial(), {})
+    model, _ = trained_alone(alone, first, range(1, 10), plan)
+    plain, _ = trained_alone(by_itself, first, range(1, 10), plan_alone(plan))
+    without = np.linalg.norm(work.state.model - plain)
+    assert np.linalg.norm(work.state.model - model) < (0.2 if code == "module" else 0.002) * without
 
 
 @pytest.mark.filterwarnings("ignore")

@@ -7,7 +7,7 @@ import pytest
 
 from peer.plan.methods import METHODS
 from peer.plan.module_settings import module_training
-from peer.rounds import rules
+from peer.rounds import local_work
 from peer.storage.runs.rows import read_metrics
 from simulations.engine.sharded import ShardedEngine
 from simulations.running.maker import ComputeOptions
@@ -68,14 +68,14 @@ def test_all_drivers_follow_the_rules_for_a_users_module(personal, tmp_path, mon
     plan = four("auto", keys)
     losses, _ = check_live(plan, tmp_path)
     # The round after the restart has begun against the drift.
-    monkeypatch.setattr(rules, "against_drift", partial(plain_in_round_3, rules.against_drift))
+    monkeypatch.setattr(local_work, "relaxes", partial(plain_in_round_3, local_work.relaxes))
     others, _ = laboratory(plan, tmp_path / "plain")
     assert others[2, 0] == losses[2, 0]
     assert others[3, 0] != losses[3, 0]
 
 
-def plain_in_round_3(against_drift, plan, t, model, *more):
-    return model if t == 3 else against_drift(plan, t, model, *more)
+def plain_in_round_3(relaxes, plan, t, learner):
+    return t != 3 and relaxes(plan, t, learner)
 
 
 @pytest.mark.parametrize("second", [0.5, 2.5, 3.5])

@@ -7,8 +7,14 @@ from contextlib import contextmanager, nullcontext
 from typing import TYPE_CHECKING, TypeVar, cast
 
 from peer.data.dataset.dataset import Array
-from peer.learning.ending.alone import trained_alone, tuned, without_momentum
-from peer.learning.ending.network import Network, attributes_in, without_attributes, without_step
+from peer.learning.ending.alone import trained_alone, tuned
+from peer.learning.ending.network import (
+    Network,
+    attributes_in,
+    without_attributes,
+    without_momentum,
+    without_step,
+)
 from peer.learning.learner import STEP, LocalState, Vector, local_state, restore
 from peer.plan import Plan
 

@@ -9,24 +9,22 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
+import numpy as np
+
 from peer.base.blocks import blocks
-from peer.base.files.shelf import is_idle_on_disk, release, set_aside
+from peer.base.files.shelf import is_idle_on_disk, release
 from peer.base.logs import warn_once
 from peer.base.norms import model_norm
 from peer.errors import StepError
-from peer.learning.ending.network import Network
-from peer.learning.learner import STEP, Learner, LocalState, Manifest, Vector, after_mean
-from peer.learning.outer_momentum import against_drift, momentum_step, works_against_drift
+from peer.learning.ending.network import LAST_CHANGE, Network, only_momentum
+from peer.learning.learner import Learner, Manifest, Vector, after_mean
+from peer.learning.relaxation import RELAXATION, relaxes
 from peer.plan import Plan
 
 TURN: Final = 4
 """[choice] Large networks alone catch up in every fourth round, since each of their states is
 written to disk."""
-_MOMENTUM: Final = f"{STEP}outer/"
-_PREVIOUS: Final = f"{_MOMENTUM}previous"
-_TRAINED: Final = f"{_MOMENTUM}trained"
-"""Beside a network w^t alone, these are w^{t-1} and w^{t-1/2}, as far as the next round needs
-them."""
+_LARGEST_CHANGE: Final = float(np.finfo(np.float16).max)
 
 
 def is_turn_alone(manifest: Manifest, t: int) -> bool:
@@ -43,50 +41,50 @@ def last_round_alone(plan: Plan) -> int:
     return (plan.rounds if plan.rolls else plan.last) + plan.training.fine_tune
 
 
-def trained_alone(
-    learner: Learner, network: Network, rounds: Iterable[int], plan: Plan
-) -> tuple[Vector, LocalState]:
-    """Return the vector [e] of a model alone after some rounds of a federation's `plan`, and the
-    state of its outer momentum. Raises UserError if the user's code fails.
+def trained_alone(learner: Learner, network: Network, rounds: Iterable[int], plan: Plan) -> Network:
+    """Return a model alone after some rounds of a federation's `plan`, with only its outer momentum
+    beside it. Raises UserError if the user's code fails.
 
     The `learner` must have the network's state `without_momentum`. A round that diverges is lost.
     """
-    trainable = learner.manifest.trainable
-    model = network.vector
-    momentum = {name: own for name, own in network.local.items() if name.startswith(_MOMENTUM)}
-    works_on_drift = bool(plan.outer_momentum) and works_against_drift(plan, learner)
+    network = Network(network.vector, only_momentum(network.local))
     for t in rounds:
-        start = model
-        if works_on_drift and _TRAINED in momentum:
-            start = against_drift(plan, t, model, momentum.pop(_TRAINED), trainable)
+        start = network.vector
+        if relaxes(plan, t, learner):  # alone, the way from its own network is the outer step
+            start = _moved_on(start.copy(), network, RELAXATION * plan.outer_momentum_in(t))
         trained = learner.fit(start, t)
         del start  # it may be large
         if not _is_sound(trained, learner.manifest, plan):
-            momentum = {}
+            network = Network(network.vector, {})
             continue
         if t <= plan.last:  # later rounds only tune
             trained = after_mean(learner, trained, t)
-        own = {_TRAINED: trained.copy()} if works_on_drift and t + 1 < plan.rounds else {}
-        model, momentum = with_momentum(Network(model, momentum), trained, t, plan, trainable)
-        momentum |= own
-    return model, {name: set_aside(vector) for name, vector in momentum.items()}
+        network = with_momentum(network, trained, t, plan, learner.manifest.trainable)
+    return network
 
 
 def with_momentum(before: Network, trained: Vector, t: int, plan: Plan, trainable: int) -> Network:
     """Return the model alone after round t, which has `trained` [e] the one `before`. That vector
-    is changed. The result has nothing beside it but the state of its outer momentum."""
-    beta = plan.outer_momentum_in(t) if t <= plan.last else 0.0
-    if beta and (previous := before.local.get(_PREVIOUS)) is not None:
-        for block in blocks(trainable):
-            trained[block] += momentum_step(beta, before.vector[block], previous[block])
-        release()
-    is_needed = t < plan.last and plan.outer_momentum_in(t + 1)
-    return Network(trained, {_PREVIOUS: before.vector} if is_needed else {})
+    gets the step of `peer.rounds.rules.outer_step`. Only its `LAST_CHANGE` is beside the result."""
+    if t <= plan.last:
+        trained = _moved_on(trained, before, plan.outer_momentum_in(t))
+    if t >= plan.last or not plan.outer_momentum_in(t + 1):
+        return Network(trained, {})
+    change = np.empty(trainable, np.float16)
+    for block in blocks(trainable):
+        change[block] = (trained[block] - before.vector[block]).clip(
+            -_LARGEST_CHANGE, _LARGEST_CHANGE
+        )
+    release()
+    return Network(trained, {LAST_CHANGE: change})
 
 
-def without_momentum(state: LocalState) -> LocalState:
-    """Return the part of a network's state that a learner takes."""
-    return {name: tensor for name, tensor in state.items() if not name.startswith(_MOMENTUM)}
+def _moved_on(vector: Vector, network: Network, share: float) -> Vector:
+    """Add a share of a network's last change to a `vector` [e], and return that."""
+    if share and (change := network.local.get(LAST_CHANGE)) is not None:
+        for block in blocks(change.size):
+            vector[block] += np.float32(share) * change[block].astype(np.float32)
+    return vector
 
 
 def tuned(learner: Learner, model: Vector, rounds: Iterable[int], plan: Plan) -> Vector:

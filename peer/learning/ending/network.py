@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple, Self
+from typing import Final, NamedTuple, Self
 
-from peer.base.files.shelf import set_aside
+from peer.base.files.shelf import set_all_aside, set_aside
 from peer.learning.learner import ATTRIBUTES, STEP, THAWED, LocalState, Manifest, Vector
+
+LAST_CHANGE: Final = f"{STEP}outer.change"
+"""w^t - w^{t-1} [trainable] of a model alone, for its outer momentum. [choice] It is of float16,
+since a device writes it with that model."""
 
 
 class Network(NamedTuple):
@@ -25,7 +29,7 @@ class Network(NamedTuple):
     def set_aside(self) -> Network:
         """Return it on the disk, if it is large; see `peer.base.files.shelf`."""
         vector = set_aside(self.vector)
-        return self if vector is self.vector else Network(vector, self.local)
+        return Network(vector, self.local | set_all_aside(only_momentum(self.local)))
 
     def finished(self) -> Network:
         """Return it without the state of its optimiser."""
@@ -53,6 +57,16 @@ def model_part(state: LocalState, manifest: Manifest) -> LocalState:
 def attributes_in(state: LocalState) -> LocalState:
     """Return the part of a state that has the attributes; it is empty without any."""
     return {ATTRIBUTES: state[ATTRIBUTES]} if ATTRIBUTES in state else {}
+
+
+def only_momentum(state: LocalState) -> LocalState:
+    """Return the part of a network's state that no learner takes."""
+    return {LAST_CHANGE: state[LAST_CHANGE]} if LAST_CHANGE in state else {}
+
+
+def without_momentum(state: LocalState) -> LocalState:
+    """Return the part of a network's state that a learner takes."""
+    return {name: tensor for name, tensor in state.items() if name != LAST_CHANGE}
 
 
 def without_attributes(state: LocalState) -> LocalState:

@@ -12,8 +12,8 @@ import numpy as np
 from peer.base.files.shelf import kept
 from peer.learning.blend.blend import under, within
 from peer.learning.blend.candidates import TUNED_HEAVILY
-from peer.learning.ending.alone import TURN, trained_alone, tuned, without_momentum
-from peer.learning.ending.network import Network, model_part
+from peer.learning.ending.alone import TURN, trained_alone, tuned
+from peer.learning.ending.network import Network, model_part, without_momentum
 from peer.learning.learner import Learner, LocalState, Manifest, local_state, rest, restore
 from peer.learning.selection.scored import Scored
 from peer.plan import Plan

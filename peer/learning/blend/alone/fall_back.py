@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from functools import cached_property
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Final, cast
 
+from peer.data.dataset.dataset import Array
 from peer.data.dataset.partition import PeerData
 from peer.errors import UserError
-from peer.learning.blend.alone.overfitting import is_clearly_worse
 from peer.learning.blend.alone.own_models import MOST_SAMPLES, OwnModels
+from peer.learning.blend.blend import Blend
+from peer.learning.blend.candidates import FEDERATED, NETWORK
 from peer.learning.blend.networks import Networks
 from peer.learning.blend.progress import OWN, TRIAL
 from peer.learning.ending.fall_back import is_far_behind
@@ -17,6 +19,9 @@ from peer.learning.training.schedule import Indices, validation
 
 if TYPE_CHECKING:
     from peer.learning.training.torch_learner import TorchLearner
+
+LEAST_SHARE: Final = 1 / 3
+"""[choice] A smaller weight may be chance, and is not worth a second network."""
 
 
 class FallBack:
@@ -27,20 +32,26 @@ class FallBack:
         self._data = data
         self._alone = alone
 
-    def is_harmed(self, federated: Network) -> bool:
-        """Tell whether the site does better with its model alone, which must be trained."""
+    def shares(self, federated: Network) -> dict[str, float]:
+        """Return the positive weights of the federated network and of the model alone, which must
+        be trained. They are those with the least squared error of the trial network's blend."""
         alone = self._alone
         rows = self._held_rows[-MOST_SAMPLES:]
+
+        def residuals(network: Network) -> Array:
+            return alone.errors(Blend({FEDERATED: 1.0}, {FEDERATED: network}), rows).ravel()
+
         if not len(rows):
-            return False
-        errors = alone.errors_on(federated, rows)
-        untrained = -alone.errors_on(alone.networks(None).initial(), rows).mean()
-        of_own = alone.errors_on(alone.network(OWN), rows)
-        if not is_far_behind(-errors.mean(), -of_own.mean(), untrained) or self._trial is None:
-            return False
-        of_trial = alone.errors_on(self._trial, rows)
-        is_far = is_far_behind(-errors.mean(), -of_trial.mean(), untrained)
-        return is_far and is_clearly_worse(errors, of_trial, is_softened=False)
+            return {FEDERATED: 1.0}
+        networks = federated, alone.network(OWN), alone.networks(None).initial()
+        errors = [*map(residuals, networks)]
+        if not is_far_behind(*(-(own @ own) for own in errors)) or self._trial is None:
+            return {FEDERATED: 1.0}
+        mended = errors[0] - residuals(self._trial)
+        share = float(errors[0] @ mended) / (float(mended @ mended) or 1.0)
+        if not share >= LEAST_SHARE:
+            return {FEDERATED: 1.0}
+        return {NETWORK: 1.0} if share > 1 - LEAST_SHARE else {FEDERATED: 1 - share, NETWORK: share}
 
     @cached_property
     def _held_rows(self) -> Indices:

@@ -32,17 +32,17 @@ from peer.learning.blend.bounds import Bounds, bounds_of
 from peer.learning.blend.candidates import CANDIDATES, NETWORK
 from peer.learning.blend.comparison import better_constant, row_errors
 from peer.learning.blend.networks import Networks
-from peer.learning.blend.progress import OWN, TRIAL, Progress, plan_of_track
+from peer.learning.blend.progress import OWN, TRIAL, Progress, plan_alone, plan_of_track
 from peer.learning.blend.tuning import tuned_heavily
 from peer.learning.ending.alone import is_turn_alone, last_round_alone
 from peer.learning.ending.network import Network
-from peer.learning.learner import LocalState, local_state, restore
+from peer.learning.learner import LocalState, has_own_step, local_state, restore
 from peer.learning.training.schedule import Indices, validation
 from peer.learning.training.scoring import Scorer, class_weights
 from peer.learning.training.tallied_tasks import mean_losses
 from peer.learning.training.tasks import CLASSIFICATION, REGRESSION
 from peer.plan import Plan
-from peer.plan.catalog import HEAD
+from peer.plan.catalog import CUSTOM, HEAD
 
 if TYPE_CHECKING:
     from peer.learning.training.sklearn_learner import EstimatorLearner
@@ -139,11 +139,11 @@ class OwnModels:
         self._progress = progress
         self._classifies = scorer.task is CLASSIFICATION
         self._apart: dict[OwnEncoding, Networks] = {}
-        self.tracks = self.tracks_of(plan)
+        self.tracks = self.tracks_of(plan, has_step=has_own_step(shared.learner))
         self._store = STORE.get()
 
     @classmethod
-    def tracks_of(cls, plan: Plan) -> dict[str, Track]:
+    def tracks_of(cls, plan: Plan, *, has_step: bool = False) -> dict[str, Track]:
         """Return the networks that a peer of a plan with a blend or a verdict trains alone.
 
         Tracks go by the founding values. Otherwise a bad edit would also ruin the model that a
@@ -153,11 +153,14 @@ class OwnModels:
         has_trial = cls.has_estimators or plan.blends or plan.tailored
         is_short = plan.traits.blend and not (cls.has_estimators or plan.tailored)
         plan = plan.founding
-        found = {OWN: Track(plan_of_track(plan, OWN), last_round_alone(plan), plan)}
+        # A built-in model is compared with `local`, as the devices of all releases compare it.
+        is_users = has_step or plan.tailored or plan.model == CUSTOM
+        like = plan if is_users else plan_alone(plan)
+        found = {OWN: Track(plan_of_track(plan, OWN), last_round_alone(plan), like)}
         if has_trial:
             trial = plan_of_track(plan, TRIAL)
             rounds = min(trial.validated_until, plan.rounds)
-            found[TRIAL] = Track(trial, -(-rounds // _SHORT_TRIAL) if is_short else rounds, plan)
+            found[TRIAL] = Track(trial, -(-rounds // _SHORT_TRIAL) if is_short else rounds, like)
         return found
 
     @property
@@ -204,14 +207,23 @@ class OwnModels:
                 self._go_on_from_trial(t)
             last = min(t, self._track(name).until)
             if rounds := range(progress.rounds.get(name, 0) + 1, last + 1):
-                progress.networks[name] = self._trained(name, rounds).set_aside()
+                progress.networks[name] = self._trained(name, rounds)
                 progress.rounds[name] = rounds[-1]
-        if _IS_LEARNING in progress.findings and progress.rounds.get(OWN) == self.tracks[OWN].until:
-            progress.networks[OWN] = self._network_in(self._reused("tuned", self._tuned), "")
-            del progress.findings[_IS_LEARNING]
-            if self._trial_has_all_samples:  # the network has come far since the trial's factor
-                factor, _ = self._best_softening(progress.networks[OWN])
-                progress.findings[_FACTOR] = np.array([factor])
+            if name == OWN and progress.rounds.get(OWN) == self.tracks[OWN].until:
+                self._finish_own()
+            if name in progress.networks:
+                progress.networks[name] = progress.networks[name].set_aside()
+
+    def _finish_own(self) -> None:
+        """Tune the own network after its last round, unless its trial has begun to overfit."""
+        progress = self._progress
+        if _IS_LEARNING not in progress.findings:
+            return
+        progress.networks[OWN] = self._network_in(self._reused("tuned", self._tuned), "")
+        del progress.findings[_IS_LEARNING]
+        if self._trial_has_all_samples:  # the network has come far since the trial's factor
+            factor, _ = self._best_softening(progress.networks[OWN])
+            progress.findings[_FACTOR] = np.array([factor])
 
     def _tuned(self) -> LocalState:
         """Return the tensors of the own network, after the heavy tuning if that lowers its error.
@@ -342,11 +354,8 @@ class OwnModels:
         return Network.of(within(prefix, tensors), self._own_networks.learner.manifest)
 
     def _validation_errors(self, network: Network) -> Array:
-        """Return an own network's errors [m] on validation rows."""
-        return self.errors_on(network, self.validation[-MOST_SAMPLES:])
-
-    def errors_on(self, network: Network, rows: Indices) -> Array:
-        """Return an own network's errors [m] on training rows [m], as a verdict counts them."""
+        """Return an own network's errors [m] on validation rows, as a verdict counts them."""
+        rows = self.validation[-MOST_SAMPLES:]
         data = self._view if encoding_of(NETWORK, self.encoding) else self._data
         if not len(rows):
             return np.empty(0)
