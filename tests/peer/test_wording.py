@@ -100,7 +100,7 @@ PLAIN = {
     "duplicates._meet",
     "enrolment._SILENCES",
     "enrolment.why_silent",
-    "experiment.begin",
+    "experiment._begin_files",
     "known_table.command",
     "logs.with_usage",
     "plans.SET_N",

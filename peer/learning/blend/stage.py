@@ -237,21 +237,21 @@ class BlendStage(FinalStage):
         # A copy: it may become a part, and an engine writes the result over `model`.
         federated = self._federated(kept(model)).set_aside()
         made = cache(partial(self.candidates.make, federated=federated, track=OWN))
+        default = FEDERATED
         if self.validates:
             shares = self.candidates.shares(made, advice)
         else:
             self._train_own_network(t)
-            shares = {NETWORK: 1.0} if advice.own_only else self._fall_back.shares(federated)
-        heaviest = max(shares, key=shares.__getitem__)
-        if self._skips_blend:
-            shares = {heaviest: 1.0}
+            if advice.own_only or self._fall_back.is_harmed(federated):
+                default = NETWORK
+            shares = {default: 1.0}
         if NETWORK in shares and (self._skips_blend or NETWORK in self.alone.shares):
             self._train_own_network(t)
         blend = self.candidates.blend(made, shares)
         if self._choice is None:
             name, network = _heaviest_network(blend) or (None, federated)
         else:
-            name = self._best_network(made, advice) if self.validates else heaviest
+            name = self._best_network(made, advice) if self.validates else default
             network = self._network(name, made, t)
             blend = with_one_body(blend, network, self.alone)
             single = self._choice.record(name, network, blend, shares)

@@ -1,8 +1,8 @@
 """The rule by which a site without validation samples falls back on its model alone.
 
 All its training samples go to the rounds, and a model alone may know them by heart. So its lead on
-them only raises a suspicion. A *trial network* is then trained alone without some of them. It competes
-on those samples, which the federated network has learned, so the comparison errs towards joining.
+them only raises a suspicion. A *trial network* is then trained alone without some of them. The
+federated network has learned these, so a comparison on them errs towards joining.
 """
 
 from __future__ import annotations

@@ -77,7 +77,7 @@ def test_it_learns_under_a_coordinator_and_from_sums(keys):
 
 
 def test_a_large_module_gets_no_verdict_unless_the_plan_asks(monkeypatch):
-    monkeypatch.setattr("peer.learning.measured.build.TRAINED_TWICE", 100)
+    monkeypatch.setattr("peer.learning.from_samples.TRAINED_TWICE", 100)
     result = run(plan_for(2, "random", rounds=1), data=f"{HERE}:loaders", **OBJECTS)[0]
     assert result.scores.verdict is None
 

@@ -106,8 +106,9 @@ def test_the_result_comes_first_and_prints_briefly(learned):
 @pytest.mark.parametrize("changes", [{}, {"matching.k": 3}])
 def test_only_a_k_that_the_user_has_set_is_warned_of(changes):
     sources = sources_of(sites(), {}, model=Net)
+    keys = changes | {"model": "custom"}
     with collected_warnings() as notes:
-        Experiment(sources, TablePlan(), methods=["auto", "panm-grad"], seeds=[0], changes=changes)
+        Experiment(sources, TablePlan(), methods=["auto", "panm-grad"], seeds=[0], changes=keys)
     assert any("matching.k = 3" in note for note in notes) == bool(changes)
 
 

@@ -5,23 +5,23 @@ from __future__ import annotations
 from functools import cached_property
 from typing import TYPE_CHECKING, Final, cast
 
-from peer.data.dataset.dataset import Array
 from peer.data.dataset.partition import PeerData
 from peer.errors import UserError
+from peer.learning.blend.alone.overfitting import is_clearly_worse
 from peer.learning.blend.alone.own_models import MOST_SAMPLES, OwnModels
-from peer.learning.blend.blend import Blend
-from peer.learning.blend.candidates import FEDERATED, NETWORK
 from peer.learning.blend.networks import Networks
 from peer.learning.blend.progress import OWN, TRIAL
 from peer.learning.ending.fall_back import is_far_behind
 from peer.learning.ending.network import Network
 from peer.learning.training.schedule import Indices, validation
+from peer.metrics.difference import LEAST_UNITS
 
 if TYPE_CHECKING:
     from peer.learning.training.torch_learner import TorchLearner
 
-LEAST_SHARE: Final = 1 / 3
-"""[choice] A smaller weight may be chance, and is not worth a second network."""
+TIE: Final = 1.05
+"""[choice] The trial network may have so many times the federated one's error and still win, since
+only its rival has learned the samples that judge them."""
 
 
 class FallBack:
@@ -32,26 +32,19 @@ class FallBack:
         self._data = data
         self._alone = alone
 
-    def shares(self, federated: Network) -> dict[str, float]:
-        """Return the positive weights of the federated network and of the model alone, which must
-        be trained. They are those with the least squared error of the trial network's blend."""
+    def is_harmed(self, federated: Network) -> bool:
+        """Tell whether the site does better with its model alone, which must be trained."""
         alone = self._alone
         rows = self._held_rows[-MOST_SAMPLES:]
-
-        def residuals(network: Network) -> Array:
-            return alone.errors(Blend({FEDERATED: 1.0}, {FEDERATED: network}), rows).ravel()
-
         if not len(rows):
-            return {FEDERATED: 1.0}
+            return False
         networks = federated, alone.network(OWN), alone.networks(None).initial()
-        errors = [*map(residuals, networks)]
-        if not is_far_behind(*(-(own @ own) for own in errors)) or self._trial is None:
-            return {FEDERATED: 1.0}
-        mended = errors[0] - residuals(self._trial)
-        share = float(errors[0] @ mended) / (float(mended @ mended) or 1.0)
-        if not share >= LEAST_SHARE:
-            return {FEDERATED: 1.0}
-        return {NETWORK: 1.0} if share > 1 - LEAST_SHARE else {FEDERATED: 1 - share, NETWORK: share}
+        errors = [alone.errors_on(network, rows) for network in networks]
+        if not is_far_behind(*(-float(own.mean()) for own in errors)) or self._trial is None:
+            return False
+        of_trial = alone.errors_on(self._trial, rows)
+        is_tie = len(rows) >= LEAST_UNITS and of_trial.mean() <= TIE * errors[0].mean()
+        return is_tie or is_clearly_worse(errors[0], of_trial, is_softened=False)
 
     @cached_property
     def _held_rows(self) -> Indices:

@@ -354,8 +354,11 @@ class OwnModels:
         return Network.of(within(prefix, tensors), self._own_networks.learner.manifest)
 
     def _validation_errors(self, network: Network) -> Array:
-        """Return an own network's errors [m] on validation rows, as a verdict counts them."""
-        rows = self.validation[-MOST_SAMPLES:]
+        """Return an own network's errors [m] on validation rows."""
+        return self.errors_on(network, self.validation[-MOST_SAMPLES:])
+
+    def errors_on(self, network: Network, rows: Indices) -> Array:
+        """Return an own network's errors [m] on training rows [m], as a verdict counts them."""
         data = self._view if encoding_of(NETWORK, self.encoding) else self._data
         if not len(rows):
             return np.empty(0)
