@@ -7,6 +7,7 @@ import pytest
 import torch
 from torch import nn
 
+import panmesh
 from panmesh import UserError
 from peer.compute.factories import instantiate, load_factory
 from peer.learning.modules.weights import manifest_of
@@ -73,6 +74,20 @@ def test_a_step_may_thaw_a_large_base_that_the_program_has_loaded_once(monkeypat
     last_scores(population)
     assert torch.equal(users, torch.eye(8))
     assert not np.array_equal(population.learners[0].frozen_tensors()["0.weight"], np.eye(8))
+
+
+def test_a_step_that_may_not_thaw_a_large_base_leaves_the_programs_as_it_is(monkeypatch):
+    monkeypatch.setattr("peer.compute.frozen_base.LARGE_BASE", 1)
+    base = nn.Linear(8, 8).requires_grad_(False)
+    before = base.weight.clone()
+    with pytest.raises(UserError, match="which is frozen"):
+        panmesh.simulate_sites(
+            {"a": site(0), "b": site(1)},
+            model=lambda: nn.Sequential(base, network()),
+            train=lambda module, batches, t: step(module.requires_grad_(), batches, t),
+            rounds=2,
+        )
+    assert torch.equal(base.weight, before)
 
 
 def with_buffer(values):

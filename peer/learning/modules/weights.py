@@ -183,10 +183,9 @@ class Weights:
         if self._is_watched:
             yield
             return
-        may_copy = bool(self._shared) and self._of_factory is not None
         self._is_watched = True
         try:
-            with register_optimizer_step_pre_hook(self._part) if may_copy else nullcontext():
+            with register_optimizer_step_pre_hook(self._part) if self._shared else nullcontext():
                 yield
         finally:
             self._is_watched = False
