@@ -214,8 +214,8 @@ class SelectionStage(FinalStage):
             at_start = trial.lead(untrained, untrained).ours
         except UserError:  # the user's code works only with the user's own loaders
             return False
-        is_sure = lead.spread is None or lead.size > lead.spread.error
-        return is_sure and is_far_behind(lead.theirs, lead.ours, at_start)
+        is_sure = lead.spread is not None and lead.size > lead.spread.error
+        return is_sure or is_far_behind(lead.theirs, lead.ours, at_start)
 
     @cached_property
     def _trial_network(self) -> Network:
