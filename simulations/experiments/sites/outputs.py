@@ -12,10 +12,10 @@ from peer.base.user_code import HELD
 from peer.data.dataset.dataset import Array, Dataset
 from peer.data.dataset.partition import deal
 from peer.export.answers.printing import prediction_cells
-from peer.learning.blend.blend import LEAST_PROBABLE, shares_of
+from peer.learning.blend.blend import LEAST_PROBABLE, shares_of, single_in
 from peer.learning.blend.chance import with_chance
 from peer.learning.blend.comparison import compare, errors_of, evaluate, with_parts
-from peer.learning.learner import columns_of
+from peer.learning.learner import LocalState, columns_of
 from peer.learning.training.tasks import unscaled
 from peer.metrics.headline import headline_of, positive_of
 from peer.metrics.rows import MetricRow
@@ -149,7 +149,7 @@ def _verdicts_of(results: OutputResults, method: str) -> VerdictTable | None:
         site = deal(data, plan, index, own=False)
         verdict = compare(scorer, index, site, *pair, kind=kind, otherwise=otherwise)
         verdict = with_chance(verdict, scorer, site, pair[0])
-        verdict = with_parts(verdict, shares_of(trial.tensors(plan.method, index)))
+        verdict = with_parts(verdict, _parts_in(trial.tensors(plan.method, index)))
         rows.append(MetricRow(t=plan.rounds, index=index, verdict=verdict))
         if has_pooled and (
             errors := errors_of(scorer, site, outputs(trial.pooled, index), pair[1])
@@ -160,6 +160,12 @@ def _verdicts_of(results: OutputResults, method: str) -> VerdictTable | None:
         scores = dict(enumerate(results.scores(trial.pooled)))
         pooled = PooledModel(results.pooled_meaning(trial.pooled), scores, pooled_errors)
     return verdict_table(plan, rows, read_topology(trial.folder(plan.method)), pooled)
+
+
+def _parts_in(tensors: LocalState) -> dict[str, float]:
+    """Return the weights of a final model's parts. A blend of one network stores only its name."""
+    single = single_in(tensors)
+    return shares_of(tensors) or ({} if single is None else {single.candidate: 1.0})
 
 
 def _introduction(planned: Planned, trial: Trial) -> list[str]:
