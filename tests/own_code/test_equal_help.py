@@ -3,9 +3,11 @@
 import numpy as np
 import pytest
 import torch
-from torch.utils.data import DataLoader
+from torch.utils.data import DataLoader, TensorDataset
 
+import panmesh
 from peer.base.sources import Sources
+from peer.learning.blend.access import final_stage_in
 from peer.learning.blend.progress import OWN, plan_alone
 from peer.learning.build import prepare
 from peer.learning.ending.alone import trained_alone
@@ -49,6 +51,30 @@ def test_the_model_alone_is_what_the_rounds_make_of_a_site_that_meets_nobody(cod
     plain, _ = trained_alone(by_itself, first, range(1, 10), plan_alone(plan))
     without = np.linalg.norm(work.state.model - plain)
     assert np.linalg.norm(work.state.model - model) < (0.2 if code == "module" else 0.002) * without
+
+
+@pytest.mark.filterwarnings("ignore")
+def test_without_validation_the_luck_of_training_is_the_mean_of_the_last_two_rounds():
+    plan = plan_for(2, rounds=5, task={})
+    stage = final_stage_in(prepare(plan, 0, sources=Sources(site(0), network, **CODES["both"]))[0])
+    vectors = []
+    for t in (4, 5):
+        stage.alone.train(t)
+        vectors.append(stage.alone.network().vector)
+    np.testing.assert_allclose(stage.alone.runner_up.vector, np.mean(vectors, 0), atol=1e-3)
+    assert not np.allclose(*vectors, atol=2e-3)
+
+
+@pytest.mark.filterwarnings("ignore")
+def test_a_simulated_site_that_falls_back_is_told_so():
+    def contrary(loader):
+        x, y = loader.dataset.tensors
+        return DataLoader(TensorDataset(x, (y + 1) % (int(y.max()) + 1)), batch_size=16)
+
+    sites = {"a": site(0), "c": tuple(map(contrary, site(2)))}
+    result = panmesh.simulate_sites(sites, model=network, train=step, methods="auto", rounds=12)
+    assert result.verdicts["c"]["parts"] == {"network": 1.0}
+    assert result.verdicts["c"]["own_only"]
 
 
 @pytest.mark.filterwarnings("ignore")

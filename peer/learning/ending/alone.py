@@ -16,7 +16,7 @@ from peer.base.files.shelf import is_idle_on_disk, release
 from peer.base.logs import warn_once
 from peer.base.norms import model_norm
 from peer.errors import StepError
-from peer.learning.ending.network import LAST_CHANGE, Network, only_momentum
+from peer.learning.ending.network import LAST_CHANGE, Network, only_momentum, without_momentum
 from peer.learning.learner import Learner, Manifest, Vector, after_mean
 from peer.learning.relaxation import RELAXATION, relaxes
 from peer.plan import Plan
@@ -68,7 +68,9 @@ def with_momentum(before: Network, trained: Vector, t: int, plan: Plan, trainabl
     gets the step of `peer.rounds.rules.outer_step`. Only its `LAST_CHANGE` is beside the result."""
     if t <= plan.last:
         trained = _moved_on(trained, before, plan.outer_momentum_in(t))
-    if t >= plan.last or not plan.outer_momentum_in(t + 1):
+    moves_on = t < plan.last and plan.outer_momentum_in(t + 1)
+    may_be_judged = t >= plan.rounds and plan.has_verdict  # see `smoothed`
+    if not (moves_on or may_be_judged):
         return Network(trained, {})
     change = np.empty(trainable, np.float16)
     for block in blocks(trainable):
@@ -77,6 +79,17 @@ def with_momentum(before: Network, trained: Vector, t: int, plan: Plan, trainabl
         )
     release()
     return Network(trained, {LAST_CHANGE: change})
+
+
+def smoothed(network: Network) -> Network | None:
+    """Return the mean of the last two rounds of a model alone; None if they are not known.
+
+    Averaging also removes the noise of the last batches, which takes nobody else's data. How much
+    that does for the model alone is thus luck of training.
+    """
+    if LAST_CHANGE not in network.local:
+        return None
+    return Network(_moved_on(network.vector.copy(), network, -0.5), without_momentum(network.local))
 
 
 def _moved_on(vector: Vector, network: Network, share: float) -> Vector:

@@ -12,7 +12,7 @@ import numpy as np
 from peer.base.files.shelf import kept
 from peer.learning.blend.blend import under, within
 from peer.learning.blend.candidates import TUNED_HEAVILY
-from peer.learning.ending.alone import TURN, trained_alone, tuned
+from peer.learning.ending.alone import TURN, smoothed, trained_alone, tuned
 from peer.learning.ending.network import Network, model_part, without_momentum
 from peer.learning.learner import Learner, LocalState, Manifest, local_state, rest, restore
 from peer.learning.selection.scored import Scored
@@ -164,9 +164,12 @@ class ModelAlone:
 
     @property
     def runner_up(self) -> Network | None:
-        """The second best network, which might as well have been taken.
-        It shows the luck of training."""
-        return self._second.network
+        """A network that might as well have been taken, and so shows the luck of training: the
+        second best one, or else the last one `smoothed`."""
+        if self._second.network is not None or self._network is None:
+            return self._second.network
+        mean = smoothed(self._network)
+        return None if mean is None else self._as_model(mean)
 
     def take(self, network: Network, runner_up: Network | None = None) -> None:
         """Take a network that has had all its rounds elsewhere, and train no more."""

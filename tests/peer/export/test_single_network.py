@@ -138,8 +138,8 @@ def test_the_best_network_need_not_be_in_the_blend(monkeypatch):
     assert shares_of(model.arrays) == {"federated": 1.0}
     with pytest.warns(panmesh.PanmeshWarning, match="other models of a blend"):
         found = score(model.network(), sites["north"][1])
-    losses = {row["method"]: row["loss"] for row in result.scores if row["site"] == "north"}
-    assert found == pytest.approx(losses["best-alone"], rel=1e-4)
+    assert found == pytest.approx(model.network_cost.network, rel=1e-4)
+    assert found != pytest.approx(model.network_cost.blend, rel=1e-4)
     assert score(model.module(), sites["north"][1]) == pytest.approx(model.network_cost.blend, 1e-4)
 
 

@@ -34,7 +34,7 @@ from peer.learning.blend.comparison import better_constant, row_errors
 from peer.learning.blend.networks import Networks
 from peer.learning.blend.progress import OWN, TRIAL, Progress, plan_alone, plan_of_track
 from peer.learning.blend.tuning import tuned_heavily
-from peer.learning.ending.alone import is_turn_alone, last_round_alone
+from peer.learning.ending.alone import is_turn_alone, last_round_alone, smoothed
 from peer.learning.ending.network import Network
 from peer.learning.learner import LocalState, has_own_step, local_state, restore
 from peer.learning.training.schedule import Indices, validation
@@ -449,12 +449,13 @@ class OwnModels:
         return np.log(scores.clip(LEAST_PROBABLE)) if self._classifies else scores
 
     def tested_otherwise(self) -> list[Array]:
-        """Return what `tested` gives with the networks of the trial, which shows the luck of
-        training a user's module. The list is empty without such a trial."""
-        if not (
-            self._plan.tailored and NETWORK in self.shares and TRIAL in self._progress.networks
-        ):
+        """Return what `tested` gives with the networks of the trial, or else with the own one
+        `smoothed`. That shows the luck of training a user's module; others get an empty list."""
+        if not (self._plan.tailored and NETWORK in self.shares):
             return []
+        if TRIAL not in self._progress.networks:
+            mean = smoothed(self._as_trained(OWN))
+            return [] if mean is None else [self.tested(mean)]
         networks = [self.network(TRIAL)]
         if _BEST_ROUND in self._progress.findings:
             networks.append(self._network_in(self._progress.findings, _BEST))

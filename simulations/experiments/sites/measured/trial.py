@@ -12,7 +12,7 @@ from peer.base.sources import UNMEASURED
 from peer.learning.blend.access import final_stage_in
 from peer.learning.blend.progress import plan_alone
 from peer.learning.ending.network import Network
-from peer.learning.learner import Learner, columns_of, take_tensors
+from peer.learning.learner import Learner, columns_of
 from peer.learning.measured.learner import Measured
 from peer.learning.opaque.loaders import Loaders, site_loaders
 from peer.learning.selection.stage import SelectionStage
@@ -134,13 +134,8 @@ def _baseline(trial: MeasuredTrial, index: int) -> Baseline:
     choosing = trial.choosing(index)
     measured = choosing.whole
     assert isinstance(measured, Measured)
-    has_momentum = any(trial.plan_of(method).outer_momentum for method in trial.methods)
-    has_help = measured.validates or has_momentum or plan.training.personal
-    if trial.dataset is None and not has_help:  # `local` has trained it already
-        network = measured.network(take_tensors(measured, trial.tensors(ALONE, index)))
-    else:
-        choosing.alone.train(plan.rounds + plan.training.fine_tune)
-        network = choosing.alone.network()
+    choosing.alone.train(plan.rounds + plan.training.fine_tune)
+    network = choosing.alone.network()
     scores = measured.test_scores(network)
     row = MetricRow(t=plan.rounds, index=index, **columns_of(scores))
     return Baseline(network, row, choosing.alone.runner_up)
