@@ -3,6 +3,7 @@
 import numpy as np
 import pytest
 import torch
+from torch import nn
 from torch.utils.data import DataLoader, TensorDataset
 
 import panmesh
@@ -63,6 +64,23 @@ def test_without_validation_the_luck_of_training_is_the_mean_of_the_last_two_rou
         vectors.append(stage.alone.network().vector)
     np.testing.assert_allclose(stage.alone.runner_up.vector, np.mean(vectors, 0), atol=1e-3)
     assert not np.allclose(*vectors, atol=2e-3)
+
+
+@pytest.mark.filterwarnings("ignore")
+def test_the_model_alone_ends_with_statistics_that_do_not_lag():
+    def normalised():
+        return nn.Sequential(nn.BatchNorm1d(8, momentum=0.001), network())
+
+    def shifted(loader):
+        x, y = loader.dataset.tensors
+        return DataLoader(TensorDataset(x + 5, y), batch_size=16)
+
+    sources = Sources(tuple(map(shifted, site(0))), normalised, step=step)
+    learner, _ = prepare(plan_for(2, rounds=4, task={}), 0, sources=sources)
+    learner.alone.train(4)
+    tensors = learner.alone.network(OWN).tensors(learner.manifest)
+    mean = site(0)[0].dataset.tensors[0].mean(0) + 5
+    np.testing.assert_allclose(tensors["0.running_mean"], mean, atol=0.01)
 
 
 @pytest.mark.filterwarnings("ignore")

@@ -1,10 +1,11 @@
-"""How long, and at which rate, a site tunes a network for its blend."""
+"""How a site tunes a network for its blend: how long, at which rate, and with which statistics."""
 
 from __future__ import annotations
 
 import math
 from typing import Any, Final
 
+from peer.base.rng import Purpose, generator
 from peer.learning.blend.networks import Networks
 from peer.learning.ending.network import Network
 from peer.learning.learner import STEP, local_state
@@ -18,6 +19,8 @@ HEAVY_STEPS: Final = 72
 HEAVY_ROUNDS: Final = range(2, 11)
 """[choice] A user's module is tuned heavily for about so many steps, in whole rounds. Its rate
 begins at this share of that of round 1, and falls evenly."""
+_STATISTICS_SAMPLES: Final = 400
+"""[choice] Training samples on which BatchNorm's statistics are measured."""
 
 
 def tuned(networks: Networks, network: Network, plan: Plan, times: int) -> Network:
@@ -51,6 +54,13 @@ def tuned_heavily(networks: Networks, network: Network, plan: Plan) -> Network:
         slowed = _at_rate(plan, HEAVY_RATE * (1 - done / rounds))
         network = networks.trained(network, slowed, range(done + 1, done + 2))
     return network
+
+
+def with_own_statistics(networks: Networks, network: Network, plan: Plan, index: int) -> Network:
+    """Return a network with the BatchNorm statistics of peer `index`, where these help."""
+    rng = generator(plan.seed, Purpose.LOSS_SAMPLES, index=index)
+    samples = rng.permutation(networks.learner.samples)[:_STATISTICS_SAMPLES]
+    return networks.with_own_statistics(network, samples)
 
 
 def _at_rate(plan: Plan, share: float, **keys: Any) -> Plan:

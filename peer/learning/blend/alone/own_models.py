@@ -33,7 +33,7 @@ from peer.learning.blend.candidates import CANDIDATES, NETWORK
 from peer.learning.blend.comparison import better_constant, row_errors
 from peer.learning.blend.networks import Networks
 from peer.learning.blend.progress import OWN, TRIAL, Progress, plan_alone, plan_of_track
-from peer.learning.blend.tuning import tuned_heavily
+from peer.learning.blend.tuning import tuned_heavily, with_own_statistics
 from peer.learning.ending.alone import is_turn_alone, last_round_alone, smoothed
 from peer.learning.ending.network import Network
 from peer.learning.learner import LocalState, has_own_step, local_state, restore
@@ -70,7 +70,9 @@ _STOP: Final = "stop"
 _LAST: Final = "last.round"
 """The round in which it has ended."""
 _IS_LEARNING: Final = "is.learning"
-"""Says that it had not begun to overfit, until the own network has got its tuning."""
+"""Says that it had not begun to overfit."""
+_IS_FINISHED: Final = "is.finished"
+"""Says that the own network has got all that follows its last round."""
 
 MakeLearner = Callable[[Plan, PeerData], "TorchLearner | EstimatorLearner"]
 """Returns an unused learner of a peer's model, for another plan and inputs of another shape."""
@@ -209,21 +211,26 @@ class OwnModels:
             if rounds := range(progress.rounds.get(name, 0) + 1, last + 1):
                 progress.networks[name] = self._trained(name, rounds)
                 progress.rounds[name] = rounds[-1]
-            if name == OWN and progress.rounds.get(OWN) == self.tracks[OWN].until:
+            if name == OWN and progress.rounds.get(OWN) == self._track(OWN).until:
                 self._finish_own()
             if name in progress.networks:
                 progress.networks[name] = progress.networks[name].set_aside()
 
     def _finish_own(self) -> None:
-        """Tune the own network after its last round, unless its trial has begun to overfit."""
+        """Give the own network, after its last round, the helps of the federated one: tuning,
+        unless its trial has begun to overfit, and BatchNorm statistics that do not lag."""
         progress = self._progress
-        if _IS_LEARNING not in progress.findings:
+        if not self._plan.tailors_blend or _IS_FINISHED in progress.findings:
             return
-        progress.networks[OWN] = self._network_in(self._reused("tuned", self._tuned), "")
-        del progress.findings[_IS_LEARNING]
-        if self._trial_has_all_samples:  # the network has come far since the trial's factor
-            factor, _ = self._best_softening(progress.networks[OWN])
-            progress.findings[_FACTOR] = np.array([factor])
+        network = progress.networks[OWN]
+        is_learning = _IS_LEARNING in progress.findings
+        if is_learning:
+            network = self._network_in(self._reused("tuned", self._tuned), "")
+        network = with_own_statistics(self._own_networks, network, self._plan, self._index)
+        if is_learning and self._trial_has_all_samples:  # it has come far since the trial's factor
+            progress.findings[_FACTOR] = np.array([self._best_softening(network)[0]])
+        progress.networks[OWN] = network
+        progress.findings[_IS_FINISHED] = np.ones(1, np.uint8)
 
     def _tuned(self) -> LocalState:
         """Return the tensors of the own network, after the heavy tuning if that lowers its error.
@@ -435,22 +442,25 @@ class OwnModels:
         """What no standardised label seems to be below or above."""
         return bounds_of(self._data.train_y, self._data.target)
 
-    def tested(self, network: Network | None = None) -> Array:
+    def tested(
+        self, network: Network | None = None, shares: Mapping[str, float] | None = None
+    ) -> Array:
         """Return the outputs [m, k] of the model alone on the test rows, or those that it would
-        have with another own `network`."""
+        have with another own `network` or other `shares`."""
         network = network or self.network(OWN)
         has_bounds = self._plan.tailored and self._scorer.task is REGRESSION
         if not (self.has_estimators or has_bounds):  # a custom task has no scores to blend
             return self._shared.outputs(network, self._data.test_x)
-        blend = self.blend(self.shares)
+        blend = self.blend(shares or self.shares)
         if NETWORK in blend.parts:
             blend = replace(blend, parts={**blend.parts, NETWORK: network})
         scores = self.scores(blend, self.tests())
         return np.log(scores.clip(LEAST_PROBABLE)) if self._classifies else scores
 
     def tested_otherwise(self) -> list[Array]:
-        """Return what `tested` gives with the networks of the trial, or else with the own one
-        `smoothed`. That shows the luck of training a user's module; others get an empty list."""
+        """Return what `tested` might as well have been, which shows the luck of training a user's
+        module: with the networks of the trial, or else with the own one `smoothed`; and with that
+        network unblended, since few samples have weighed it. Other models get an empty list."""
         if not (self._plan.tailored and NETWORK in self.shares):
             return []
         if TRIAL not in self._progress.networks:
@@ -459,7 +469,8 @@ class OwnModels:
         networks = [self.network(TRIAL)]
         if _BEST_ROUND in self._progress.findings:
             networks.append(self._network_in(self._progress.findings, _BEST))
-        return [*map(self.tested, networks)]
+        unblended = [self.tested(shares={NETWORK: 1.0})] if len(self.shares) > 1 else []
+        return [*map(self.tested, networks), *unblended]
 
     def better_constant(self, outputs: Array) -> Array | None:
         """See `peer.learning.blend.comparison.better_constant`."""

@@ -5,12 +5,10 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from typing import Final
 
 import numpy as np
 
 from peer.base.files.shelf import release
-from peer.base.rng import Purpose, generator
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.partition import PeerData
 from peer.learning.blend.alone.own_models import MakeLearner, OwnModels
@@ -28,7 +26,7 @@ from peer.learning.blend.margins import Margins, blended
 from peer.learning.blend.networks import Networks
 from peer.learning.blend.progress import Progress, plan_of_track
 from peer.learning.blend.summary import LEAST_SHARED, UNNAMED, ErrorSummary
-from peer.learning.blend.tuning import tuned, tuned_by_step, tuned_heavily
+from peer.learning.blend.tuning import tuned, tuned_by_step, tuned_heavily, with_own_statistics
 from peer.learning.blend.weighing import weights
 from peer.learning.ending.network import Network
 from peer.learning.learner import has_own_step
@@ -36,9 +34,6 @@ from peer.learning.training.schedule import Indices
 from peer.learning.training.scoring import Scorer
 from peer.learning.training.tasks import REGRESSION
 from peer.plan import Plan
-
-_STATISTICS_SAMPLES: Final = 400
-"""[choice] Training samples on which BatchNorm's statistics are measured."""
 
 Made = Callable[[str], Blend]
 """Returns the candidate of a name, which has learned from all training rows."""
@@ -144,9 +139,7 @@ class SiteCandidates:
 
     def with_own_statistics(self, network: Network) -> Network:
         """Return a network with this site's BatchNorm statistics, where these help."""
-        rng = generator(self._plan.seed, Purpose.LOSS_SAMPLES, index=self._index)
-        samples = rng.permutation(self._networks.learner.samples)[:_STATISTICS_SAMPLES]
-        return self._networks.with_own_statistics(network, samples)
+        return with_own_statistics(self._networks, network, self._plan, self._index)
 
     def forget(self) -> None:
         """Free the networks that only the making of the candidates has needed."""
