@@ -89,8 +89,8 @@ def test_every_score_is_that_of_evaluate_on_the_export(tmp_path):
     assert "mean debt -5." in result.report
 
 
-@pytest.mark.parametrize(("validates", "trainings"), [(False, 3), (True, 4)])
-def test_the_model_alone_is_trained_once_for_all_methods(validates, trainings):
+@pytest.mark.parametrize("validates", [False, True])
+def test_the_model_alone_is_trained_once_for_all_methods(validates):
     calls = []
 
     def counting(module, batches, t):
@@ -98,7 +98,7 @@ def test_the_model_alone_is_trained_once_for_all_methods(validates, trainings):
         step(module, batches, t)
 
     simulate(three_sites(validates=validates), train=counting, methods=["fedavg", "random"])
-    assert len(calls) == trainings * 3 * 3
+    assert len(calls) == len(["local", "alone", "fedavg", "random"]) * 3 * 3
 
 
 def test_sites_with_one_test_loader_do_not_count_as_independent():
