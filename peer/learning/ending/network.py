@@ -24,12 +24,12 @@ class Network(NamedTuple):
         """Return the network of its `tensors`. Raises ValueError for those of another model."""
         kept = {*manifest.local, *manifest.personal}
         local = {n: tensor for n, tensor in tensors.items() if n in kept or n.startswith(STEP)}
-        return cls(set_aside(manifest.flatten(tensors)), local)
+        return cls(manifest.flatten(tensors), local).set_aside()
 
-    def set_aside(self) -> Network:
+    def set_aside(self) -> Self:
         """Return it on the disk, if it is large; see `peer.base.files.shelf`."""
-        vector = set_aside(self.vector)
-        return Network(vector, self.local | set_all_aside(only_momentum(self.local)))
+        local = self.local | set_all_aside(only_momentum(self.local))
+        return self._replace(vector=set_aside(self.vector), local=local)
 
     def finished(self) -> Network:
         """Return it without the state of its optimiser."""
