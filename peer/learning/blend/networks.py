@@ -11,11 +11,12 @@ from peer.learning.ending.alone import trained_alone, tuned
 from peer.learning.ending.network import (
     Network,
     attributes_in,
+    only_step,
     without_attributes,
     without_momentum,
     without_step,
 )
-from peer.learning.learner import STEP, LocalState, Vector, local_state, restore
+from peer.learning.learner import LocalState, Vector, local_state, restore
 from peer.plan import Plan
 
 if TYPE_CHECKING:
@@ -59,8 +60,7 @@ class Networks:
                 model, momentum = tuned(learner, network.vector, rounds, plan), LocalState()
             else:
                 model, momentum = trained_alone(learner, network, rounds, like)
-            state = local_state(self.learner)
-            of_step = {name: own for name, own in state.items() if name.startswith(STEP)}
+            of_step = only_step(local_state(self.learner))
             return Network(model, self._of_model() | of_step | momentum)
 
     def plan_in_use(self, plan: Plan) -> Plan:

@@ -7,8 +7,8 @@ from typing import Any, Final
 
 from peer.base.rng import Purpose, generator
 from peer.learning.blend.networks import Networks
-from peer.learning.ending.network import Network
-from peer.learning.learner import STEP, local_state
+from peer.learning.ending.network import Network, only_step
+from peer.learning.learner import local_state
 from peer.learning.training.schedule import samples_per_round
 from peer.plan import Plan
 
@@ -34,8 +34,7 @@ def tuned(networks: Networks, network: Network, plan: Plan, times: int) -> Netwo
 def tuned_by_step(networks: Networks, network: Network, plan: Plan, t: int) -> Network:
     """Return the federated network after round t of a user's step, whose optimiser and schedule go
     on as they are. Only the step can lower its rate, and a new optimiser would undo that."""
-    state = local_state(networks.learner)
-    of_step = {name: own for name, own in state.items() if name.startswith(STEP)}
+    of_step = only_step(local_state(networks.learner))
     if 0 < plan.validated_until < t:  # this round must leave the validation samples out, too
         plan = plan.model_copy(update={"rounds": 2 * t})
     return networks.trained(Network(network.vector, of_step | network.local), plan, range(t, t + 1))

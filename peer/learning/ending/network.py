@@ -71,9 +71,14 @@ def without_momentum(state: LocalState) -> LocalState:
 
 def without_attributes(state: LocalState) -> LocalState:
     """Return a state without what a step has set on the module."""
-    return {name: own for name, own in state.items() if name != ATTRIBUTES}
+    return {name: tensor for name, tensor in state.items() if name != ATTRIBUTES}
+
+
+def only_step(state: LocalState) -> LocalState:
+    """Return the part of a state that only its training has made, such as an optimiser's."""
+    return {name: tensor for name, tensor in state.items() if name.startswith(STEP)}
 
 
 def without_step(state: LocalState) -> LocalState:
     """Return a state without all that only its training has made."""
-    return {name: own for name, own in state.items() if not name.startswith(STEP)}
+    return {name: tensor for name, tensor in state.items() if not name.startswith(STEP)}

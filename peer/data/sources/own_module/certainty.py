@@ -324,10 +324,14 @@ def _are_equal(x: Tensor, other: Tensor) -> bool:
     if x.numel() != other.numel() or {x.layout, other.layout} != {torch.strided}:
         return False
     is_half = any(own.dtype in (torch.half, torch.bfloat16) for own in (x, other))
-    x, other = (
-        own.detach().cpu().to(torch.complex128).flatten().nan_to_num() for own in (x, other)
-    )
+    x, other = _comparable(x), _comparable(other)
     return bool((x - other).abs().sum() <= (0.05 if is_half else 1e-4) * other.abs().sum())
+
+
+def _comparable(tensor: Tensor) -> Tensor:
+    """Return a tensor's values [n] on the CPU, finite, and of a type that holds every other."""
+    values = tensor.detach().cpu().flatten()
+    return values.to(torch.complex128).nan_to_num()
 
 
 def has_placeholders(scans: Sequence[Scan], found: Found) -> bool:

@@ -40,7 +40,8 @@ class FallBack:
             return False
         networks = federated, alone.network(OWN), alone.networks(None).initial()
         errors = [alone.errors_on(network, rows) for network in networks]
-        if not is_far_behind(*(-float(own.mean()) for own in errors)) or self._trial is None:
+        scores = [-float(of_network.mean()) for of_network in errors]
+        if not is_far_behind(*scores) or self._trial is None:
             return False
         of_trial = alone.errors_on(self._trial, rows)
         is_tie = len(rows) >= LEAST_UNITS and of_trial.mean() <= TIE * errors[0].mean()
