@@ -69,6 +69,13 @@ class UserError(_HintedError):
     """
 
 
+class NameClashError(UserError, ModuleNotFoundError):
+    """A package of panmesh hides the user's module of the same name.
+
+    The remedy is in the message, since a program that never imports panmesh shows no hint.
+    """
+
+
 class ModelMismatchError(UserError):
     """The federation refuses this peer's model."""
 

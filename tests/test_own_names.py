@@ -1,4 +1,4 @@
-"""A user's peer.py, bootstrap.py or simulations.py in the working directory is left alone."""
+"""A user's own peer, bootstrap or simulations is left alone, and is named if panmesh hides it."""
 
 from __future__ import annotations
 
@@ -8,8 +8,11 @@ from pathlib import Path
 
 import pytest
 
+from peer.base.user_code import import_callable
+from peer.errors import UserError
 from peer.plan import Plan
 from simulations.engine.children import environment
+from tests.flower.apps import write_app
 
 pytestmark = pytest.mark.cold("Python's own search path is what is tested")
 
@@ -98,3 +101,106 @@ def test_workers_of_sites_import_the_users_module_and_no_script(folder: Path) ->
         "    print(len(dict(pool.run({'job': mine.data}))['job'][1]))"
     )
     assert run(folder, sys.executable, "-c", program) == "200\n"
+
+
+def write(folder: Path, *files: str) -> None:
+    for file in files:
+        (folder / file).parent.mkdir(parents=True, exist_ok=True)
+        (folder / file).write_text("def f(): ...")
+
+
+def clash(package: str, hidden: Path) -> str:
+    remedy = f"give your {package} another name"
+    return f"{package} is a package of panmesh, and hides your {hidden}; {remedy}"
+
+
+def failure(folder: Path, *command: str) -> str:
+    """Run a command that must fail; return its errors, with single spaces."""
+    done = subprocess.run(
+        command, cwd=folder, env=environment(), capture_output=True, text=True, check=False
+    )
+    assert done.returncode != 0
+    return " ".join(done.stderr.split())
+
+
+@pytest.fixture
+def here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """A working directory that is searched last, as it is by a command."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(sys, "path", [*sys.path, str(tmp_path)])
+    return tmp_path
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("package", ["peer", "bootstrap", "simulations"])
+def test_a_script_without_panmesh_is_told_of_the_clash(tmp_path: Path, package: str) -> None:
+    write(tmp_path, f"{package}/mine.py")
+    for program in (f"import {package}.mine", f"from {package} import mine"):
+        said = failure(tmp_path, sys.executable, "-c", program)
+        assert said.endswith(clash(package, tmp_path / package / "mine.py"))
+
+
+@pytest.mark.parametrize(
+    ("statement", "file", "hidden"),
+    [
+        ("from simulations import f", "simulations.py", "simulations.py"),
+        ("from simulations import f", "simulations/__init__.py", "simulations/__init__.py"),
+        ("import simulations.deep.mine", "simulations/deep/mine.py", "simulations/deep"),
+        ("from peer.data import f", "peer/data.py", "peer/data.py"),
+    ],
+)
+def test_any_import_of_hidden_code_names_the_clash(
+    here: Path, statement: str, file: str, hidden: str
+) -> None:
+    write(here, file)
+    with pytest.raises(ModuleNotFoundError) as caught:
+        exec(statement)
+    assert str(caught.value) == clash(Path(file).parts[0].removesuffix(".py"), here / hidden)
+
+
+@pytest.mark.parametrize("has_init", [False, True])
+@pytest.mark.parametrize("module", ["simulations.data", "peer.data"])  # panmesh has the second
+def test_an_import_path_of_hidden_code_names_the_clash(
+    here: Path, module: str, has_init: bool
+) -> None:
+    package = module.partition(".")[0]
+    write(here, f"{package}/data.py")
+    if has_init:
+        write(here, f"{package}/__init__.py")
+    with pytest.raises(UserError) as caught:
+        import_callable(f"{module}:f", "data")
+    assert caught.value.message == clash(package, here / package / "data.py")
+
+
+def test_no_clash_is_named_where_no_code_is_hidden(here: Path) -> None:
+    write(here, "simulations/other.py", "peer/plan/notes.txt", "bootstrap.py")
+    with pytest.raises(ModuleNotFoundError, match=r"No module named 'simulations\.data'"):
+        exec("import simulations.data")
+    assert import_callable("peer.plan:Plan", "data") is Plan
+    assert import_callable("bootstrap.in_process:coordinating", "data")
+
+    write(here, "panmesh.py", "peer/plan/__init__.py")  # another checkout of panmesh
+    assert import_callable("peer.plan:Plan", "data") is Plan
+
+
+def test_a_package_that_the_program_has_imported_is_not_hidden(tmp_path: Path) -> None:
+    write(tmp_path, "simulations/__init__.py")
+    said = failure(tmp_path, sys.executable, "-c", "import panmesh, simulations.data")
+    assert said.endswith("No module named 'simulations.data'")
+
+
+@pytest.mark.ci
+def test_a_command_names_the_clash(tmp_path: Path) -> None:
+    write(tmp_path, "simulations/data.py")
+    said = failure(tmp_path, SIMULATE, "sites", "simulations.data:f", "--out", "out")
+    assert said == "error: " + clash("simulations", tmp_path / "simulations/data.py")
+
+
+@pytest.mark.ci
+def test_a_flower_app_is_told_of_the_clash(tmp_path: Path) -> None:
+    app = write_app(tmp_path)
+    write(app, "simulations/__init__.py", "simulations/data.py")
+    code = app / "small/app.py"
+    code.write_text(code.read_text() + "\nfrom simulations import data\n")
+    said = failure(tmp_path, SIMULATE, "run", "--flower", str(app), "--method", "fedavg")
+    assert said.endswith("error: " + clash("simulations", app / "simulations/data.py"))

@@ -18,6 +18,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any, cast
 
+from peer.base.name_clash import refuse_if_hidden
 from peer.errors import PanmeshError, StateError, UserError
 from peer.wording import flag
 
@@ -132,12 +133,12 @@ def import_module(name: str, what: str) -> ModuleType:
     imported.
     """
     here = str(Path.cwd())
-    if name in ("peer", "bootstrap", "simulations") and Path(f"{name}.py").exists():
-        raise UserError(f"{what}: {name} is a package of panmesh", f"rename {name}.py")
     if here not in sys.path:
         sys.path.append(here)
     hint = f"it is looked for in {here} and among the installed packages"
     if name.endswith(".py"):
         hint = "leave out .py; " + hint
     with user_code_errors(f"{what}: cannot import {name!r}", hint):
-        return importlib.import_module(name)
+        module = importlib.import_module(name)
+    refuse_if_hidden(name)  # the import succeeds where panmesh has the same name, as with peer.data
+    return module
