@@ -6,6 +6,7 @@ structure. A safetensors export holds both, too. Training data are not needed.
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -14,8 +15,9 @@ from typing import Any
 from peer.base.files.user_files import user_path
 from peer.compute.surroundings import plain_torch
 from peer.data.dataset.dialect import Dialect
+from peer.errors import PanmeshWarning, UserError
 from peer.export.answers.printing import prediction_cells
-from peer.export.formats.app_arrays import app_arrays, write_arrays
+from peer.export.formats.app_arrays import app_arrays, state_warning, write_arrays
 from peer.export.formats.endings import FORMATS, format_of
 from peer.export.inputs.kind import kind_of
 from peer.export.inputs.table_tools import Given
@@ -87,11 +89,22 @@ def read_model(
 
 
 def export_model(
-    state: Path | str, out: Path | str, form: str | None = None, *, device: str = "cpu"
+    state: Path | str,
+    out: Path | str,
+    form: str | None = None,
+    *,
+    device: str = "cpu",
+    network: bool = False,
 ) -> str:
     """Write the model of a state directory to `out`; return the format, by the ending if not given.
 
-    The network is built on `device`. A Flower app's arrays go to safetensors or npz.
+    The network is built on `device`. A Flower app's arrays go to safetensors or npz, with those of
+    its `context.state`. These may have samples, so a PanmeshWarning says when the file holds any.
+
+    `network` does what `peer export --network` does. Of a Flower app, it writes only the model's
+    arrays. Of your own module, it writes one network as safetensors, for its `load_state_dict`, and
+    a PanmeshWarning says how that differs from the whole model. Any other model refuses it.
+
     Raises UserError.
 
     Examples:
@@ -100,14 +113,35 @@ def export_model(
         'safetensors'
     """
     out = user_path(out)
-    if (arrays := app_arrays(user_path(state))) is not None:
-        return write_arrays(arrays, out, form)
+    if (arrays := app_arrays(user_path(state), only_model=network)) is not None:
+        chosen = write_arrays(arrays, out, form)
+        if arrays.of_state:
+            # Not `warn_once`: each file needs its own warning, also after the training has warned.
+            warnings.warn(state_warning(out, "network=True"), PanmeshWarning, stacklevel=2)
+        return chosen
+    if network:
+        if caveats := _export_network(state, out, form, device):
+            warnings.warn(f"{out}: {'; '.join(caveats)}", PanmeshWarning, stacklevel=2)
+        return "safetensors"
     if out.suffix:  # a mistake here is told before a large model is loaded
         format_of(out, form)
     learned = load_model(state, device=device)
     chosen = format_of(out, form, adapter=learned.has_adapter)
     learned.export(out, chosen)
     return chosen
+
+
+def _export_network(state: Path | str, out: Path, form: str | None, device: str) -> list[str]:
+    """Write the single network of a state's model, and return its caveats. Raises UserError."""
+    from peer.export.network_file import write_network
+
+    with in_python_terms():
+        if (form or FORMATS.get(out.suffix)) != "safetensors":
+            raise UserError(
+                "network=True writes only the weights of this site's network",
+                "name a .safetensors file",
+            )
+        return write_network(read_model(state, device=device), out)
 
 
 def predict_file(

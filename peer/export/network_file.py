@@ -15,24 +15,26 @@ from peer.base.files.user_files import write_output
 from peer.base.user_code import first_line
 from peer.errors import PanmeshWarning, UserError
 from peer.export.answers.printing import beside_network
-from peer.export.model import LearnedModel
+from peer.export.learned import LearnedModel
 from peer.learning.learner import ATTRIBUTES
 from peer.learning.modules.handing_back import scale_of_hook
 from peer.learning.training.own_step.attributes import names_in
+from peer.wording import either
 
 
 def write_network(learned: LearnedModel, out: Path) -> list[str]:
-    """Write the `state_dict` of `learned.network()` as safetensors, and return the lines that its
-    user must know. Raises UserError."""
+    """Write the `state_dict` of `learned.network()` as safetensors, and return how it differs
+    from the whole model, a line for each caveat. Raises UserError."""
     card = learned.card
     if card.factory is None:
-        raise UserError("this model has no network of your own", "leave out --network")
+        hint = "leave out " + either("--network", python="network=True")
+        raise UserError("this model has no network of your own", hint)
     with warnings.catch_warnings(action="ignore", category=PanmeshWarning):
         state = learned.network().state_dict()
     for name in names_in(learned.checkpoint.local.get(ATTRIBUTES)):
         state.pop(name, None)  # a buffer that the step has added, which a new module would refuse
     write_output(out, _content(state), mode=OWNER_ONLY)
-    lines = ["it is one network: give safetensors.torch.load_file(FILE) to its load_state_dict"]
+    lines = []
     if lack := learned._lack_of_weights:
         lines.append(f"it has only the weights, {lack}")
     if others := beside_network(card, learned.checkpoint.local):

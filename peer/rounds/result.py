@@ -62,11 +62,16 @@ class Result:
 
         return load_model(self.state, device=self.device).predict(inputs)
 
-    def export(self, out: Path | str, form: str | None = None) -> None:
-        """Write the model for use elsewhere: .safetensors, .pt2 (torch.export) or .onnx."""
+    def export(self, out: Path | str, form: str | None = None, *, network: bool = False) -> None:
+        """Write the model for use elsewhere: .safetensors, .pt2 (torch.export) or .onnx.
+
+        A Flower app's arrays go to .safetensors or .npz, with those of its `context.state`, which
+        may have samples. `network` leaves that state out; `export_model` says what it does for
+        other models.
+        """
         from peer.export.model import export_model
 
-        export_model(self.state, user_path(out), form, device=self.device)
+        export_model(self.state, user_path(out), form, device=self.device, network=network)
 
 
 def check_trained(results: Sequence[Result]) -> None:

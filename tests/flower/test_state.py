@@ -1,12 +1,14 @@
-"""`context.state` is a part of every export, and is stored before a trained model leaves."""
+"""`context.state` is in an export unless left out, and is stored before a trained model leaves."""
 
 import sys
+import warnings
 
 import numpy as np
 import pytest
 from safetensors.numpy import load_file
 from typer.testing import CliRunner
 
+from panmesh import PanmeshWarning, export_model
 from panmesh import run as _  # noqa: F401 - this import lets `hosted.run` start coordinators
 from peer.base.flower_app import FlowerApp
 from peer.base.logs import warn_once
@@ -35,6 +37,9 @@ from tests.support.simulator.world import World
 pytestmark = pytest.mark.ci
 NODE_CONFIG = {"name": "node{index}", "rows": 200, "is-opposed": False}
 PLAN = Plan(n=3, rounds=4, method="fedavg", model="flower", task={"metric": "accuracy"})
+HOLDS_STATE = (
+    "holds the arrays of the app's context.state, as state/RECORD/NAME, and they may have samples"
+)
 
 
 @pytest.fixture
@@ -69,11 +74,14 @@ def test_the_models_of_a_simulation_have_the_reported_scores(counting, tmp_path,
 
 def test_the_exports_of_a_peer_have_the_reported_score(counting, tmp_path, monkeypatch, caplog):
     result = hosted.run(PLAN, flower=counting, node_config=NODE_CONFIG)[1]
-    result.export("model.safetensors")
+    with pytest.warns(PanmeshWarning, match=f"model.safetensors {HOLDS_STATE}; network=True"):
+        result.export("model.safetensors")
+    with pytest.warns(PanmeshWarning, match=f"again.npz {HOLDS_STATE}; network=True"):
+        export_model(result.state, "again.npz")
     command = ["export", "--state", str(result.state), "--out", "model.npz"]
     said = " ".join(CliRunner().invoke(peer_app, command).output.split())
     assert "the app's 2 arrays" in said
-    assert SCORES_REST_ON_THEM in said
+    assert f"model.npz {HOLDS_STATE}; --network" in said
     assert [*np.load("model.npz")] == ["0", "state/bias/0"]
     assert_has_score(dict(np.load("model.npz")), 1, result.scores)
     for file in ("model.safetensors", result.state / "models/peer-001.safetensors"):
@@ -88,6 +96,25 @@ def test_the_exports_of_a_peer_have_the_reported_score(counting, tmp_path, monke
     result.export("model.npz")
     assert [*np.load("model.npz")] == ["0"]
     assert "the export lacks any arrays in it" in caplog.text
+
+
+def test_an_export_can_be_made_without_the_state(counting, monkeypatch, caplog):
+    result = hosted.run(PLAN, flower=counting, node_config=NODE_CONFIG)[1]
+    assert caplog.messages.count(SCORES_REST_ON_THEM) == 1  # of the files in models/
+    whole = load_file(result.state / "models/peer-001.safetensors")
+
+    monkeypatch.setitem(sys.modules, "flwr", None)  # only the state needs it
+    warn_once.cache_clear()
+    caplog.clear()
+    command = ["export", "--state", str(result.state), "--network", "--out", "command.npz"]
+    said = CliRunner().invoke(peer_app, command).output
+    with warnings.catch_warnings(action="error", category=PanmeshWarning):
+        result.export("result.npz", network=True)
+        assert export_model(result.state, "call.safetensors", network=True) == "safetensors"
+    assert "context.state" not in said + caplog.text
+    for arrays in (np.load("command.npz"), np.load("result.npz"), load_file("call.safetensors")):
+        assert [*arrays] == ["0"]
+        np.testing.assert_array_equal(arrays["0"], whole["0"])
 
 
 def test_any_array_of_a_state_gets_a_name_of_its_own(tmp_path):

@@ -48,7 +48,12 @@ def export(
         bool, typer.Option("--common", help="Write the federation's common model alone.")
     ] = False,
     network: Annotated[
-        bool, typer.Option("--network", help="Write one network, for your class's load_state_dict.")
+        bool,
+        typer.Option(
+            "--network",
+            help="Write one network, for your class's load_state_dict. Of a Flower app, write only "
+            "the model's arrays.",
+        ),
     ] = False,
     threshold: Threshold = None,
     task: OwnTask = None,
@@ -59,20 +64,21 @@ def export(
     A peer that keeps learning makes its model anew from time to time, which is called a renewal.
     This writes the model of the last renewal. Later renewals do not change the file.
     The arrays of a Flower app go to a .npz or .safetensors file, with those of its context.state.
+    That state may have samples, and --network leaves it out.
     """
     from peer.export.answers.threshold import threshold_text
-    from peer.export.formats.app_arrays import app_arrays, write_arrays
+    from peer.export.formats.app_arrays import app_arrays, state_warning, write_arrays
     from peer.export.handing_on import common_model, risk_of
     from peer.export.model import format_of, read_model
-    from peer.learning.flower.state_arrays import SCORES_REST_ON_THEM
 
     path = settings_of(context, state=state).state
-    if not common and threshold is None and (arrays := app_arrays(path)) is not None:
+    can_be_of_app = not common and threshold is None
+    if can_be_of_app and (arrays := app_arrays(path, only_model=network)) is not None:
         print(f"wrote {out} ({write_arrays(arrays, user_path(out), form)})")
         count = len(arrays.of_model) + len(arrays.of_state)
         print(f"it has the app's {count} arrays, which can reveal what they were trained on")
         if arrays.of_state:
-            print(SCORES_REST_ON_THEM)
+            print(state_warning(out, "--network"))
         return
     if out.suffix == ".npz" and form is None:
         raise UserError(
@@ -90,9 +96,10 @@ def export(
     if network:
         from peer.export.network_file import write_network
 
-        lines = write_network(learned, user_path(out))
+        caveats = write_network(learned, user_path(out))
         risk = risk_of(learned, path, only_network=True)
-        print(f"wrote {out} (safetensors)", *lines, risk, sep="\n")
+        usage = "it is one network: give safetensors.torch.load_file(FILE) to its load_state_dict"
+        print(f"wrote {out} (safetensors)", usage, *caveats, risk, sep="\n")
         return
     learned, risk = common_model(learned, path) if common else (learned, risk_of(learned, path))
     learned = learned.with_threshold(threshold)

@@ -29,10 +29,10 @@ class AppArrays(NamedTuple):
     of_state: LocalState
 
 
-def app_arrays(state: Path) -> AppArrays | None:
+def app_arrays(state: Path, *, only_model: bool = False) -> AppArrays | None:
     """Return the arrays that a state has in use, in the app's order; None if it is of no app.
 
-    Raises StateError.
+    With `only_model`, `context.state` is not read. Raises StateError.
     """
     if not state.is_dir():
         return None
@@ -41,7 +41,16 @@ def app_arrays(state: Path) -> AppArrays | None:
     if checkpoint is None or (layout := Layout.stored_in(checkpoint.local)) is None:
         return None
     of_model = layout.arrays(checkpoint.exported, checkpoint.local)
-    return AppArrays(of_model, state_arrays(checkpoint.local, layout))
+    of_state = {} if only_model else state_arrays(checkpoint.local, layout)
+    return AppArrays(of_model, of_state)
+
+
+def state_warning(out: Path, remedy: str) -> str:
+    """Say that the file `out` holds `context.state`, and that the option `remedy` leaves it out."""
+    return (
+        f"{out} holds the arrays of the app's context.state, as state/RECORD/NAME, and they may "
+        f"have samples; {remedy} leaves them out, but the app's scores may rest on them"
+    )
 
 
 def write_arrays(found: AppArrays, out: Path, form: str | None) -> str:

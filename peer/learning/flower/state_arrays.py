@@ -22,8 +22,9 @@ CONTEXT = f"{STEP}flower.context"
 """The tensor of a local state that has `context.state`, as Flower's protobuf."""
 _PREFIX = "state/"
 SCORES_REST_ON_THEM = (
-    "the app keeps arrays in context.state, and its scores rest on them as far as it evaluates "
-    "with them; an exported model has them, too, as state/RECORD/NAME"
+    "the app's scores may rest on the arrays in its context.state, so an export and each file in "
+    "models/ hold them, as state/RECORD/NAME, and they may have samples; to leave them out, use "
+    "peer export --network or export(..., network=True), or drop these names from the file"
 )
 
 

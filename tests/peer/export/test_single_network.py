@@ -1,6 +1,7 @@
 """A site gets its best single network, and the score that it is told is that network's."""
 
 import pickle
+import re
 import warnings
 from dataclasses import replace
 from functools import partial
@@ -204,6 +205,9 @@ def test_a_device_exports_its_network_and_a_common_one(method, tmp_path):
         module = normalised()
         module.load_state_dict(load_file(file))
         assert score(module, sites[result.site][1]) == pytest.approx(cost.network, rel=1e-4)
+        with pytest.warns(panmesh.PanmeshWarning, match=re.escape(str(cost))):
+            result.export(tmp_path / "by-call.safetensors", network=True)
+        assert (tmp_path / "by-call.safetensors").read_bytes() == file.read_bytes()
         assert "single network" not in peer(f"{export} --common")
         with safe_open(file, framework="numpy") as opened:
             assert opened.metadata().keys() == {"card", "plan", "probe", "round"}
@@ -218,3 +222,14 @@ def test_a_device_exports_its_network_and_a_common_one(method, tmp_path):
 def test_a_file_of_weights_holds_nothing_else(flags, tmp_path):
     with pytest.raises(UserError, match="only the weights"):
         peer(f"export --state {tmp_path} --network --out {tmp_path}/{flags}")
+
+
+@pytest.mark.ci
+def test_a_call_refuses_a_network_that_it_cannot_write(tmp_path):
+    with pytest.raises(UserError, match="network=True writes only the weights"):
+        panmesh.export_model(tmp_path, tmp_path / "a.onnx", network=True)
+    plan = {"n": 2, "rounds": 1, "method": "random", "partition": {"train_per_peer": 20}}
+    with pytest.raises(UserError, match="no network of your own") as refused:
+        panmesh.run(plan)[0].export(tmp_path / "a.safetensors", network=True)
+    assert refused.value.hint == "leave out network=True"
+    assert not (tmp_path / "a.safetensors").exists()
