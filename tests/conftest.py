@@ -18,6 +18,7 @@ from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
 import tests.support.arrays_are_no_frames  # noqa: F401
+from peer.base.dry.process import dry_runs_ended
 from peer.base.logs import warn_once
 from tests.support.clocks import installed
 from tests.support.startup import with_startup
@@ -69,7 +70,8 @@ def pytest_collection() -> Generator[None, object, object]:
 @pytest.fixture(autouse=True, scope="module")
 def _no_garbage_of_earlier_files():
     """The collector runs seldom here, and dead federations slow down forks and lists of tasks."""
-    yield
+    with dry_runs_ended():  # later files look for processes that were left behind
+        yield
     gc.collect()
     gc.freeze()
 

@@ -21,7 +21,7 @@ MODULES = {"pickle", "cPickle", "_pickle", "dill", "cloudpickle", "joblib", "she
 CALLS = {"eval", "exec", "compile", "__import__"}
 METHODS = {"recv_pyobj", "send_pyobj", "read_pickle", "unsafe_load", "full_load", "load_all"}
 LOADS = {("torch", "load"), ("yaml", "load"), ("jit", "load")}
-TO_OWN_WORKERS = ROOT / "simulations/running/pickling.py"
+TO_OWN_WORKERS = ROOT / "peer/base/pickling.py"
 """It serves the pipes of multiprocessing, and descriptors that a program's children inherit."""
 
 
@@ -65,6 +65,8 @@ def test_only_a_programs_own_children_load_pickles() -> None:
         if re.search(r"\.pickling\b|import .*\bpickling\b", file.read_text(encoding="utf-8"))
     ]
     assert [str(file.relative_to(ROOT)) for file in users] == [
+        "peer/base/dry/child.py",
+        "peer/base/dry/process.py",
         "simulations/experiments/sites/workers.py",
         "simulations/experiments/topology/spreading.py",
         "simulations/scenarios/real/handover.py",

@@ -19,11 +19,11 @@ from typing import Any, Self
 import psutil
 
 from peer.base.logs import warn_once
+from peer.base.pickling import pickled, unpickled
 from peer.base.user_code import first_line, import_module
 from peer.errors import FederationError
 from simulations.engine.children import ONE_THREAD, deaf_to_ctrl_c, search_path
 from simulations.engine.machine import cores
-from simulations.running.pickling import pickled, unpickled
 
 MOST_WORKERS = 8
 """Each holds torch and a copy of the data."""

@@ -19,6 +19,7 @@ from typing import Any
 import psutil
 
 from peer.base.logs import collected_warnings, warn_once
+from peer.base.pickling import pickled, unpickled
 from peer.base.progress import tell
 from peer.errors import PanmeshWarning
 from peer.matching.registry import adopt_methods, own_methods
@@ -32,7 +33,6 @@ from simulations.experiments.topology.own_parts import (
     own_parts,
 )
 from simulations.experiments.topology.runs import Run, Setup, make_run, one_thread
-from simulations.running.pickling import pickled, unpickled
 from simulations.scenarios.backends import PROCESSES
 
 SECONDS_WITHOUT_WORKERS = 20.0

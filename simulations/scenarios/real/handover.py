@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from peer.base.memory import free_for_processes
+from peer.base.pickling import pickled, unpickled
 from peer.base.sources import Sources, Texts, is_object
 from peer.base.user_code import first_line, user_code_errors
 from peer.errors import UserError
@@ -22,7 +23,6 @@ from peer.metrics.rows import METRICS, OwnMetric
 from peer.plan import Plan
 from peer.wording import flag
 from simulations.running.launcher import ARGUMENTS, ProcessInputs
-from simulations.running.pickling import pickled, unpickled
 
 FLAG = "--handover"
 """Names the descriptor in a child's command."""

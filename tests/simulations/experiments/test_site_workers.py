@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 import torch
 
-from simulations.running.pickling import pickled, unpickled
+from peer.base.pickling import pickled, unpickled
 
 PROGRAM = """
 from functools import partial

@@ -18,8 +18,8 @@ from typing import Any
 import cloudpickle
 import numpy as np
 
-from simulations.engine.children import NAMES, ROOT
-
+_ROOT = Path(__file__).resolve().parents[2]
+_OURS = ("peer", "bootstrap", "simulations", "panmesh")
 _TOO_LARGE = "there is no room for a copy of the data in each worker"
 
 
@@ -53,9 +53,9 @@ def _modules_beside_program() -> Iterator[ModuleType]:
     folders = {Path.cwd()}
     if script := getattr(sys.modules["__main__"], "__file__", None):
         folders.add(Path(script).resolve().parent)
-    folders.discard(ROOT)  # libraries may be installed there
+    folders.discard(_ROOT)  # libraries may be installed there
     for name, module in sys.modules.copy().items():
-        if "." in name or name in NAMES or type(module) is not ModuleType:
+        if "." in name or name in _OURS or type(module) is not ModuleType:
             continue
         attributes = vars(module)
         places = attributes.get("__path__") or [attributes.get("__file__")]

@@ -1,0 +1,258 @@
+"""The parent's side of a dry run: it starts the process, calls into it, and cleans up."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+import stat
+import subprocess
+import sys
+import tempfile
+import threading
+import weakref
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from multiprocessing import Pipe
+from multiprocessing.connection import Connection
+from pathlib import Path
+from typing import IO, Any, Generic, TypeVar
+
+from peer.base.dry.child import Kind, Request, Start, Surroundings, serve
+from peer.base.dry.mirror import PREFIX
+from peer.base.logs import warn_once
+from peer.base.names import printable
+from peer.base.pickling import pickled
+from peer.base.rng import GLOBAL_RNG
+from peer.errors import UserError
+
+Hosted = TypeVar("Hosted")
+Result = TypeVar("Result")
+
+_OUTPUT = "output.txt"
+_MOST_PICKLED = 2**30
+"""[choice] Bytes. A fork shares larger objects with its parent."""
+_PANMESH = Path(__file__).resolve().parents[3]
+
+
+class DryProcess(Generic[Hosted]):
+    """A process with the object that `make` returns, in a mirror of the `folders` and of the
+    working directory. It starts with the first call, and anew after it has ended.
+
+    It is a new Python, since GPUs and some libraries survive no fork. It is a fork if `make`
+    cannot be pickled, or if it `needs_program`, that is the modules of this process as they are
+    now, and a fork is safe.
+    The process may write to its `Surroundings.folder`, which lasts as long as this object.
+    """
+
+    def __init__(
+        self,
+        make: Callable[[Surroundings], Hosted],
+        folders: Sequence[Path],
+        *,
+        needs_program: bool = False,
+    ) -> None:
+        self._make = make
+        self._folders = [*folders, Path.cwd()]
+        self._is_forked = needs_program and _survives_fork()
+        self._lock = threading.RLock()
+        self._may_be_stale = False
+        self._running: list[_Child] = []
+        self._folder: list[Path] = []  # it is made at need, since a killed program would leave it
+        _all.add(self)
+        weakref.finalize(self, _clean_up, os.getpid(), self._running, self._folder)
+
+    def note_changes(self) -> None:
+        """Let the next call see the real files as they are then."""
+        self._may_be_stale = True
+
+    def call(
+        self,
+        function: Callable[..., Result],
+        *arguments: Any,
+        on_news: Callable[[Any], None] = lambda _: None,
+        may_print: bool = False,
+    ) -> Result:
+        """Return what `function(object, *arguments)` gives there. All of these must pickle.
+
+        Its warnings are repeated here, and so is its output if it `may_print`. Raises its
+        UserError, and also one if the process ends.
+        """
+        with self._lock:
+            child = self._running[0] if self._running else self._start()
+            request = Request(function, arguments, self._may_be_stale, may_print)
+            self._may_be_stale = False
+            try:
+                kind, value = child.exchange(request, on_news)
+            except (EOFError, OSError):
+                last_words = child.last_words()
+                self.stop()
+                raise UserError(
+                    f"the process of a dry run has ended: {last_words}",
+                    "see whether the code ends its process, or lacks memory",
+                ) from None
+            except BaseException:  # such as Ctrl-C, after which its answer would come too late
+                self.stop()
+                raise
+            if kind is Kind.CANNOT_LOAD:
+                self.stop()
+                self._is_forked = True
+                return self.call(function, *arguments, on_news=on_news, may_print=may_print)
+        if kind is Kind.ERROR:
+            error, cause = value
+            raise error from cause and RuntimeError(cause)
+        result: Result = value
+        return result
+
+    def stop(self) -> None:
+        """End the process, and throw its mirror away."""
+        with self._lock:
+            while self._running:
+                self._running.pop().end()
+            if self._folder and not any(self._folder[0].glob("*")):
+                shutil.rmtree(self._folder.pop(), ignore_errors=True)
+
+    def stop_if_idle(self) -> None:
+        """Do `stop`, unless another thread is in a call."""
+        if self._lock.acquire(blocking=False):
+            try:
+                self.stop()
+            finally:
+                self._lock.release()
+
+    def _start(self) -> _Child:
+        make: Callable[[Surroundings], Hosted] | bytes = self._make
+        if not self._is_forked:
+            with suppress(Exception):  # the user's objects may refuse in any way
+                make = pickled(make, most_bytes=_MOST_PICKLED)
+        if not self._folder:
+            self._folder.append(Path(tempfile.mkdtemp(prefix=PREFIX)).resolve())
+        scratch = Path(tempfile.mkdtemp(dir=self._folder[0]))
+        child = _Child(scratch, make)
+        self._running.append(child)
+        self._may_be_stale = False
+        search_path = [os.path.realpath(entry) for entry in sys.path]
+        with suppress(OSError):  # the first call tells why it has ended
+            if isinstance(make, bytes):
+                child.connection.send_bytes(make)
+            child.connection.send(Start(scratch, self._folders, search_path))
+        return child
+
+
+_all: weakref.WeakSet[DryProcess[Any]] = weakref.WeakSet()
+
+
+@contextmanager
+def dry_runs_ended() -> Iterator[None]:
+    """After a block, end the idle processes, which would else wait for the garbage collector."""
+    try:
+        yield
+    finally:
+        for process in [*_all]:
+            process.stop_if_idle()
+
+
+def _survives_fork() -> bool:
+    torch = sys.modules.get("torch")
+    has_used_gpu = torch is not None and (torch.cuda.is_initialized() or sys.platform == "darwin")
+    return not (has_used_gpu or sys.modules.keys() & {"jax", "tensorflow", "polars"})
+
+
+class _Child:
+    """One process in a session of its own, which a terminal's Ctrl-C does not reach."""
+
+    def __init__(self, scratch: Path, make: Callable[[Surroundings], object] | bytes) -> None:
+        self._scratch = scratch
+        self._process: subprocess.Popen[bytes] | None = None
+        self.connection, theirs = Pipe()
+        with theirs, (scratch / _OUTPUT).open("wb") as output:
+            if isinstance(make, bytes):
+                self._process = _new_python(theirs, output)
+                self._pid = self._process.pid
+            else:
+                self._pid = _fork(theirs, output, make)
+
+    def exchange(self, request: Request, on_news: Callable[[Any], None]) -> tuple[Kind, Any]:
+        """Return the message that ends a call. Raises EOFError or OSError if the process ends."""
+        with suppress(OSError):  # it may have said why it cannot begin
+            self.connection.send(request)
+        while True:
+            kind, value = self.connection.recv()
+            if kind is Kind.NEWS:
+                on_news(value)
+            elif kind is Kind.PRINTED:
+                sys.stdout.write(value)
+            elif kind is Kind.WARNING:
+                warn_once(value)
+            else:
+                return kind, value
+
+    def last_words(self) -> str:
+        """Return the last line of its output."""
+        with (self._scratch / _OUTPUT).open("rb") as file:
+            file.seek(max(0, file.seek(0, os.SEEK_END) - 1000))
+            lines = file.read().decode(errors="replace").strip().splitlines()
+        return printable(lines[-1], 200) if lines else "it has printed nothing"
+
+    def end(self) -> None:
+        """Kill it, with all that it has started."""
+        for kill in (os.killpg, os.kill):  # a new fork may have no group yet
+            with suppress(OSError):
+                kill(self._pid, signal.SIGKILL)
+        if self._process is not None:
+            self._process.wait()
+        else:
+            with suppress(ChildProcessError):
+                os.waitpid(self._pid, 0)
+        self.connection.close()
+        shutil.rmtree(self._scratch, ignore_errors=True)
+
+
+def _new_python(connection: Connection, output: IO[bytes]) -> subprocess.Popen[bytes]:
+    # It begins in the folder of this very panmesh, which need not be installed.
+    return subprocess.Popen(
+        [sys.executable, "-m", "peer.base.dry", str(connection.fileno())],
+        cwd=_PANMESH,
+        stdin=subprocess.DEVNULL,
+        stdout=output,
+        stderr=output,
+        pass_fds=[connection.fileno()],
+        start_new_session=True,
+    )
+
+
+def _fork(connection: Connection, output: IO[bytes], make: Callable[[Surroundings], object]) -> int:
+    with GLOBAL_RNG:  # another thread's hold on it would never end in the fork
+        pid = os.fork()
+    if pid:
+        return pid
+    try:
+        os.setsid()
+        signal.set_wakeup_fd(-1)
+        _disconnect(kept=(connection.fileno(), output.fileno()))
+        sys.stdout = sys.stderr = os.fdopen(output.fileno(), "w", encoding="utf-8", closefd=False)
+        serve(connection, make)
+    finally:
+        os._exit(1)
+
+
+def _disconnect(kept: Sequence[int]) -> None:
+    """Take from a fork its parent's sockets, locks and open logs. Files for reading stay."""
+    import fcntl
+
+    nowhere = os.open(os.devnull, os.O_RDWR)
+    for descriptor in {int(entry.name) for entry in Path("/dev/fd").iterdir()} - {*kept, nowhere}:
+        with suppress(OSError):
+            is_file = stat.S_ISREG(os.fstat(descriptor).st_mode)
+            may_write = fcntl.fcntl(descriptor, fcntl.F_GETFL) & (os.O_WRONLY | os.O_RDWR)
+            if may_write or not is_file:
+                os.dup2(nowhere, descriptor)
+
+
+def _clean_up(owner: int, running: list[_Child], folders: list[Path]) -> None:
+    if os.getpid() != owner:  # a fork must not end the process of its parent
+        return
+    for child in running:
+        child.end()
+    for folder in folders:
+        shutil.rmtree(folder, ignore_errors=True)
