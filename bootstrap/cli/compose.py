@@ -23,7 +23,6 @@ from bootstrap.containers.variables import check_settings, peer_settings
 from bootstrap.registry.last_start import LastStart, check_continues
 from bootstrap.registry.results import plan_in
 from peer.base.files.atomic import write_atomically
-from peer.base.flower_app import FlowerScript
 from peer.base.user_code import import_module, with_place
 from peer.cli.process import end_by_exception, run_command
 from peer.errors import MetricError, StateError, UserError
@@ -98,15 +97,12 @@ def _rehearse(settings: PeerSettings, plan: Plan) -> None:
 def _rehearse_app(settings: PeerSettings, plan: Plan) -> None:
     from peer.runtime.start.flower_start import rehearse_app
 
-    rehearse_app(settings, plan, 0)
-    if not isinstance(script := settings.sources.flower, FlowerScript):
+    facts = rehearse_app(settings, plan, 0).script
+    if facts is None or (script := settings.sources.flower) is None:
         return
-    # This imports Flower, which only the rehearsal may be the first to do.
-    from peer.learning.flower.scripts import may_ignore_its_number, simulated_size
-
     if settings.dealt:
-        simulated_size(script)  # it refuses a script with a single client
-    if may_ignore_its_number():
+        facts.check_for_many_peers(script.name)
+    if facts.may_ignore_its_number:
         print(
             f"warning: {script.name} does not ask which peer it is, so all may have the same data; "
             "give its argument --KEY the peer's number by PANMESH_NODE_CONFIG='KEY={index}'",

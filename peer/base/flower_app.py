@@ -14,13 +14,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 import tomli_w
 
 from peer.base.files.user_files import check_depth, parse_toml, text_of, user_path
 from peer.base.flower_files import imported_files, joined, settings_files
-from peer.base.flower_script import MAIN, NOWHERE, script_at, script_of
+from peer.base.flower_script import MAIN, NOWHERE, script_at, script_of, servers_in
 from peer.base.names import shown
 from peer.errors import UserError
 from peer.wording import flag
@@ -60,11 +60,25 @@ class FlowerApp:
                 given = flag("run_config") if run_config else flag("node_config")
                 raise UserError(given + " is for a Flower app", "add " + flag("flower", "DIR"))
             return None
-        return replace(
-            _app_of(flower),
+        return _app_of(flower).changed(
             run_config=config_pairs(run_config, "run_config"),
             node_config=config_pairs(node_config, "node_config"),
         )
+
+    @cached_property
+    def dry_runs(self) -> dict[Any, Any]:
+        """What this command has learned by running the app, so that it need not do so again. A
+        pickle leaves it behind."""
+        return {}
+
+    def changed(self, **fields: Any) -> Self:
+        """Return the app with other values of some fields, and with the same `dry_runs`."""
+        other = replace(self, **fields)
+        vars(other)["dry_runs"] = self.dry_runs
+        return other
+
+    def __getstate__(self) -> dict[str, Any]:
+        return vars(self) | {"dry_runs": {}}
 
     @property
     def name(self) -> str:
@@ -184,12 +198,14 @@ class FlowerScript(FlowerApp):
     Attributes:
         attribute: `MAIN` if the script is run, and gives its client to a call that starts Flower.
         held: the client itself, if a program has given it.
+        held_servers: the ServerApps in the module that has that client.
         size: the number of clients that the script simulates, once an import has shown that.
     """
 
     module: str = ""
     attribute: str = MAIN
     held: Any = field(default=None, compare=False, repr=False)
+    held_servers: tuple[Any, ...] = field(default=(), compare=False, repr=False)
     size: int | None = field(default=None, compare=False, repr=False)
 
     @property
@@ -267,7 +283,8 @@ def _app_of(flower: object) -> FlowerApp:
     if isinstance(flower, FlowerApp):
         return flower
     if not isinstance(flower, str | os.PathLike):
-        return FlowerScript(**script_of(flower)._asdict(), held=flower)
+        home = script_of(flower)
+        return FlowerScript(**home._asdict(), held=flower, held_servers=servers_in(home.module))
     path = user_path(os.fspath(flower))
     if (script := script_at(path)) is not None:
         return FlowerScript(**script._asdict())

@@ -27,12 +27,17 @@ def joined(files: Iterable[Path]) -> bytes:
     return b"\0".join(file.read_bytes() for file in sorted(readable))
 
 
+def imported_names(code: bytes) -> set[str]:
+    """Return the words of the lines in which some code imports."""
+    lines = _IMPORT.findall(code.replace(b"\0", b"\n").decode(errors="replace"))
+    return {*re.findall(r"\w+", " ".join(lines))}
+
+
 def imported_files(first: Path, places: Sequence[Path]) -> list[Path]:
     """Return a Python file, and those in `places` that it seems to import, also through others."""
     files = [first]
     for file in files:  # the list grows meanwhile
-        lines = _IMPORT.findall(joined([file]).decode(errors="replace"))
-        for name in {*re.findall(r"\w+", " ".join(lines))}:
+        for name in imported_names(joined([file])):
             for place in {*places, file.parent}:
                 found = [*place.glob(f"{name}.py"), *place.glob(f"{name}/*.py")]
                 files += [own for own in found if own not in files]

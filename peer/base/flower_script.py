@@ -60,6 +60,12 @@ def script_of(client: Any) -> Script:
     return Script(_own(folder), module, attribute)
 
 
+def servers_in(module: str) -> tuple[Any, ...]:
+    """Return the ServerApps among the variables of a module, if that is imported."""
+    variables = vars(sys.modules[module]).values() if module in sys.modules else ()
+    return tuple({id(own): own for own in variables if type(own).__name__ == "ServerApp"}.values())
+
+
 def _own(folder: Path) -> str:
     """What lies in a script's folder is imported anew for each run, and no library must be."""
     return str(Path.cwd() if folder.name.endswith("-packages") else folder)

@@ -69,6 +69,13 @@ def with_place(error: UserError | StateError) -> str:
     return f"{error.message} ({places[-1]})" if places else error.message
 
 
+def is_users_module(module: ModuleType) -> bool:
+    """Tell whether a module is neither of Python nor an installed library."""
+    places = [*getattr(module, "__path__", ()), getattr(module, "__file__", None)]
+    is_installed = any("-packages" in str(place) for place in places)
+    return any(places) and not is_installed and module.__name__ not in _NOT_OWN
+
+
 def first_line(error: BaseException) -> str:
     """Return the kind of an error and the first line of its text, of 200 characters at most."""
     lines = str(error).strip().splitlines()

@@ -197,7 +197,7 @@ def _check_app(settings: PeerSettings, preview: Preview) -> list[Finding]:
     with _unprinted_notes() as notes:
         try:
             index = preview.index or settings.index or 0
-            text = rehearse_app(settings, known_plan(settings, preview), index)
+            text = rehearse_app(settings, known_plan(settings, preview), index).text
             found = Finding("app", Level.OK, text)
         except (UserError, StateError) as error:
             found = Finding.of("app", error)

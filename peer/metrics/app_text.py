@@ -21,12 +21,12 @@ _LOST = {
     "weights": "its changes of the weights that it sends",
     "integers": "its mean of integer arrays",
     "sampling": "its sampling of nodes",
-    "configs": "its configs that depend on replies or on the node",
+    "configs": "its configs that depend on replies or on the nodes",
     "stopping": "its early stopping",
     "schedule": "its configs of late rounds",
     "messages": "its other messages",
     "server": "its own Server and central evaluation",
-    "unchecked": "whatever its rehearsal could not show",
+    "unchecked": "whatever its unchecked code does",
 }
 
 

@@ -221,7 +221,7 @@ class ComputeFlags:
     def resolve(self, attackers: AttackFlags) -> tuple[ComputeOptions, dict[str, Any]]:
         """Import the modules; return the options, and the changes to the plan. Raises UserError."""
         from peer.base.sources import Sources
-        from peer.learning.flower.importing import simulated_app
+        from peer.learning.flower.build import simulated_app
         from peer.learning.task_check import measure_keys, task_kind
         from simulations.running.maker import ComputeOptions
 

@@ -19,7 +19,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Self
+from typing import TYPE_CHECKING, Any, Self
 
 import psutil
 
@@ -32,6 +32,7 @@ from peer.metrics.rows import MetricRow, TopologyRow
 from peer.plan import Plan
 from peer.plan.catalog import ESTIMATORS, FLOWER
 from peer.runtime.health.file_limit import allow_open_files
+from peer.runtime.start.flower_handover import HANDOVER, hand_over
 from peer.storage.run_directory import METRICS, PLAN, SUMMARY, find_runs, read_json
 from peer.storage.runs.merging import merge
 from peer.storage.runs.rows import RowReader, read_metrics
@@ -47,7 +48,7 @@ MEMORY_SECONDS, MEMORY_SHARE = 3.0, 0.02
 PEERS_A_CORE = 8
 """[choice] More peers get a low priority, or they would starve their node and the terminal."""
 TAIL_LINES = 15
-_OF_APPS = ("peer.learning.flower.learner", "torch", "scipy.stats")
+_OF_APPS = ("peer.learning.flower.learner",)
 """What the peers of a Flower app may share. These imports start no thread."""
 ARGUMENTS = ("data", "model", "task", "train", "evaluate")
 """What flags and messages call the `Texts` of sources."""
@@ -81,6 +82,14 @@ class ProcessInputs:
         """The flags of the bootstrap node."""
         return [flag for name in self.modules for flag in ("--import", name)]
 
+    def dry_run(self, plan: Plan) -> Shown | None:
+        """Return what the dry run of a Flower app shows, if there is an app. Raises UserError."""
+        if self.sources.flower is None:
+            return None
+        from peer.learning.flower.build import OpenApp
+
+        return OpenApp(self.sources.flower, plan, is_dry=True).shown
+
     def check(self, plan: Plan, *, peers: int | None = None, forked: bool = True) -> None:
         """Raise UserError when peers with these could not run the plan, or not fit into memory.
 
@@ -104,6 +113,9 @@ class ProcessInputs:
         peers = plan.n if peers is None else peers
         check_processes(plan, peers, held, forked=forked and sys.platform == "linux")
 
+
+if TYPE_CHECKING:
+    from peer.learning.flower.dry_app import Shown
 
 NO_INPUTS = ProcessInputs()
 """Nothing beside the plan."""
@@ -243,6 +255,7 @@ class FederationProcesses:
         module: what is run as a peer.
         host: where the bootstrap node listens.
         forks: the plan's `started_forks`, if the caller has them already.
+        shown: the `dry_run` of a Flower app, which the peers then need not repeat.
 
     Peers of a plan that permutes get a secret, made for this run.
 
@@ -261,6 +274,7 @@ class FederationProcesses:
         module: str = "peer",
         host: str = "127.0.0.1",
         forks: ForkServer | None = None,
+        shown: Shown | None = None,
     ) -> None:
         self.plan = plan
         self.directory = directory
@@ -271,6 +285,8 @@ class FederationProcesses:
         directory.mkdir(parents=True, exist_ok=True)
         plan_file = directory / PLAN
         plan_file.write_text(plan.to_toml(), encoding="utf-8")
+        if shown is not None:
+            hand_over(shown, plan, directory)
         # Other modules measure or emulate a device, and start as on one.
         self.forks = forks or ForkServer("peer", preloaded(plan), directory)
         self.bootstrap = self._worker(
@@ -463,6 +479,7 @@ class FederationProcesses:
     def _kill_all(self) -> None:
         self.kill_processes()
         self.forks.close()
+        (self.directory / HANDOVER).unlink(missing_ok=True)
 
     def _sample_memory(self) -> None:
         server = self.forks.pid
@@ -485,9 +502,15 @@ def _variables() -> dict[str, str]:
     return children.environment() | children.ONE_THREAD | {"PYTHONUNBUFFERED": "1"}
 
 
-def started_forks(plan: Plan, directory: Path, data: str | None) -> ForkServer:
+def started_forks(
+    plan: Plan, directory: Path, data: str | None, shown: Shown | None = None
+) -> ForkServer:
     """Return the fork server of a federation, which imports while the caller goes on. Close it."""
-    forks = ForkServer("peer", preloaded(plan, data), directory)
+    modules = preloaded(plan, data)
+    if shown is not None and shown.uses_torch:
+        # Its optimisers import the latter at their first use, for seconds.
+        modules += ["torch", "torch._dynamo"]
+    forks = ForkServer("peer", modules, directory)
     forks.start(_variables())
     return forks
 
@@ -504,10 +527,8 @@ def preloaded(plan: Plan, data: str | None = None) -> list[str]:
     if plan.traits.matcher:
         modules += [f"peer.matching.{plan.traits.matcher}"]
     if plan.model == FLOWER:
-        # The launcher has opened the app by now, and so has the libraries that it needs.
+        # The launcher has imported Flower by now, if it is installed, and without its telemetry.
         modules += [name for name in _OF_APPS if name in sys.modules]
-        if "torch" in modules:  # its optimisers import this at their first use, for seconds
-            modules += ["torch._dynamo"]
     elif plan.model in ESTIMATORS:
         modules += ["scipy.stats"]  # scikit-learn itself may import pyarrow, which starts a thread
     else:

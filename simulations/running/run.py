@@ -187,7 +187,8 @@ def run_processes(
         if on_row is not None:
             on_row(row)
 
-    with closing(started_forks(plan, out / PROCESSES, inputs.sources.texts.data)) as forks:
+    shown = inputs.dry_run(plan)
+    with closing(started_forks(plan, out / PROCESSES, inputs.sources.texts.data, shown)) as forks:
         inputs.check(plan)
         clear_run(out, overwrite=overwrite)
         federation = FederationProcesses(
@@ -196,6 +197,7 @@ def run_processes(
             peer_flags=inputs.peer_flags,
             bootstrap_flags=inputs.bootstrap_flags,
             forks=forks,
+            shown=shown,
         )
         federation.on_present = view.present
         with keeping_rounds(federation, out), view, federation:

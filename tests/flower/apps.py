@@ -11,7 +11,6 @@ import numpy as np
 
 from peer.base.flower_app import FlowerApp
 from peer.learning.flower.build import OpenApp
-from peer.learning.flower.importing import import_app
 from peer.learning.flower.running import import_flower
 from peer.plan import Plan
 
@@ -35,6 +34,7 @@ optimiser.lr = 0.5
 """
 TASK = '''
 import json, pathlib
+import os
 import numpy as np
 from flwr.app import *
 from flwr.clientapp import ClientApp
@@ -61,6 +61,10 @@ def scored(w, b, context):
     margin = (x @ w + b) * (2 * y - 1)
     return float(np.logaddexp(0, -margin).mean()), float((margin > 0).mean())
 
+def note(file, call):
+    with file.open("a") as opened:
+        opened.write(json.dumps(call) + "\\n")
+
 def counting(message, context, call_next):
     """A mod that counts the calls in the state, and notes them in a file."""
     kind = message.metadata.message_type
@@ -68,8 +72,9 @@ def counting(message, context, call_next):
     counts[kind] = counts.get(kind, 0) + 1
     (config,) = message.content.config_records.values()
     call = {"kind": kind, "count": counts[kind], **config, **context.node_config}
-    with pathlib.Path(__file__).with_name("calls.jsonl").open("a") as file:
-        file.write(json.dumps(call) + "\\n")
+    note(pathlib.Path(__file__).with_name("calls.jsonl"), call)
+    if cache := os.getenv("CALLS_OF_ALL_PROCESSES"):
+        note(pathlib.Path(cache), call)
     return call_next(message, context)
 '''
 MESSAGES = """
@@ -161,8 +166,9 @@ def write_app(folder, api="messages", *, edits=None, main=None):
 
 
 def calls(app, kind, index):
-    """Return what the mod has noted of a peer's calls."""
-    lines = (app / "small" / "calls.jsonl").read_text(encoding="utf-8").splitlines()
+    """Return what the mod has noted of a peer's real calls; or of all, if `app` is `all_calls`."""
+    file = app / "small" / "calls.jsonl" if app.is_dir() else app
+    lines = file.read_text(encoding="utf-8").splitlines()
     noted = map(json.loads, lines)
     return [call for call in noted if (call["kind"], call["partition-id"]) == (kind, index)]
 
@@ -179,8 +185,10 @@ def by_flower(folder, n):
     import_flower()
     from flwr.app import Context, RecordDict
 
+    from peer.learning.flower.importing import import_app
+
     app = FlowerApp.of(folder)
-    server, client = (own.app for own in import_app(app))
+    server, client = (own.app for own in import_app(app, 0)[:2])
     config = app.whole_run_config()
     nodes = {10 + i: {"partition-id": i, "num-partitions": n} for i in range(n)}
     contexts = {node: Context(1, node, own, RecordDict(), config) for node, own in nodes.items()}

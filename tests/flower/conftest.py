@@ -14,3 +14,12 @@ def _in_own_folder(tmp_path, monkeypatch):
 def app(request, tmp_path):
     """The same app in each of Flower's two APIs."""
     return write_app(tmp_path, request.param)
+
+
+@pytest.fixture
+def all_calls(tmp_path_factory, monkeypatch):
+    """The file in which an app notes its dry calls, too. A dry run may write to a cache."""
+    cache = tmp_path_factory.mktemp("cache")
+    monkeypatch.setenv("XDG_CACHE_HOME", str(cache))
+    monkeypatch.setenv("CALLS_OF_ALL_PROCESSES", str(cache / "calls.jsonl"))
+    return cache / "calls.jsonl"

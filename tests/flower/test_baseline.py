@@ -71,14 +71,14 @@ def test_each_peer_scores_the_model_that_flower_ends_with(app):
     assert summary["bytes_moved"] == 44 * (3 * 4 * 4 + asks_for_initial)
 
 
-def test_a_shorter_plan_ends_the_app_and_a_longer_one_is_remarked(app):
+def test_a_shorter_plan_ends_the_app_and_a_longer_one_is_remarked(app, all_calls):
     whole, rows = run(app, rounds=9)
     assert whole["remarks"] == ["It ran the app's own number of rounds, which is 4."]
-    (app / "small" / "calls.jsonl").unlink()
+    all_calls.unlink()
     before = set(threading.enumerate())
     cut, first = run(app, rounds=2)
     assert (cut["rounds"], cut["remarks"], losses(first, 2)) == (2, [], losses(rows, 2))
-    assert [call["count"] for call in calls(app, "train", 3)] == [1, 2]
+    assert [call["count"] for call in calls(all_calls, "train", 3)] == [1, 2]
     for thread in set(threading.enumerate()) - before:
         thread.join(3)
         assert not thread.is_alive()
@@ -96,7 +96,7 @@ def test_peers_that_were_not_asked_evaluate_the_final_model(tmp_path, api, share
     assert losses(rows, 1).count(None) == 4 - 4 * share
 
 
-def test_sampling_and_draws_follow_the_seed(tmp_path):
+def test_sampling_and_draws_follow_the_seed(tmp_path, all_calls):
     edits = {
         "strategy = FedAvg(": "strategy = FedAvg(fraction_fit=0.75,",
         '["jitter"]': '["groups"]',
@@ -104,7 +104,7 @@ def test_sampling_and_draws_follow_the_seed(tmp_path):
     app = write_app(tmp_path, "numpy-client", edits=edits)
     first, again, other = (losses(run(app, seed=seed)[1], 4) for seed in (1, 1, 2))
     assert first == again != other
-    assert sum(len(calls(app, "train", index)) for index in range(4)) == 3 * 3 * 4
+    assert sum(len(calls(all_calls, "train", index)) for index in range(4)) == 3 * 3 * 4
 
 
 @pytest.mark.parametrize("api", ["messages", "numpy-client"])
@@ -131,6 +131,11 @@ def test_the_central_evaluation_scores_where_clients_have_none(tmp_path):
         "        return 1.0, {'accuracy': np.float32(t / 8)}\n\ndef server_fn",
     }
     assert run(write_app(tmp_path / "old", "numpy-client", edits=edits))[0]["score_mean"] == 0.5
+
+
+def test_the_central_evaluation_scores_where_clients_are_never_asked(tmp_path):
+    summary, _ = run(write_app(tmp_path, main=started("FedAvg(fraction_evaluate=0.0)", CENTRAL)))
+    assert summary["score_mean"] == pytest.approx(0.4)
 
 
 def test_a_loop_with_threads_of_its_own_is_counted_in_rounds(tmp_path):

@@ -1,5 +1,6 @@
 """What an app is sent, what is made of its replies, and which apps are refused."""
 
+import json
 import re
 from pathlib import Path
 
@@ -217,8 +218,9 @@ def test_an_exception_is_shown_with_its_place(tmp_path, line):
 
 
 def test_arrays_that_change_their_shape_are_refused(tmp_path):
-    learner = learner_of(write_app(tmp_path, edits={"size=5), b]": "size=5), w]"}))
+    app = write_app(tmp_path, edits={"size=5), b]": "size=5), w]"})
     with pytest.raises(UserError, match=r"'b' as float32\[1\], and returns it as float64\[5\]"):
+        learner = learner_of(app)
         learner.fit(learner.initial(), 1)
 
 
@@ -251,8 +253,10 @@ def test_a_seed_that_the_app_sets_on_import_decides(tmp_path, seeding, draw):
     assert len({own[0] for own in (first, second, third)}) == 3
 
 
-def test_an_app_that_can_be_imported_only_once_runs_twice(tmp_path):
-    app = write_app(tmp_path, edits={"def initial": "pathlib.Path('once').mkdir()\ndef initial"})
+def test_an_app_that_can_be_imported_only_once_runs_twice(tmp_path, monkeypatch):
+    monkeypatch.setattr(json, "is_used", False, raising=False)
+    once = "assert not getattr(json, 'is_used', False)\njson.is_used = True\n"
+    app = write_app(tmp_path, edits={"def initial": once + "def initial"})
     assert np.array_equal(learner_of(app).initial(), learner_of(app).initial())
 
 

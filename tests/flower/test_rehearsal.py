@@ -1,27 +1,21 @@
 """The promise: under fedavg an app ends with Flower's weights, or is told what differs."""
 
-import itertools
 import random
-import sys
 from pathlib import Path
-from types import SimpleNamespace
 
 import numpy as np
 import pytest
 
-from peer.aggregation.defence import pool
 from peer.base.flower_app import FlowerApp
 from peer.base.logs import collected_warnings
 from peer.base.sources import Sources
 from peer.errors import UserError
 from peer.learning.flower.build import OpenApp
 from peer.learning.flower.planning import app_changes
-from peer.learning.flower.rehearsal import grid
-from peer.learning.flower.server_rules import Rule
 from peer.learning.learner import after_mean, app_in, local_state, restore, tensors_of
 from peer.matching.base import Choice
 from peer.metrics.app_text import UNLIKE_FLOWER
-from peer.plan import DefencePlan, Plan
+from peer.plan import Plan
 from peer.rounds.local_work import LocalWork
 from peer.rounds.program import Mix
 from simulations.running.maker import ComputeOptions, PopulationMaker
@@ -125,6 +119,7 @@ class Timed:
             evaluate_fn(t, arrays)
 start(type("Own", (Timed, FedAvg), {})(), grid, record(initial()), 3)
 """
+TRIMMED = "loop(grid, lambda old, new: np.sort(new, 0)[1:-1].mean(0))"
 CHECKPOINTS = """
 class Saving(FedAvg):
     def aggregate_train(self, t, replies):
@@ -136,8 +131,14 @@ start(Saving(), grid, record(initial()), 3)
 
 @pytest.mark.parametrize(
     "main",
-    ["loop(grid, mean)", "loop(grid, lambda old, new: np.median(new, 0))", OWN_START, CHECKPOINTS],
-    ids=["mean", "median", "start", "checkpoints"],
+    [
+        "loop(grid, mean)",
+        "loop(grid, lambda old, new: np.median(new, 0))",
+        TRIMMED,
+        OWN_START,
+        CHECKPOINTS,
+    ],
+    ids=["mean", "median", "trimmed", "start", "checkpoints"],
 )
 def test_own_code_that_does_what_peers_do_gets_no_word(tmp_path, main):
     assert_as_under_flower(message_app(tmp_path, main))
@@ -176,6 +177,21 @@ for _ in range(4):
 """
 FILTER = "loop(grid, lambda old, new: new[abs(new - old).max(1) < 0.1].mean(0) if (abs(new - old).max(1) < 0.1).any() else old)"  # noqa: E501
 REACTING = 'lambda t, replies: {"lr": abs(replies[0]["arrays"]["w"].numpy()[0])} if replies else {}'
+FLAGS = """
+class Careful(FedAvg):
+    def aggregate_train(self, t, replies):
+        sound = [own for own in replies if own.content["metrics"]["num-examples"] != 90]
+        return super().aggregate_train(t, sound)
+start(Careful(), grid, record(initial()), 3)
+"""
+FEW_OF_KRUM = "MultiKrum(num_malicious_nodes=1, num_nodes_to_select=2)"
+
+
+@pytest.mark.parametrize(
+    "main", [STOPPING, f"loop(grid, mean, config={REACTING})"], ids=["stopping", "configs"]
+)
+def test_a_simulation_has_the_true_values_of_what_rests_on_replies(tmp_path, main):
+    assert_as_under_flower(message_app(tmp_path, main))
 
 
 @pytest.mark.parametrize(
@@ -185,8 +201,8 @@ REACTING = 'lambda t, replies: {"lr": abs(replies[0]["arrays"]["w"].numpy()[0])}
         (FILTER, "aggregation"),
         ("start(QFedAvg(0.5, train_loss_key='calls'), grid, record(initial()), 3)", "aggregation"),
         (PRUNING, "weights"),
-        (STOPPING, "stopping"),
-        (f"loop(grid, mean, config={REACTING})", "configs"),
+        (FLAGS, "aggregation"),
+        (f"start({FEW_OF_KRUM}, grid, record(initial()), 3)", "aggregation"),
         ("start(FedAvg(fraction_train=0.5), grid, record(initial()), 3)", "sampling"),
         (
             "loop(grid, mean); grid.send_and_receive([Message(RecordDict(), 2, 'query')])",
@@ -201,37 +217,49 @@ def test_what_peers_do_otherwise_is_warned_of_and_marked(tmp_path, main, kind):
     _, marks, notes = simulated(app)
     assert marks == {kind}
     assert [note.startswith("unlike Flower: ") for note in notes] == [True]
-    if kind == "configs":  # no peer gets a value that comes of made-up replies
-        assert {call["lr"] for call in calls(app, "train", 1)} == {0.5}
 
 
 LATE_NOISE = """
-scales = iter([0] * 8 + [1e-3] * 2 + [0] * 2)
-loop(grid, lambda old, new: new.mean(0) + next(scales) * np.random.randn(*old.shape), rounds=6)
+scales = iter([0] * 8 + [1e-2] * 6)
+loop(grid, lambda old, new: new.mean(0) + next(scales) * np.random.randn(*old.shape), rounds=7)
 """
+NOISE = "loop(grid, lambda old, new: new.mean(0) + np.random.normal(0, 1e-2, old.shape))"
 NOISY = "DifferentialPrivacyServerSideFixedClipping(FedAvg(), 1.0, 1.0, 2)"
+WIDE = {
+    "size=(count, 5))": "size=(count, 200))",
+    "x @ [2, -1, 1, 0, 1]": "x[:, :5] @ [2, -1, 1, 0, 1]",
+    "normal(size=5)": "normal(size=200)",
+    "np.linspace(-0.1, 0.1, 5)": "np.linspace(-0.1, 0.1, 200)",
+}
+UPDATES = {'"arrays": record(arrays), "m': '"arrays": record([arrays[0] - w, arrays[1] - b]), "m'}
 
 
+@pytest.mark.parametrize("is_simulated", [True, False], ids=["simulation", "device"])
 @pytest.mark.parametrize("is_blank", [False, True])
 @pytest.mark.parametrize(
     ("main", "reason"),
     [
         ("loop(grid, lambda old, new: old + new.mean(0))", "no models"),
         ("loop(grid, lambda old, new: old - 0.01 * new.mean(0))", "no models"),
-        (
-            "loop(grid, lambda old, new: new.mean(0) + np.random.normal(0, 1e-3, old.shape))",
-            "noise",
-        ),
+        (NOISE, "noise"),
         (f"{NOISY}.configure_train(1, record(initial()), ConfigRecord(), grid)", "privacy"),
-        (LATE_NOISE, "noise"),
     ],
-    ids=["updates", "gradients", "noise", "privacy", "late noise"],
+    ids=["updates", "gradients", "noise", "privacy"],
 )
-def test_what_would_be_wrong_or_unprotected_is_refused(tmp_path, main, reason, is_blank):
-    weights = "np.zeros(200)" if is_blank else "np.linspace(-0.1, 0.1, 200)"
-    edits = {"np.linspace(-0.1, 0.1, 5)": weights}
+def test_what_would_be_wrong_or_unprotected_is_refused(
+    tmp_path, main, reason, is_blank, is_simulated
+):
+    edits = WIDE | (UPDATES if reason == "no models" else {})
+    if is_blank:
+        edits["np.linspace(-0.1, 0.1, 5)"] = "np.zeros(200)"
+    app = FlowerApp.of(message_app(tmp_path, main, edits))
     with pytest.raises(UserError, match=reason):
-        learner_of(message_app(tmp_path, main, edits))
+        OpenApp(app, Plan(n=4, model="flower"), is_simulated=is_simulated)
+
+
+def test_a_simulation_refuses_noise_of_late_rounds(tmp_path):
+    with pytest.raises(UserError, match="noise"):
+        learner_of(message_app(tmp_path, LATE_NOISE, WIDE))
 
 
 def test_an_own_optimiser_from_zeros_is_not_taken_for_updates_or_noise(tmp_path):
@@ -244,6 +272,36 @@ def test_an_own_optimiser_from_zeros_is_not_taken_for_updates_or_noise(tmp_path)
     """
     app = message_app(tmp_path, main, {"np.linspace(-0.1, 0.1, 5)": "np.zeros(5)"})
     assert simulated(app)[1] == {"aggregation"}
+
+
+OWN_RULES = {
+    "momentum": "(m := 0.9 * m + d)",
+    "little momentum": "(m := 0.5 * m + d)",
+    "nesterov": "0.9 * (m := 0.9 * m + d) + d",
+    "adam": "0.05 * (m := 0.9 * m + 0.1 * d) / (np.sqrt(v := 0.99 * v + 0.01 * d**2) + 1e-9)",
+    "soft adam": "0.05 * (m := 0.9 * m + 0.1 * d) / (np.sqrt(v := 0.99 * v + 0.01 * d**2) + 1e-3)",
+    "median": "(m := 0.9 * m + np.median(new, 0) - old)",
+    "decay": "d - 0.01 * old * (np.arange(old.size) % 2)",
+}
+
+
+@pytest.mark.parametrize("first", ["np.zeros(200)", "np.linspace(-0.1, 0.1, 200)"])
+@pytest.mark.parametrize("rule", OWN_RULES)
+def test_an_own_optimiser_is_marked_and_never_refused(tmp_path, rule, first):
+    main = f"""
+        last = {{}}
+        def combine(old, new):
+            (m, v), d = last.get(old.size, (0, 0)), new.mean(0) - old
+            step = {OWN_RULES[rule]}
+            last[old.size] = m, v
+            return old + step
+        loop(grid, combine, rounds=8)
+    """
+    folder = message_app(tmp_path, main, WIDE | {"np.linspace(-0.1, 0.1, 5)": first})
+    for groups, is_simulated in ((1, True), (2, True), (1, False)):
+        app, plan = FlowerApp.of(folder, {"groups": groups}), Plan(n=5, model="flower")
+        lost = OpenApp(app, plan, is_simulated=is_simulated, is_dry=True).server.lost
+        assert ("aggregation" if is_simulated else "unchecked") in lost
 
 
 def test_a_node_that_is_not_sampled_gets_its_own_config(tmp_path):
@@ -295,46 +353,10 @@ def test_an_optimiser_outlasts_restarts_and_repeated_rounds(tmp_path, method):
     np.testing.assert_array_equal(run(restarts=True), run(restarts=False))
 
 
-def test_a_rehearsal_leaves_the_user_s_files_terminal_and_tracker_alone(
-    tmp_path, capsys, monkeypatch
-):
-    import torch
-
-    modes = []
-    tracker = SimpleNamespace(init=lambda **named: modes.append(named["mode"]), finish=lambda: None)
-    tracker.log = modes.append
-    monkeypatch.setitem(sys.modules, "wandb", tracker)
-    main = """
-        import os, time, torch, wandb
-        wandb.init(mode="online")
-        loop(grid, mean)
-        time.sleep(3600)
-        wandb.log('made up')
-        torch.save({"made up": 1}, "final.pt")
-        assert torch.load("final.pt") == {"made up": 1}
-        with open("log.txt", "a") as file:
-            print("made up", file=file)
-        assert pathlib.Path("log.txt").read_text() == "real\\nmade up\\n"
-        os.replace("log.txt", "other.txt")
-        assert os.path.exists("other.txt")
-        os.remove("keep.txt")
-        print("made up")
-    """
-    app = message_app(tmp_path, main)
-    torch.save({"real": 1}, "final.pt")
-    for name in ("log.txt", "keep.txt"):
-        Path(name).write_text("real\n")
-    before = {file: file.read_bytes() for file in Path().glob("*.*")}
-    assert OpenApp(FlowerApp.of(app), Plan(n=4, model="flower")).server.lost == {}
-    assert {file: file.read_bytes() for file in Path().glob("*.*")} == before
-    assert (capsys.readouterr().out, set(modes)) == ("", {"disabled"})
-
-
-def test_a_loop_without_end_and_a_large_model_are_rehearsed_in_part(tmp_path, monkeypatch):
-    monkeypatch.setattr(grid, "CHECKED_VALUES", 10)
+def test_a_loop_without_end_is_run_in_part(tmp_path):
     app = message_app(tmp_path, "start(Slowing(), grid, record(initial()), 10**9)")
     opened = OpenApp(FlowerApp.of(app), Plan(n=6, model="flower", rounds=9))
-    assert (opened.server.lost, len(opened.server.rehearsed)) == ({}, 9)
+    assert (opened.server.lost, opened.server.rounds_seen) == ({}, 9)
     learner = opened.learner(5)
     learner.fit(learner.initial(), 9)
     assert calls(app, "train", 5)[0]["lr"] == pytest.approx(0.5 * 0.9**9)
@@ -445,61 +467,55 @@ def test_a_central_evaluation_keeps_its_further_arguments_and_shows_its_metrics(
         Own().start(grid, record(initial()), ConfigRecord({"lr": 0.5}), evaluate)
     """
     learner = learner_of(message_app(tmp_path, main), rounds=2)
-    with collected_warnings() as notes:
-        scores = learner.evaluate(learner.fit(learner.initial(), 2))
+    scores = learner.evaluate(learner.fit(learner.initial(), 2))
     assert {n: own for n, own in scores.named.items() if "eval" not in n and "train" not in n} == {
-        "central_fairness": 102.5
+        "fairness": 102.5,
+        "central_fairness": 102.5,
     }
-    assert notes == []
 
 
-@pytest.mark.parametrize("name", ["mean", "median", "trimmed-mean", "krum", "multi-krum"])
-def test_a_server_app_is_checked_against_the_rule_that_peers_apply(name):
-    rng = np.random.default_rng(0)
-    for m, f in itertools.product(range(1, 10), range(4)):
-        models, weights = [*rng.normal(size=(m, 7)).astype(np.float32)], [*rng.uniform(1, 9, m)]
-        rule = Rule(name, f, weighted=name == "mean")
-        expected = pool(DefencePlan(rule=name, byzantine=f), None, models, weights)
-        np.testing.assert_allclose(rule.of(models, weights), expected, atol=1e-6)
-
-
-def test_a_server_app_prepares_files_for_its_clients_and_spoils_no_results(tmp_path):
-    main = """
-        import shutil
-        shutil.rmtree("out")
-        pathlib.Path("out").mkdir()
-        for name in ("out/split.txt", "out/fresh.txt", "out/appended.txt"):
-            pathlib.Path(name).write_text("prepared")
-        with open("out/history.txt", "w") as old, open("out/new.txt", "w") as new:
-            loop(grid, mean)
-            for file in (old, new, open("out/appended.txt", "a")):
-                print("made up", file=file, flush=True)
-    """
-    Path("out").mkdir()
-    older = dict.fromkeys(("split", "history", "appended", "model"), "real")
-    for name, text in older.items():
-        Path(f"out/{name}.txt").write_text(text)
-    learner_of(message_app(tmp_path, main))
-    found = {file.stem: file.read_text() for file in Path("out").iterdir()}
-    assert found == older | {"split": "prepared", "fresh": "prepared", "new": ""}
-
-
-@pytest.mark.parametrize(
-    ("reaction", "kind"),
-    [
-        ("self.on_fit_config_fn = lambda t: {'lr': loss, 'server-round': t}", "configs"),
-        ("self.configure_fit = lambda *_, **__: []", "stopping"),
-    ],
-)
-def test_a_strategy_that_reacts_to_its_central_evaluation_is_marked(tmp_path, reaction, kind):
-    more = f"""
+REACTING_STRATEGY = """
 class Reacting(FedAvg):
     def evaluate(self, t, parameters):
-        loss, _ = super().evaluate(t, parameters) or (1, None)
-        if t and loss < 0.1:
-            {reaction}
+        super().evaluate(t, parameters)
+        if (weight := float(parameters_to_ndarrays(parameters)[0][0])) > 0.3:
+            {}
 """
-    assert simulated(legacy_app(tmp_path, "Reacting(", more))[1] == {kind}
+
+
+def test_a_strategy_that_reacts_to_its_central_evaluation_gives_the_true_configs(tmp_path):
+    reaction = "self.on_fit_config_fn = lambda t: {'lr': weight, 'server-round': t}"
+    app = legacy_app(tmp_path, "Reacting(", REACTING_STRATEGY.format(reaction))
+    assert_as_under_flower(app)
+    opened = OpenApp(FlowerApp.of(app), Plan(n=5, model="flower", method="random"))
+    assert "the lr that they have under the app's own" in opened.introduction("random", 4)
+
+
+def test_an_early_stop_is_marked_where_peers_have_other_models(tmp_path):
+    reaction = "self.configure_fit = lambda *_, **__: []"
+    app = legacy_app(tmp_path, "Reacting(", REACTING_STRATEGY.format(reaction))
+    assert [simulated(app, method)[1] for method in ("fedavg", "random")] == [set(), {"stopping"}]
+
+
+@pytest.mark.parametrize("is_simulated", [True, False], ids=["simulation", "device"])
+def test_a_head_that_the_strategy_appends_reaches_the_clients(tmp_path, is_simulated):
+    more = """
+class Appending(FedAvg):
+    def configure_fit(self, server_round, parameters, client_manager):
+        arrays = ndarrays_to_parameters([*parameters_to_ndarrays(parameters), np.full(2, 7.0)])
+        return super().configure_fit(server_round, arrays, client_manager)
+"""
+    app = legacy_app(tmp_path, "Appending(", more)
+    code = (
+        (app / "small/app.py")
+        .read_text()
+        .replace("trained(*parameters,", "trained(*parameters[:2],")
+    )
+    (app / "small/app.py").write_text(code.replace('"note": "a text"', '"head": parameters[2][0]'))
+    opened = OpenApp(FlowerApp.of(app), Plan(n=4, model="flower"), is_simulated=is_simulated)
+    assert [*opened.server.lost] == ([] if is_simulated else ["unchecked", "configs"])
+    learner = opened.learner(0)
+    assert learner.evaluate(learner.fit(learner.initial(), 3)).metrics["train_head"] == 7
 
 
 def test_a_central_evaluation_of_every_third_round_scores_the_last_model(tmp_path):
@@ -518,9 +534,8 @@ def test_weights_by_a_number_of_steps_are_not_taken_for_a_plain_mean(tmp_path):
                 return super().aggregate_train(t, replies)
         start(BySteps(), grid, record(initial()), 3)
     """
-    app = message_app(
-        tmp_path, main, {'"num-examples": count,': '"num-examples": count, "tau": 1,'}
-    )
+    steps = '"num-examples": count, "tau": 1 + context.node_id % 3,'
+    app = message_app(tmp_path, main, {'"num-examples": count,': steps})
     assert simulated(app)[1] == {"aggregation"}
 
 
@@ -528,6 +543,5 @@ def test_random_rounding_is_not_refused_as_noise(tmp_path):
     main = (
         "loop(grid, lambda _, new: np.floor(new.mean(0) * 99 + np.random.rand(len(new[0]))) / 99)"
     )
-    edits = {"np.linspace(-0.1, 0.1, 5)": "np.linspace(-0.1, 0.1, 200)"}
-    app = FlowerApp.of(message_app(tmp_path, main, edits))
+    app = FlowerApp.of(message_app(tmp_path, main, WIDE))
     assert [*OpenApp(app, Plan(n=4, model="flower")).server.lost] == ["aggregation"]

@@ -211,8 +211,7 @@ def test_real_processes_need_no_torch_and_no_telemetry(tmp_path, kind):
     command += ["--run-config", "optimiser.lr=1", "--backend", "processes", "--out", "run"]
     variables = {name: own for name, own in os.environ.items() if not name.startswith("FLWR")}
     subprocess.run(command, env=variables, check=True)
-    # The last two trainings are those of the model alone.
-    assert [call["lr"] for call in calls(app, "train", 2)] == pytest.approx([0.9, 0.81] * 2)
+    assert [call["lr"] for call in calls(app, "train", 2)] == pytest.approx([0.9, 0.81])
 
 
 def test_a_network_that_is_made_on_import_follows_the_seed(tmp_path):
@@ -262,13 +261,11 @@ def test_layers_in_the_state_leave_no_common_score(tmp_path):
 
 
 def test_the_doctor_tries_the_app_and_names_its_metrics_as_leaving(tmp_path):
-    app = write_app(
-        tmp_path, edits={"    for _ in": '    context.run_config["rounds"]\n    for _ in'}
-    )
+    app = write_app(tmp_path)
     Path("plan.toml").write_text('n = 2\ndata = "own"\n')
     words = ["doctor", "--plan", "plan.toml", "--index", "1", "--flower", str(app)]
     printed = " ".join(CliRunner().invoke(peer_app, words).output.split())
-    for said in ("6 weights on 50 examples", "every metric", "longer than the app's rounds = 4"):
+    for said in ("6 weights on 50 examples", "every metric", "and so does rounds = 4"):
         assert said in printed
 
 

@@ -14,8 +14,8 @@ from peer.base.flower_app import FlowerApp
 from peer.base.logs import collected_warnings
 from peer.base.sources import Sources
 from peer.errors import UserError
-from peer.learning.flower.build import OpenApp
-from peer.learning.flower.importing import import_app, simulated_app
+from peer.learning.flower.build import OpenApp, simulated_app
+from peer.learning.flower.importing import import_client
 from peer.learning.flower.running import import_flower
 from peer.plan import Plan
 from peer.runtime.owner.last_data import remember_sources, with_last_data
@@ -149,7 +149,7 @@ def test_a_script_s_own_server_gives_weights_configs_and_rounds(flower, ending, 
 def test_a_script_leaves_the_working_directory_and_the_log_as_they_were(tmp_path):
     write("import logging, os\nlogging.basicConfig(force=True)\nos.chdir('..')")
     handlers = [*logging.getLogger().handlers]
-    import_app(FlowerApp.of("script:app"))
+    import_client(FlowerApp.of("script:app"), 0)
     assert (Path.cwd(), logging.getLogger().handlers) == (tmp_path, handlers)
 
 
@@ -174,8 +174,8 @@ def test_a_strategy_that_the_program_keeps_is_never_used_up(monkeypatch):
 
 
 def test_a_script_that_runs_only_once_keeps_its_strategy(monkeypatch):
-    monkeypatch.setattr(json, "once", [1], raising=False)
-    write(f"json.once.pop()\n{SIMULATION}")
+    monkeypatch.setattr(json, "is_used", False, raising=False)
+    write(f"assert not getattr(json, 'is_used', False)\njson.is_used = True\n{SIMULATION}")
     assert [after_round(opened("script.py"), 2) for _ in range(2)] == [11, 11]
 
 
@@ -200,7 +200,7 @@ def later():
 thread = threading.Thread(target=later)
 thread.start()
 """)
-    import_app(FlowerApp.of("script:app"))
+    import_client(FlowerApp.of("script:app"), 0)
     json.go.set()
     sys.modules["script"].thread.join()
     assert not json.go.is_set()
@@ -235,9 +235,30 @@ def test_a_simulation_refuses_what_is_no_client_for_it(flower, ending, said):
 
 def test_one_client_is_not_shared_by_the_peers_of_a_process():
     app = opened(objects()["one"])
+    after_round(app, 1)
     learner = app.learner(0)
     with pytest.raises(UserError, match="cannot be many peers"):
         learner.fit(learner.initial(), 1)
+
+
+def test_a_client_that_cannot_be_pickled_has_a_dry_run_too():
+    ending = "import threading\nlock = threading.Lock()\nheld = lambda cid: lock and old_fn(cid)"
+    learner = opened(objects(ending)["held"]).learner(2)
+    assert learner.train_losses([learner.fit(learner.initial(), 1)], 1) == [1 + 3]
+
+
+def test_an_evaluation_finds_what_a_training_has_left_in_its_client():
+    write("""
+class Fitted(Adding):
+    def fit(self, *given):
+        self.offset = 100
+        return super().fit(*given)
+
+    def evaluate(self, parameters, config):
+        return float(parameters[0][0]) + self.offset, 10, {}
+""")
+    learner = opened("script:Fitted").learner(2)
+    assert learner.train_losses([learner.fit(learner.initial(), 1)], 1) == [102]
 
 
 def test_a_class_without_arguments_is_simulated_with_a_warning():

@@ -155,7 +155,7 @@ def test_a_round_that_trains_again_counts_a_model_that_has_left(tmp_path):
 
 
 def test_the_training_of_another_app_is_not_taken_up(tmp_path):
-    other = learner_of(write_app(tmp_path / "other", edits={"np.zeros(1,": "np.zeros((1, 1),"}))
+    other = learner_of(write_app(tmp_path / "other", edits={'("w", "b")': '("v", "b")'}))
     settled = local_state(other) | {CONTEXT: np.ones(3, np.uint8)}
     learner = learner_of(write_app(tmp_path))
     app_in(learner).resume_training(settled)

@@ -72,7 +72,9 @@ def test_the_model_alone_is_kept_with_its_state_and_the_rounds_go_on_without_it(
         assert own.evaluate(federated).metrics == before.metrics != alone.metrics
 
 
-def test_without_a_choice_a_device_exports_the_federated_model_and_tells_the_loss(tmp_path):
+def test_without_a_choice_a_device_exports_the_federated_model_and_tells_the_loss(
+    tmp_path, all_calls
+):
     app = write_app(tmp_path)
     plan = Plan(n=4, model="flower", method="fedavg", rounds=4)
     learner = OpenApp(FlowerApp.of(app), plan, is_simulated=False).learner(0)
@@ -82,7 +84,7 @@ def test_without_a_choice_a_device_exports_the_federated_model_and_tells_the_los
     verdict = scores.verdict
     assert (verdict.outcome, verdict.rows, verdict.by_app) == ("loss", 100, "fair")
     assert (verdict.federated, scores.metrics["train_calls"]) == (scores.accuracy, 4)
-    assert max(call["count"] for call in calls(app, "evaluate", 0)) == 1
+    assert max(call["count"] for call in calls(all_calls, "evaluate", 0)) == 1
 
 
 def test_a_state_without_a_model_alone_resumes(tmp_path):

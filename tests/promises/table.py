@@ -5,7 +5,7 @@ those that give a `triple` with a validation loader. An entry is `ok`, or a name
 known fault in small letters, or a refusal in capitals.
 """
 
-from tests.promises.cells import Fault, Refusal
+from tests.promises.cells import Refusal
 
 TABLE = """
 loaders   built-in     module       step         evaluate     both         lightning    flower
@@ -65,8 +65,8 @@ no_tensor_changes_on_devices
   pair    ok           ok           ok           ok           ok           ok           ok
   triple  ok           ok           ok           ok           ok           ok           ok
 no_file_changes
-  pair    ok           ok           ok           ok           ok           ok           file-alone
-  triple  ok           ok           ok           ok           ok           ok           file-alone
+  pair    ok           ok           ok           ok           ok           ok           ok
+  triple  ok           ok           ok           ok           ok           ok           ok
 no_setting_of_torch_changes
   pair    ok           ok           ok           ok           ok           ok           ok
   triple  ok           ok           ok           ok           ok           ok           ok
@@ -93,11 +93,10 @@ a_gpu_holds_a_frozen_base_once
 """
 
 NOT_OK = {
-    "file-alone": Fault(
-        "the model alone writes the app's files", AssertionError, "has replaced a file"
-    ),
     "APP-MASK": Refusal(
-        "initial array '4' is not finite", "guides/flower.md", "an initial array that is not finite"
+        "initial array '4' is not finite",
+        "reference/data/flower.md",
+        "an initial array that is not finite",
     ),
     "APP-FAILS": Refusal(
         "the app cannot train .* OSError", "guides/flower.md", "for up to three rounds in a row"

@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import math
 from typing import Final, NamedTuple
 
-import numpy as np
-
 from peer.base.logs import warn_once
-from peer.base.norms import model_norm
 from peer.errors import UserError
-from peer.learning.flower.counting import counting_in
+from peer.learning.flower.learner import flower_in
 from peer.learning.learner import Learner, Vector, Wrapper
+from peer.matching.panm.similarity import GradientEvidence, gradient_similarity
 from peer.plan import Plan
 from peer.plan.catalog import FLOWER
 from peer.plan.methods import AUTO
@@ -56,29 +53,20 @@ class ByGradients(Wrapper):
         last = self._last
         if last is None or last.t != t:
             return [_LEAST_LOSS] * len(models)
-        g, h = last.after - last.before, last.after - self._initial
-        # As in `peer.matching.panm.similarity`, a small gradient tells little.
-        alpha, least = self._matching.alpha, self._matching.fade * model_norm(h)
-        if (length := model_norm(g)) < least:
-            alpha *= length / least
+
+        def evidence(weights: Vector) -> GradientEvidence:
+            return GradientEvidence(weights - last.before, weights - self._initial)
+
+        ours, matching = evidence(last.after), self._matching
 
         def similarity(other: Vector) -> float:
-            of_g, of_h = _cosine(g, other - last.before), _cosine(h, other - self._initial)
-            return alpha * of_g + (1 - alpha) * of_h
+            return gradient_similarity(ours, evidence(other), matching.alpha, matching.fade)
 
         return [_LEAST_LOSS + 1 - similarity(self._weights(model)) for model in models]
 
     def held_losses(self, models: list[Vector]) -> list[float]:
         """Return equal figures: the peer's own model would always win, so there is no gate."""
         return [_LEAST_LOSS] * len(models)
-
-
-def _cosine(a: Vector, b: Vector) -> float:
-    """Return the cosine of two vectors [m]; 0 if one has no direction."""
-    lengths = model_norm(a) * model_norm(b)
-    if not 0 < lengths < math.inf:
-        return 0.0
-    return float(np.einsum("i,i->", a, b, dtype=np.float64)) / lengths
 
 
 def _can_do_without_losses(plan: Plan) -> bool:
@@ -88,7 +76,7 @@ def _can_do_without_losses(plan: Plan) -> bool:
 def with_gradients(learner: Learner, plan: Plan) -> Learner:
     """Return an app's unused learner, `ByGradients` if the plan needs losses that the app lacks."""
     is_asked = plan.judges_by_loss and _can_do_without_losses(plan)
-    if not is_asked or counting_in(learner).gives_losses:
+    if not is_asked or flower_in(learner).gives_losses:
         return learner
     warn_once(f"the app's ClientApp evaluates no loss, so {AUTO} matches by gradients")
     return ByGradients(learner, plan)
@@ -96,7 +84,7 @@ def with_gradients(learner: Learner, plan: Plan) -> Learner:
 
 def check_losses(learner: Learner, plan: Plan) -> None:
     """Raise UserError if a plan cannot do without losses that an app's unused learner lacks."""
-    if not plan.judges_by_loss or _can_do_without_losses(plan) or counting_in(learner).gives_losses:
+    if not plan.judges_by_loss or _can_do_without_losses(plan) or flower_in(learner).gives_losses:
         return
     remedy = f"take a method that needs none, such as {AUTO}, panm-grad, cfl or fedavg"
     asker = plan.method

@@ -2,69 +2,50 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
-from typing import Any
+from dataclasses import dataclass
+from typing import NamedTuple
 
 from flwr.app import Context, Message, RecordDict
 from flwr.clientapp import ClientApp
 
 from peer.base.flower_app import Config
 from peer.base.names import printable
+from peer.compute.global_generators import Generators, seeded
 from peer.errors import UserError
 from peer.learning.flower.instructions import FIRST_NODE
 from peer.learning.flower.private_names import NOT_IMPLEMENTED, NOT_REGISTERED, bytes_of, records_of
 from peer.learning.flower.replies import refusal_in
 from peer.learning.flower.running import app_errors
 
+Answer = tuple[RecordDict, bytes]
+"""The content of a reply, and `context.state` after it."""
+
 
 class NotImplementedByAppError(UserError):
     """The ClientApp has no function for a kind of message."""
 
 
-class _NotingConfig(dict[str, Any]):
-    """A run config that adds each key which is looked up to the set `read`."""
-
-    def __init__(self, values: Any = (), read: set[str] | None = None) -> None:
-        super().__init__(values)
-        self.read = set() if read is None else read
-
-    def __getitem__(self, key: str) -> Any:
-        self.read.add(key)
-        return super().__getitem__(key)
-
-    def get(self, key: str, default: Any = None) -> Any:
-        self.read.add(key)
-        return super().get(key, default)
-
-
 @dataclass(frozen=True)
 class Node:
-    """The ClientApp at peer `index`. It keeps no state, so a caller decides which calls count.
+    """Peer `index` as a node of Flower. It keeps no state, so callers decide what counts."""
 
-    `read` gathers the keys of the run config that the ClientApp has looked up.
-    """
-
-    app: ClientApp
     index: int
     run_config: Config
     node_config: Config
-    read: set[str] = field(default_factory=set)
 
-    def answer(self, message: Message, state: bytes) -> tuple[RecordDict, bytes]:
-        """Return the content of the reply, and `context.state` after it. Raises UserError.
+    def answer(self, app: ClientApp, message: Message, state: bytes, t: int) -> Answer:
+        """Return what a ClientApp makes of a message of round t. Raises UserError.
 
         A state is Flower's protobuf, and empty at first.
         """
-        records = records_of(state)
-        node_id = FIRST_NODE + self.index
-        run_config = _NotingConfig(self.run_config, self.read)
-        context = Context(1, node_id, dict(self.node_config), records, run_config)
+        node_id, records = FIRST_NODE + self.index, records_of(state)
+        context = Context(1, node_id, dict(self.node_config), records, dict(self.run_config))
         kind = message.metadata.message_type
-        what = f"the app cannot {kind} at peer {self.index} in round {message.metadata.group_id}"
+        what = f"the app cannot {kind} at peer {self.index} in round {t}"
         missing = NotImplementedByAppError(f"the app's ClientApp has no {kind}", "add one")
         with app_errors(what):
             try:
-                reply = self.app(message, context)
+                reply = app(message, context)
             except ValueError as error:
                 if NOT_REGISTERED in str(error):
                     raise missing from None
@@ -78,6 +59,22 @@ class Node:
         if NOT_IMPLEMENTED in refusal:
             raise missing
         raise UserError(f"{what}: {printable(refusal, 200)}", "that is the app's own answer")
+
+
+class Call(NamedTuple):
+    """The arguments of `Node.answer`, and those of `seeded`."""
+
+    node: Node
+    message: Message
+    state: bytes
+    t: int
+    seed: int | None
+    generators: Generators
+
+    def answered_by(self, app: ClientApp) -> Answer:
+        """Return what a ClientApp makes of it. Raises UserError."""
+        with seeded(self.seed, self.generators):
+            return self.node.answer(app, self.message, self.state, self.t)
 
 
 def holds_arrays(state: bytes) -> bool:

@@ -13,7 +13,7 @@ from peer.plan.module_settings import app_weighting
 if TYPE_CHECKING:
     from peer.learning.flower.server import ServerSide
 
-_OF_EXCHANGE = ("aggregation", "weights")
+_OF_EXCHANGE = ("aggregation", "weights", "stopping")
 """The kinds of loss that mean nothing to a peer which trains alone."""
 
 
@@ -58,6 +58,15 @@ def lost_under(plan: Plan, server: ServerSide, defence: DefencePlan) -> dict[str
     """Return a sentence for each kind of thing that a ServerApp does, and that peers do not under
     a plan and a `defence`."""
     lost = dict(server.lost)
+    if server.is_cut_short and server.rounds_seen < plan.last:
+        lost["schedule"] = (
+            f"peers keep the config of round {server.rounds_seen} in all later rounds"
+        )
+    if server.stops_early and not steps_after_mean(plan):
+        lost["stopping"] = (
+            f"the ServerApp has stopped after round {server.rounds} under its own strategy, and "
+            "peers do not stop by their own results"
+        )
     if plan.traits.is_alone:
         return {kind: text for kind, text in lost.items() if kind not in _OF_EXCHANGE}
     if (text := _other_rule(plan, server, defence)) is not None:

@@ -1,131 +1,134 @@
-"""Imports an app for a run, and finds out which generators it seeds by itself."""
+"""Imports an app's ClientApp and ServerApp, and finds out which generators it seeds by itself."""
 
 from __future__ import annotations
 
 import importlib
 import sys
 from contextlib import suppress
-from dataclasses import replace
 from operator import attrgetter
 from pathlib import Path
 from types import ModuleType
 from typing import Any, NamedTuple
 
-from peer.base.flower_app import FlowerApp, FlowerScript, GivenConfig
+from flwr.clientapp import ClientApp
+from flwr.serverapp import ServerApp
+
+from peer.base.dry.child import real_path
+from peer.base.flower_app import FlowerApp, FlowerScript
+from peer.base.flower_files import imported_names
 from peer.base.logs import warn_once
-from peer.base.user_code import first_line
+from peer.base.name_clash import refuse_if_hidden
+from peer.base.user_code import first_line, is_users_module
+from peer.compute.global_generators import Generators, noted_seeding, seeded
 from peer.errors import UserError
-from peer.learning.flower.running import (
-    Generators,
-    app_errors,
-    generator_states,
-    import_flower,
-    seeded,
-)
+from peer.learning.flower.running import app_errors
+from peer.learning.flower.scripts import Parts, ScriptFacts
 
 _OWN_PACKAGES = ("peer", "bootstrap", "simulations", "panmesh")
-_last_import: dict[str, tuple[list[str], set[str]]] = {}
-"""The path of the last app, its places, and the modules that were there before it was imported."""
-_imported: set[tuple[str, bytes]] = set()
-"""The path and the code of each app whose import has succeeded."""
+_last_import: list[tuple[list[str], set[str]]] = []
+"""The places of the last app, and the modules that were there before it was imported."""
+_imported_here: set[str] = set()
+_last_client: dict[tuple[FlowerApp, bytes], ClientApp] = {}
+"""The last ClientApp by its app and code, for when its module cannot run again."""
 
 
 class Component(NamedTuple):
-    """A ServerApp or a ClientApp, with the generators as its import has left them."""
+    """A ServerApp or a ClientApp, with the generators that its import has seeded."""
 
     app: Any
     generators: Generators
 
 
-def import_app(app: FlowerApp, seed: int = 0) -> list[Component]:
-    """Return the ServerApp and the ClientApp, with only the generators that the app has seeded.
+class WholeApp(NamedTuple):
+    """Both parts of an app, and what its run has shown if it is a `script`."""
 
-    What else it draws on import follows the `seed`. An import that touches a generator is repeated
-    under another seed, which tells the two apart. Raises UserError.
-    """
-    with seeded(seed + 1):
-        untouched = generator_states()
-        trial = _import_anew(app)
-    if trial[-1].generators == untouched:
-        return [Component(own.app, {}) for own in trial]
-    with seeded(seed):
-        found = _import_anew(app)
-    return [
-        Component(own, {name: now for name, now in states.items() if now == before.get(name)})
-        for (own, states), (_, before) in zip(found, trial, strict=True)
-    ]
+    server: Component
+    client: Component
+    script: ScriptFacts | None
 
 
-def simulated_app(
-    flower: object, run_config: GivenConfig, node_config: GivenConfig
-) -> FlowerApp | None:
-    """Return what `FlowerApp.of` does, for many peers. A script then knows its `supernodes`.
-
-    Raises UserError, also for a script that has only one client.
-    """
-    app = FlowerApp.of(flower, run_config, node_config)
-    if not isinstance(app, FlowerScript):
-        return app
-    import_flower()
-    from peer.learning.flower.scripts import simulated_size
-
-    with seeded(0):
-        _import_anew(app)
-    return replace(app, size=simulated_size(app))
+def import_app(app: FlowerApp, seed: int) -> WholeApp:
+    """Import an app anew. What it draws meanwhile follows the `seed`. Raises UserError."""
+    _begin_anew(app)
+    with noted_seeding(seed) as own_generators:
+        if isinstance(app, FlowerScript):
+            parts = Parts(app)
+            generators = own_generators()
+            server = Component(parts.server(), generators)
+            return WholeApp(server, Component(parts.client, generators), parts.facts)
+        server = Component(_component(app, ServerApp), own_generators())
+        return WholeApp(server, Component(_component(app, ClientApp), own_generators()), None)
 
 
-def _import_anew(app: FlowerApp) -> list[Component]:
-    """Apps keep their partitions in global variables, which would be wrong for the next run's
-    number of peers. Modules that the user's program has imported before stay as they are."""
-    if isinstance(app, FlowerScript) and app.held is not None:
-        return _components(app)
-    was_last = app.path in _last_import
-    forgotten = _forget_last_app()
-    first, *others = app.places
-    _last_import[app.path] = app.places, set(sys.modules)
-    sys.path[:] = [first, *sys.path, *others]
-    importlib.invalidate_caches()
+def import_client(app: FlowerApp, seed: int) -> ClientApp:
+    """Import only the ClientApp anew, as a node of Flower does. Raises UserError."""
+    forgotten = _begin_anew(app)
+    before = set(sys.modules)
+    key = app.stored, app.code
     try:
-        found = _components(app)
+        with seeded(seed):
+            if isinstance(app, FlowerScript):
+                client = Parts(app).client
+            else:
+                client = _component(app, ClientApp)
     except UserError as error:
-        if not was_last or not _has_succeeded(app):
+        if (client := _last_client.get(key)) is None:
             raise
         # Some calls, such as torch.set_num_interop_threads, work only once in a process.
         cause = first_line(error.__cause__ or error)
         warn_once(f"the app can be imported only once, so runs share its global variables: {cause}")
         sys.modules.update(forgotten)
-        found = _components(app, is_repeated=True)
-    _imported.add((app.path, app.code))
-    return found
+    _imported_here.update(sys.modules.keys() - before)
+    _last_client.clear()
+    _last_client[key] = client
+    return client
 
 
-def _has_succeeded(app: FlowerApp) -> bool:
-    if isinstance(app, FlowerScript):
-        from peer.learning.flower.scripts import is_last
+def is_imported_by_program(app: FlowerApp) -> bool:
+    """Tell whether the user's program has imported code of its own that an app uses. It may then
+    have set variables there, which a new import would lack."""
+    if _is_held(app):
+        return False  # a pickle has these variables
+    names = imported_names(app.code + f"\nimport {app.component('clientapp')}".encode())
+    names.difference_update(_OWN_PACKAGES, _imported_here, _modules_of_last_app())
+    return any(is_users_module(sys.modules[name]) for name in names & sys.modules.keys())
 
-        if not is_last(app):  # its import may have read other configs
-            return False
-    return (app.path, app.code) in _imported
+
+def _is_held(app: FlowerApp) -> bool:
+    return isinstance(app, FlowerScript) and app.held is not None
 
 
-def _components(app: FlowerApp, *, is_repeated: bool = False) -> list[Component]:
-    if isinstance(app, FlowerScript):
-        from peer.learning.flower.scripts import apps_of
+def _begin_anew(app: FlowerApp) -> dict[str, ModuleType]:
+    """Let the next import find an app, and return the modules of the last one, which it forgets.
 
-        if app.held is None:
-            _check_name(app.module, app.folder)
-        return [Component(own, generator_states()) for own in apps_of(app, is_repeated=is_repeated)]
-    found = []
+    Apps keep their partitions in global variables, which would be wrong for the next run's number
+    of peers. Modules that the user's program has imported before stay as they are.
+    """
+    if _is_held(app):
+        return {}
+    forgotten = _forget_last_app()
+    first, *others = app.places
+    _last_import.append((app.places, set(sys.modules)))
+    sys.path[:] = [first, *sys.path, *others]
+    importlib.invalidate_caches()
     for component in ("serverapp", "clientapp"):
-        module, _, attribute = app.component(component).partition(":")
-        _check_name(module, app.folder)
-        with app_errors(f"cannot import the {component} of {app.name}"):
-            own = attrgetter(attribute)(importlib.import_module(module))
-        found.append(Component(own, generator_states()))
+        _check_name(app.component(component).partition(":")[0], app.folder)
+    return forgotten
+
+
+def _component(app: FlowerApp, kind: type) -> Any:
+    component = kind.__name__.lower()
+    path = app.component(component)
+    module, _, attribute = path.partition(":")
+    with app_errors(f"cannot import the {component} of {app.name}"):
+        found = attrgetter(attribute)(importlib.import_module(module))
+    if not isinstance(found, kind):
+        raise UserError(f"{path} is no {kind.__name__}", "mend the app's pyproject.toml")
     return found
 
 
 def _check_name(module: str, folder: str) -> None:
+    refuse_if_hidden(module)
     package = module.partition(".")[0]
     is_here = any(Path(folder, name).exists() for name in (package, f"{package}.py"))
     if is_here and package in sys.modules and not _is_in(package, folder):
@@ -135,19 +138,22 @@ def _check_name(module: str, folder: str) -> None:
         )
 
 
-def _forget_last_app() -> dict[str, ModuleType]:
-    if not _last_import:
-        return {}
-    _, (places, before) = _last_import.popitem()
+def _modules_of_last_app() -> list[str]:
+    places, before = _last_import[0] if _last_import else ([], set())
     new = sys.modules.keys() - before
-    outermost = [name for name in new if "." not in name]
+    outermost = [name for name in new if "." not in name and name not in _OWN_PACKAGES]
     packages = {name for name in outermost for place in places if _is_in(name, place)}
-    packages.difference_update(_OWN_PACKAGES)
-    with suppress(ValueError):
-        sys.path.remove(places[0])
-        for place in places[1:]:  # the program's own entry of the same folder keeps its rank
+    return [name for name in new if name.partition(".")[0] in packages]
+
+
+def _forget_last_app() -> dict[str, ModuleType]:
+    forgotten = {name: sys.modules.pop(name) for name in _modules_of_last_app()}
+    with suppress(IndexError, ValueError):
+        first, *others = _last_import.pop()[0]
+        sys.path.remove(first)
+        for place in others:  # the program's own entry of the same folder keeps its rank
             del sys.path[-1 - sys.path[::-1].index(place)]
-    return {name: sys.modules.pop(name) for name in new if name.partition(".")[0] in packages}
+    return forgotten
 
 
 def _is_in(package: str, folder: str) -> bool:
@@ -155,4 +161,5 @@ def _is_in(package: str, folder: str) -> bool:
     spec = getattr(sys.modules[package], "__spec__", None)
     places = [] if spec is None else spec.submodule_search_locations or [spec.origin]
     paths = (Path(place) for place in places if place not in (None, "built-in", "frozen"))
-    return any(path.parent.resolve() == Path(folder) for path in paths)
+    # In the fork of a dry run, a folder has two paths.
+    return any(real_path(path.parent.resolve()) == real_path(Path(folder)) for path in paths)

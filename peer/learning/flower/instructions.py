@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import copy
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from flwr.app import Array, ArrayRecord, ConfigRecord, Message, RecordDict
@@ -53,6 +53,12 @@ class Instruction(NamedTuple):
         bare = (own.stype for own in content.array_records[keys[0]].values() if is_bare(own))
         return cls(message_type, keys[0], records, t, next(bare, None))
 
+    @property
+    def values(self) -> dict[tuple[str, str], Any]:
+        """Each value by the name of its record, and its key."""
+        records = self.records.items()
+        return {(name, key): value for name, record in records for key, value in record.items()}
+
     def record(self, arrays: LocalState) -> ArrayRecord:
         """Return arrays in the form in which the ServerApp sends them."""
         if (stype := self.bare_stype) is None:
@@ -69,6 +75,15 @@ class Instruction(NamedTuple):
                 if _ROUND.fullmatch(key) and type(value) is int:
                     config[key] = value + t - self.t
         return Message(content, FIRST_NODE + index, self.message_type, group_id=str(t))
+
+    def change_texts(self, changed: Callable[[str], str]) -> None:
+        """Replace each text in its records by what `changed` makes of it."""
+        for record in self.records.values():
+            for key, value in [*record.items()]:
+                if isinstance(value, str):
+                    record[key] = changed(value)
+                elif isinstance(value, list) and value and isinstance(value[0], str):
+                    record[key] = [*map(changed, value)]
 
     def as_evaluation(self, config: Mapping[str, Any]) -> Instruction:
         """Return the instruction to evaluate that is like this one to train, with some `config`."""
@@ -89,8 +104,14 @@ class Instructions:
     evaluation before the first one that the ServerApp asks for."""
 
     def __init__(self, rounds: Sequence[Mapping[str, ByPeer]], fallback: Mapping[str, Any]) -> None:
-        self._rounds = rounds
-        self._fallback = fallback
+        self.rounds = rounds
+        self.fallback = fallback
+
+    def changing_keys(self) -> list[str]:
+        """Return the keys whose values for a training change, but for the round's number."""
+        first, *later = (self.of(TRAIN, 0, t).values for t in range(1, len(self.rounds) + 1))
+        changed = (place for own in later for place in own if own[place] != first.get(place))
+        return [*dict.fromkeys(key for _, key in changed if not _ROUND.fullmatch(key))]
 
     def of(self, kind: str, index: int, t: int) -> Instruction:
         """Return what peer `index` is to train or evaluate by in round t.
@@ -98,7 +119,7 @@ class Instructions:
         The last round's instructions hold for all later rounds. A peer that the strategy has not
         sampled gets the instruction of one that it has.
         """
-        for at in reversed(range(min(t, len(self._rounds)))):
-            if by_peer := self._rounds[at][kind]:
+        for at in reversed(range(min(t, len(self.rounds)))):
+            if by_peer := self.rounds[at][kind]:
                 return by_peer.get(index) or by_peer[min(by_peer)]
-        return self.of(TRAIN, index, t).as_evaluation(self._fallback)
+        return self.of(TRAIN, index, t).as_evaluation(self.fallback)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Mapping
+from functools import cached_property
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -14,16 +15,16 @@ from pydantic import BaseModel, ConfigDict
 from peer.base.logs import warn_once
 from peer.base.names import shown
 from peer.base.rng import Purpose, integer_seed
+from peer.compute.global_generators import Generators
 from peer.errors import StateError, UserError
 from peer.learning.flower import replies
 from peer.learning.flower.arrays import Layout
-from peer.learning.flower.central import central_metrics
-from peer.learning.flower.client import Node, NotImplementedByAppError, holds_arrays
+from peer.learning.flower.callers import Callers
+from peer.learning.flower.client import Call, Node, NotImplementedByAppError, holds_arrays
 from peer.learning.flower.instructions import EVALUATE, TRAIN
-from peer.learning.flower.running import Generators, seeded
 from peer.learning.flower.server import ServerSide
 from peer.learning.flower.state_arrays import CONTEXT, SCORES_REST_ON_THEM, state_arrays
-from peer.learning.learner import STEP, AppLearner, LocalState, Scores, Vector
+from peer.learning.learner import STEP, AppLearner, Learner, LocalState, Scores, Vector, innermost
 from peer.metrics.app_names import accuracy_name, is_of_training, loss_name
 from peer.metrics.app_text import UNLIKE_FLOWER
 from peer.metrics.headline import headline_of
@@ -71,20 +72,25 @@ class _Kept(NamedTuple):
 class FlowerLearner(AppLearner):
     """The app at one peer. Methods raise UserError, with the place, when the app fails.
 
-    `samples` is the `num-examples` of the last training, and 1 before the first. With
+    `samples` is the `num-examples` of the last training, and 1 before the first. `examples` are
+    those of the ClientApp's last evaluation: None if it has not said how many, and 0 if it has
+    evaluated nothing. With
     `has_secret_draws`, a training is seeded by the system, so that nobody can repeat its noise.
     `own_generators` are those that the app has seeded on import. On a device each call begins with
     them, since Flower starts a process for it. Where a peer `is_simulated` only its first round
     does, since Flower's simulation lets them go on; and only there the central evaluation runs.
+    Only the trainings and evaluations of a learner that `is_real` touch the app's files.
     `lost` has what peers do otherwise than the ServerApp, by kind. Each is a warning and a mark.
     """
 
     def __init__(
         self,
         node: Node,
+        callers: Callers,
         server: ServerSide,
         plan: Plan,
         *,
+        is_real: bool,
         has_secret_draws: bool,
         own_generators: Generators,
         is_simulated: bool,
@@ -98,6 +104,10 @@ class FlowerLearner(AppLearner):
         self._is_simulated = is_simulated
         self._last_pair: tuple[float, float] | None = None  # a loss, and the accuracy beside it
         self._node = node
+        self._callers = callers
+        self._is_real = is_real
+        self._is_only_compared = False
+        self.examples: float | None = 0
         self._server = server
         self._plan = plan
         self._has_secret_draws = has_secret_draws
@@ -124,7 +134,7 @@ class FlowerLearner(AppLearner):
             self._before_training = t, self._kept
         self._kept = self._before_training[1]
         try:
-            content, context = self._ask(TRAIN, model, t)
+            content, context = self._ask(TRAIN, model, t, is_real=self._is_real)
         except _SkippedError:
             self._facts.samples = 1
             self._facts.of_training = {}
@@ -135,7 +145,6 @@ class FlowerLearner(AppLearner):
         arrays = self._layout.arrays(model, self._kept.local) | returned
         local = {name: arrays[name].astype(own.dtype) for name, own in self._kept.local.items()}
         self._note_whole_numbers(local)
-        self._warn_of_own_schedule()
         self._kept = _Kept(context, local)
         metrics, weight = replies.metrics_in(content, self._server.weight_key)
         self._facts.t = t
@@ -159,18 +168,6 @@ class FlowerLearner(AppLearner):
                     "average only floats; return it as floats if it holds weights"
                 )
                 return
-
-    def _warn_of_own_schedule(self) -> None:
-        """Warn if the ClientApp has read the app's number of rounds, and the plan has more."""
-        rounds = self._server.rounds
-        if rounds is None or self._plan.last <= rounds:
-            return
-        for key in sorted(self._node.read):
-            if "round" in key and self._node.run_config.get(key) == rounds:
-                warn_once(
-                    f"the plan runs longer than the app's {key} = {rounds}, which its ClientApp "
-                    "reads; if a rate's schedule rests on that, raise it by " + flag("run_config")
-                )
 
     def _as_samples(self, weight: float | None) -> int:
         key = self._server.weight_key
@@ -203,7 +200,7 @@ class FlowerLearner(AppLearner):
 
     def _loss_to_choose_by(self, model: Vector, t: int) -> float:
         try:
-            metrics, _, _ = self._evaluation(model, t)
+            metrics, _ = self._evaluation(model, t)
         except _SkippedError:
             return math.inf
         is_needed = self._plan.judges_by_loss
@@ -246,22 +243,32 @@ class FlowerLearner(AppLearner):
     def evaluate(self, model: Vector) -> Scores:
         """Return the app's metrics of `model` [e], with those of the last training."""
         try:
-            metrics, _, context = self._evaluation(model, self._facts.t)
+            metrics, context = self._evaluation(model, self._facts.t, is_real=self._is_real)
         except _SkippedError:
             return self._scores({})
         self._kept = self._kept._replace(context=context)
         if (name := loss_name(metrics)) is not None:
             self._is_real_loss(metrics, name)  # it learns of a constant before models are compared
-        central = self._central_metrics(model, is_only_score=not metrics)
-        if central and not metrics:
-            warn_once("the app's ClientApp evaluates nothing, so its central evaluation scores")
-            metrics, central = central, {}
+        has_central = self._server.has_central and self._is_simulated and not self._is_only_compared
+        is_scored_centrally = has_central and (self._server.has_central_headline or not metrics)
+        is_last = self._facts.t >= self._plan.last
+        central = {}
+        if is_scored_centrally or (has_central and is_last):
+            arrays = self._arrays_to_send(model, self._facts.t + 1)
+            central = self._callers.central(self._facts.t, arrays, is_last=is_last)
+        beside = {f"central_{name}": value for name, value in central.items()}
+        if is_scored_centrally:
+            if central:
+                reason = "its ServerApp asks no node" if metrics else "no node evaluates anything"
+                warn_once(f"the app's central evaluation gives the scores, since {reason}")
+            beside |= {f"client_{name}": value for name, value in metrics.items()}
+            metrics = central
         scores = self._scores(metrics | self._facts.of_training)
         known = [*(["loss"] if loss_name(metrics) else []), *scores.metrics]
         lost = [*self._lost, *(["integers"] if self._facts.trains_whole_numbers else [])]
         scores.named = {
             **scores.named,
-            **{f"central_{name}": own for name, own in central.items() if math.isfinite(own)},
+            **{name: value for name, value in beside.items() if math.isfinite(value)},
             **{UNLIKE_FLOWER + kind: 1.0 for kind in lost},
         }
         if not metrics:
@@ -273,30 +280,47 @@ class FlowerLearner(AppLearner):
             )
         return scores
 
+    def stand_in_for(self, other: FlowerLearner, *, is_only_compared: bool) -> None:
+        """Evaluate in the round of the peer's `other` learner. A model that `is_only_compared`
+        gets no central evaluation, and any other is the peer's real one."""
+        self._facts.t = other._facts.t
+        self._is_only_compared = is_only_compared
+        self._is_real = other._is_real and not is_only_compared
+
+    @cached_property
+    def _reported(self) -> list[str] | None:
+        """The names of the metrics, by an evaluation of w_0 that leaves no mark and no state."""
+        try:
+            return [*self._evaluation(self.initial(), 1)[0]]
+        except UserError:  # it may need what a training leaves in context.state
+            return None
+
+    @property
+    def evaluates(self) -> bool:
+        """Whether the ClientApp has an evaluation at this peer. Ask before the first round."""
+        return self._reported != []
+
+    @property
+    def gives_losses(self) -> bool:
+        """Whether that has a loss, or an accuracy in its place. Ask before the first round."""
+        names = self._reported
+        return names is None or bool(loss_name(names) or accuracy_name(names))
+
     def _warn_of_no_scores(self) -> None:
-        if self._server.central_in(self._facts.t) is None:
+        if not self._server.has_central:
             warn_once("the app's ClientApp evaluates nothing, so the peers have no test scores")
         elif not self._is_simulated:
             warn_once("the app evaluates only centrally, so a device has no test scores")
         elif self._facts.t >= self._plan.last:
             warn_once("neither the app's ClientApp nor its central evaluation returns a score")
 
-    def _central_metrics(self, model: Vector, *, is_only_score: bool) -> dict[str, float]:
-        """Return the central evaluation of `model` [e]. Beside other scores, it is of the last."""
-        is_last = self._facts.t >= self._plan.last
-        central = self._server.central_in(self._facts.t)
-        if central is None or not self._is_simulated or not (is_last or is_only_score):
-            return {}
-        arrays = self._arrays_to_send(model, self._facts.t + 1)
-        return central_metrics(central, arrays, is_last=is_last, seed=self._plan.seed)
-
     def scores_of(self, tensors: LocalState, t: int) -> tuple[Scores, float] | None:
         """Return the scores of another peer's arrays, and the number of examples. None if either
         peer's state has arrays: the model would be judged with other layers than its own."""
         if holds_arrays(self._kept.context) or len(tensors) > len(self._layout.slots):
             return None
-        metrics, examples, _ = self._evaluation(self.manifest.flatten(tensors), t)
-        return self._scores(metrics), examples or 1
+        metrics, _ = self._evaluation(self.manifest.flatten(tensors), t)
+        return self._scores(metrics), self.examples or 1
 
     def _scores(self, metrics: dict[str, float]) -> Scores:
         named = {
@@ -323,14 +347,22 @@ class FlowerLearner(AppLearner):
             warn_once(f"the app's {name} exceeds 1, so it is read as percent from now on")
         return min(1.0, metrics[name] / (100 if self._facts.counts_in_percent else 1))
 
-    def _evaluation(self, model: Vector, t: int) -> tuple[dict[str, float], float | None, bytes]:
-        """Return the metrics, the number of examples, and `context.state` afterwards."""
+    def _evaluation(
+        self, model: Vector, t: int, *, is_real: bool = False
+    ) -> tuple[dict[str, float], bytes]:
+        """Return the metrics, and `context.state` afterwards."""
+        self.examples = 0
+        if self._server.has_stub:
+            return {}, self._kept.context
         try:
-            content, context = self._ask(EVALUATE, model, t)
+            content, context = self._ask(EVALUATE, model, t, is_real=is_real)
         except NotImplementedByAppError:
-            return {}, None, self._kept.context
+            return {}, self._kept.context
         metrics, examples = replies.metrics_in(content, self._server.weight_key)
-        return ({}, None, context) if examples == 0 else (metrics, examples, context)
+        if examples == 0 or not metrics:
+            return {}, context
+        self.examples = examples
+        return metrics, context
 
     def _arrays_to_send(self, model: Vector, t: int) -> LocalState:
         """Return the arrays of `model` [e] for round t. After the first round, Flower's server has
@@ -341,16 +373,18 @@ class FlowerLearner(AppLearner):
         is_list = all(map(str.isdigit, arrays))
         return {str(at) if is_list else name: arrays[name] for at, name in enumerate(names)}
 
-    def _ask(self, kind: str, model: Vector, t: int) -> tuple[Any, bytes]:
+    def _ask(self, kind: str, model: Vector, t: int, *, is_real: bool) -> tuple[Any, bytes]:
         index = self._node.index
         arrays = self._arrays_to_send(model, t if kind == TRAIN else t + 1)
+        arrays |= self._server.appended.get(kind, {})
         message = self._server.instructions.of(kind, index, t).message(arrays, index, t)
         seed = integer_seed(self._plan.seed, Purpose.BATCHES, index=index, t=t)
         goes_on = self._is_simulated and t > 1
         generators = {} if goes_on else self._own_generators
+        known_seed = None if self._has_secret_draws else seed
+        call = Call(self._node, message, self._kept.context, t, known_seed, generators)
         try:
-            with seeded(None if self._has_secret_draws else seed, generators):
-                answer = self._node.answer(message, self._kept.context)
+            answer = self._callers.answer(call, is_real=is_real)
         except UserError as error:
             if self._plan.until is None or kind not in self._failed_in:
                 raise
@@ -404,3 +438,10 @@ class FlowerLearner(AppLearner):
             self.restore(settled)
         else:  # a round that ends without training again must not show those of an earlier one
             self._facts.of_training = {}
+
+
+def flower_in(learner: Learner) -> FlowerLearner:
+    """Return the innermost one of an app's learners."""
+    found = innermost(learner)
+    assert isinstance(found, FlowerLearner)
+    return found

@@ -13,7 +13,6 @@ from peer.base.progress import tell
 from peer.errors import UserError
 from peer.learning.flower.build import MOST_REHEARSED, OpenApp
 from peer.learning.flower.differences import keys_like
-from peer.learning.flower.shelter import sheltered
 from peer.learning.learner import enter_round
 from peer.metrics.app_names import is_of_training
 from peer.metrics.app_text import UNLIKE_FLOWER
@@ -50,8 +49,10 @@ def app_changes(
         return changes  # the plan is refused for that
     rounds = stated.get("rounds")
     length = {"rounds": rounds} if type(rounds) is int and 0 < rounds <= MOST_REHEARSED else {}
-    plan = Plan.model_validate({"n": n, "model": FLOWER, "method": ALONE, **length})
-    opened = OpenApp(app, plan, is_simulated=is_simulated)
+    seed = stated.get("seed")
+    seeding = {"seed": seed} if type(seed) is int and 0 <= seed < 2**63 else {}
+    plan = Plan.model_validate({"n": n, "model": FLOWER, "method": ALONE, **length, **seeding})
+    opened = OpenApp(app, plan, is_simulated=is_simulated, is_dry=True)
     changes |= keys_like(opened.server, stated)
     changes["rounds"] = stated.get("rounds", opened.server.rounds or opened.plan.rounds)
     kind = stated.get("partition.kind", "none")
@@ -82,8 +83,7 @@ def _headline(opened: OpenApp) -> str | None:
     if scores.accuracy is None and math.isnan(scores.loss):
         # A central evaluation may wait for the last round.
         enter_round(learner, opened.plan.last)
-        with sheltered():
-            scores = learner.evaluate(learner.initial())
+        scores = learner.evaluate(learner.initial())
     if scores.accuracy is not None:
         return "accuracy"
     if not math.isnan(scores.loss):

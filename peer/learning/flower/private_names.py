@@ -13,7 +13,7 @@ from typing import Any
 
 # The records in which a `NumPyClient` gets and returns its values.
 FIT_PREFIX, EVALUATE_PREFIX = "fitins.", "evaluateins."
-FIT_REPLY, EVALUATE_REPLY = "fitres", "evaluateres"
+FIT_REPLY = "fitres"
 METRICS_SUFFIX, STATUS_SUFFIX = "res.metrics", "res.status"
 
 NOT_REGISTERED, NOT_IMPLEMENTED = "function registered with name", "does not implement"
@@ -22,8 +22,6 @@ RAISED_EXCEPTION = 2
 """The code of the error reply to an exception in a ClientApp."""
 WORKFLOW_MODEL = "parameters"
 """Where `DefaultWorkflow` keeps the model in the ServerApp's `context.state`."""
-SERVER_FN = "_server_fn"
-"""The attribute of a ServerApp that has its `server_fn`, or None."""
 CLIENT_CALL = "_call"
 """The attribute of a ClientApp that is None unless it is made of a `client_fn`."""
 

@@ -82,6 +82,15 @@ def metrics_in(content: Any, weight_key: str) -> tuple[dict[str, float], float |
     return kept_metrics(found), weights[0] if weights else None
 
 
+def numbers_in(metrics: Mapping[str, Any]) -> dict[str, float]:
+    """Return the numbers of a central evaluation, which may have tensors of one number, too."""
+    return {
+        name: float(value)
+        for name, value in metrics.items()
+        if hasattr(value, "__float__") and tuple(getattr(value, "shape", ())) == ()
+    }
+
+
 def kept_metrics(found: Mapping[str, float]) -> dict[str, float]:
     """Return at most `MOST_METRICS`, with the loss and the accuracy, under printable names."""
     names = dict.fromkeys(filter(None, (accuracy_name(found), loss_name(found), *found)))

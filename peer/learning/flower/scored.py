@@ -14,6 +14,7 @@ from typing import Final
 import numpy as np
 
 from peer.base.condition import Cause, Condition
+from peer.base.files.rewritten import rewritten_files
 from peer.base.logs import warn_once
 from peer.base.names import printable
 from peer.errors import UserError
@@ -21,8 +22,7 @@ from peer.learning.blend.blend import under, within
 from peer.learning.blend.candidates import NETWORK
 from peer.learning.ending.network import Network
 from peer.learning.ending.stage import with_verdict
-from peer.learning.flower.counting import counting_in
-from peer.learning.flower.own_files import rewritten_files
+from peer.learning.flower.learner import flower_in
 from peer.learning.learner import (
     MAKING,
     TRAINED_TWICE,
@@ -76,7 +76,7 @@ class ScoredApp(Scored):
         self._condition = Condition()
         self._trainings = 0
         self._state_file: str | None = None
-        if not counting_in(whole).evaluates:
+        if not flower_in(whole).evaluates:
             self._give_up(Cause.NO_EVALUATION, "the app's ClientApp evaluates nothing")
         elif adds_noise:
             self._give_up(Cause.NO_MODEL_ALONE, "the app adds noise, and would spend privacy twice")
@@ -139,8 +139,8 @@ class ScoredApp(Scored):
     def test_scores(self, network: Network, *, is_only_compared: bool = False) -> Scores:
         """See `Scored`. A network that `is_only_compared` gets no central evaluation."""
         restore(self._scoring, network.local)
-        counting_in(self._scoring).stand_in_for(
-            counting_in(self.whole), is_only_compared=is_only_compared
+        flower_in(self._scoring).stand_in_for(
+            flower_in(self.whole), is_only_compared=is_only_compared
         )
         return self._scoring.evaluate(network.vector)
 
@@ -150,7 +150,7 @@ class ScoredApp(Scored):
             return math.nan
         scores = self.test_scores(network, is_only_compared=True)
         number = ({"loss": scores.loss} | scores.metrics).get(self._headline.name)
-        if counting_in(self._scoring).examples == 0 or number is None:
+        if flower_in(self._scoring).examples == 0 or number is None:
             return math.nan
         return self._headline.sign * number if abs(number) <= MAX_SCORE else math.nan
 
@@ -170,7 +170,7 @@ class ScoredApp(Scored):
         """Return a lead, with the largest spread that two accuracies can have, and the number of
         examples; 0 if the app does not tell it."""
         lead = self.lead(ours, theirs)
-        told = counting_in(self._scoring).examples or 0
+        told = flower_in(self._scoring).examples or 0
         examples = int(told) if 0 < told <= 2**40 and math.isfinite(lead.size) else 0
         if self._headline.is_accuracy and examples:
             margin = accuracy_margin(abs(lead.ours), abs(lead.theirs), examples)
@@ -191,7 +191,7 @@ class ScoredApp(Scored):
             return None
         lead, examples = self._tested(final, alone)
         verdict = empty_verdict(self._plan, examples, "evaluate")
-        by_app = "optimistic" if is_chosen else counting_in(self.whole).by_app
+        by_app = "optimistic" if is_chosen else flower_in(self.whole).by_app
         verdict = verdict.model_copy(update={"by_app": by_app})
         return with_lead(verdict, lead, 0.0, self._headline.sign)
 

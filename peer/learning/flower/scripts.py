@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import copy
 import importlib.util
 import re
 import runpy
 import sys
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
 from functools import reduce
-from typing import Any
+from typing import Any, NamedTuple
 
 from flwr.app import Context
 from flwr.clientapp import ClientApp
@@ -23,7 +21,7 @@ from peer.base.flower_script import CLIENTS, MAIN
 from peer.base.logs import warn_once
 from peer.base.names import shown
 from peer.errors import UserError
-from peer.learning.flower.private_names import CLIENT_CALL, SERVER_FN
+from peer.learning.flower.private_names import CLIENT_CALL
 from peer.learning.flower.running import app_errors
 from peer.learning.flower.script_clients import (
     client_app,
@@ -39,113 +37,100 @@ _OF_SERVER = ("server", "config", "strategy", "client_manager")
 _TELLS_PEERS_APART = re.compile(rb"\b(node_config|node_id|cid)\b")
 
 
-@dataclass(frozen=True)
-class _Found:
-    """What a script has. `arguments` are those of its call that starts Flower, if it makes one."""
+class ScriptFacts(NamedTuple):
+    """What the run of a script has shown.
 
-    script: FlowerScript
-    client: Any
-    server: ServerApp | None
-    arguments: Mapping[str, Any]
-    parsed: frozenset[str]
-    """The keys of the two configs that its argparse has taken."""
-
-
-_last: list[_Found] = []
-"""What the last script had, for when its module cannot run again."""
-
-
-def apps_of(script: FlowerScript, *, is_repeated: bool) -> tuple[ServerApp, ClientApp]:
-    """Return a ServerApp that has never run, and the ClientApp. Raises UserError.
-
-    The script runs, unless it is imported already, or this call `is_repeated` after a failure.
+    Attributes:
+        states_rounds: whether it has a number of rounds of its own.
+        size: how many clients it simulates, if it says so.
+        has_one_client: whether its client is made already, with its data.
+        is_same_for_all: whether its clients cannot know which peer they are.
+        may_ignore_its_number: whether it shows no use of its node config.
     """
-    is_imported = script.attribute != MAIN and script.module in sys.modules
-    is_fresh = not (is_repeated or is_imported or script.held is not None)
-    has_run = bool(_last) and _last[0].script.path == script.path and bool(_last[0].arguments)
-    if is_repeated or (has_run and is_imported and script.held is None):
-        found = _last[0]
-    else:
-        found = _find(script)
-        # Flower's strategies forget their initial parameters once they have given them.
-        unused = {
-            k: copy.copy(own) if k == "strategy" else own for k, own in found.arguments.items()
-        }
-        _last[:] = [replace(found, arguments=unused)]
-    client = client_app(found.client, script.name, found.arguments.get("clients_ids"))
-    if found.server is not None:
-        return found.server if is_fresh else _with_copied_strategy(found.server), client
-    if getattr(client, CLIENT_CALL) is None:
-        raise UserError(
-            f"{script.name} uses the Message API, and only a ServerApp has its initial arrays",
-            "import one ServerApp into its module, or give the app's folder",
+
+    states_rounds: bool
+    size: int | None
+    has_one_client: bool
+    is_same_for_all: bool
+    may_ignore_its_number: bool
+
+    def check_for_many_peers(self, name: str) -> None:
+        """Raise UserError if the script `name` cannot be many peers, and warn if all are alike."""
+        if self.has_one_client:
+            raise one_client_error(name)
+        if self.is_same_for_all:
+            warn_once(
+                f"{name} does not ask which peer it is, so all may have the same data; a "
+                'client_fn(context) can read context.node_config["partition-id"]'
+            )
+
+
+class Parts:
+    """What a script has. Making it runs the script, unless it is imported, and raises UserError."""
+
+    def __init__(self, script: FlowerScript) -> None:
+        self._script = script
+        variables, self._heard = _variables_of(script)
+        arguments = self._heard.arguments
+        self._given = script.held
+        if script.held is None:
+            self._given = _client_in(script, variables, arguments)
+        self.client = client_app(self._given, script.name, arguments.get("clients_ids"))
+        self._has_legacy_server = bool(
+            arguments.keys() & {*_OF_SERVER, "num_clients", "clients_ids"}
         )
-    parts = {key: own for key, own in found.arguments.items() if key in _OF_SERVER}
-    server = _legacy_server(parts)
-    return server if is_fresh else _with_copied_strategy(server), client
+        self._servers = [*script.held_servers, *_all_of(ServerApp, variables)]
+        self._server = arguments.get("server_app")
+        if self._server is None and len(self._servers) == 1 and not self._has_legacy_server:
+            (self._server,) = self._servers
 
+    def server(self) -> ServerApp:
+        """Return its ServerApp, or one of what it has given to Flower. Raises UserError."""
+        script, arguments = self._script, self._heard.arguments
+        if self._server is None and not self._has_legacy_server:
+            count = f"{len(self._servers)} ServerApps" if self._servers else "no strategy"
+            warn_once(
+                f"{script.name} comes with {count}, so plain FedAvg stands in, and the run config "
+                "is the config of fit and evaluate; a strategy counts only if the client's module "
+                "has one ServerApp, or if the script starts its server when it is named as FILE.py"
+            )
+        has_own_configs = self._server is not None or arguments.keys() & {"server", "strategy"}
+        unread = sorted(script.whole_run_config().keys() - self._heard.options)
+        if unread and has_own_configs and script.held is None and b"run_config" not in script.code:
+            warn_once(f"{script.name} makes its own configs, and never reads {shown(unread)}")
+        if self._server is not None:
+            return self._server
+        if getattr(self.client, CLIENT_CALL) is None:
+            raise UserError(
+                f"{script.name} uses the Message API, and only a ServerApp has its initial arrays",
+                "import one ServerApp into its module, or give the app's folder",
+            )
+        return _legacy_server({key: own for key, own in arguments.items() if key in _OF_SERVER})
 
-def is_last(script: FlowerScript) -> bool:
-    """Tell whether `apps_of` has last succeeded with this script and these configs."""
-    return bool(_last) and _last[0].script == script
-
-
-def states_rounds() -> bool:
-    """Tell whether the script of the last `apps_of` has a number of rounds of its own."""
-    return _last[0].server is not None or "config" in _last[0].arguments
-
-
-def may_ignore_its_number() -> bool:
-    """Tell whether the script of the last `apps_of` shows no use of its node config."""
-    found = _last[0]
-    if found.parsed & (config_of(found.script.node_config).keys() - {"num-partitions"}):
-        return False
-    return is_one_client(found.client) or not _TELLS_PEERS_APART.search(found.script.code)
-
-
-def simulated_size(script: FlowerScript) -> int | None:
-    """Return how many clients the script of the last `apps_of` simulates, if it says so.
-
-    Raises UserError if its client cannot be many peers.
-    """
-    client, arguments = _last[0].client, _last[0].arguments
-    if is_one_client(client):
-        raise one_client_error(script.name)
-    is_for_one_device = "server_address" in arguments and "client_fn" in arguments
-    if is_plain_class(client) or (is_for_one_device and not _TELLS_PEERS_APART.search(script.code)):
-        warn_once(
-            f"{script.name} does not ask which peer it is, so all may have the same data; a "
-            'client_fn(context) can read context.node_config["partition-id"]'
+    @property
+    def facts(self) -> ScriptFacts:
+        """What its run has shown."""
+        script, arguments = self._script, self._heard.arguments
+        has_one_client = is_one_client(self._given)
+        tells_apart = _TELLS_PEERS_APART.search(script.code) is not None
+        is_for_one_device = "server_address" in arguments and "client_fn" in arguments
+        parsed = self._heard.options & config_of(script.node_config).keys() - {"num-partitions"}
+        size = arguments.get("num_clients") or arguments.get("num_supernodes")
+        return ScriptFacts(
+            states_rounds=self._server is not None or "config" in arguments,
+            size=int(size or len(arguments.get("clients_ids", ()))) or None,
+            has_one_client=has_one_client,
+            is_same_for_all=is_plain_class(self._given) or (is_for_one_device and not tells_apart),
+            may_ignore_its_number=not parsed and (has_one_client or not tells_apart),
         )
-    size = arguments.get("num_clients") or arguments.get("num_supernodes")
-    return int(size or len(arguments.get("clients_ids", ()))) or None
-
-
-def _find(script: FlowerScript) -> _Found:
-    variables, heard = _variables_of(script)
-    given = heard.arguments
-    client = _client_in(script, variables, given) if script.held is None else script.held
-    has_legacy_server = bool(given.keys() & {*_OF_SERVER, "num_clients", "clients_ids"})
-    servers = [] if has_legacy_server else _all_of(ServerApp, variables)
-    server = given.get("server_app") or (servers[0] if len(servers) == 1 else None)
-    if server is None and not has_legacy_server:
-        count = f"{len(servers)} ServerApps" if servers else "no strategy"
-        warn_once(
-            f"{script.name} comes with {count}, so plain FedAvg stands in, and the run config is "
-            "the config of fit and evaluate; a strategy counts only if the client's module has one "
-            "ServerApp, or if the script starts its server when it is named as FILE.py"
-        )
-    has_own_configs = server is not None or given.keys() & {"server", "strategy"}
-    unread = sorted(script.whole_run_config().keys() - heard.options)
-    if unread and has_own_configs and script.held is None and b"run_config" not in script.code:
-        warn_once(f"{script.name} makes its own configs, and never reads {shown(unread)}")
-    return _Found(script, client, server, given, frozenset(heard.options))
 
 
 def _variables_of(script: FlowerScript) -> tuple[Mapping[str, Any], Heard]:
     """Return the global variables of the script's module, and the calls that it has made."""
     module = sys.modules.get(script.module)
-    if script.held is not None or not script.is_importable:
+    if script.held is not None:
+        return {}, Heard()
+    if not script.is_importable:
         return vars(module) if module else {}, Heard()
     if module is not None and script.attribute != MAIN:
         return vars(module), Heard()
@@ -221,24 +206,3 @@ def _legacy_server(parts: Mapping[str, Any]) -> ServerApp:
         return ServerAppComponents(**(plain | dict(parts)))
 
     return ServerApp(server_fn=server_fn)
-
-
-def _with_copied_strategy(server: ServerApp) -> ServerApp:
-    """Return a ServerApp whose run leaves a strategy that the program keeps as it is."""
-    if (make := getattr(server, SERVER_FN)) is None:
-        other: ServerApp = _copied(server)
-        return other
-
-    def server_fn(context: Context) -> ServerAppComponents:
-        return ServerAppComponents(**{k: _copied(own) for k, own in vars(make(context)).items()})
-
-    other = copy.copy(server)
-    setattr(other, SERVER_FN, server_fn)
-    return other
-
-
-def _copied(given: Any) -> Any:
-    try:
-        return copy.deepcopy(given)
-    except (TypeError, RuntimeError, copy.Error):  # it has a lock, a file or a tensor's graph
-        return copy.copy(given)

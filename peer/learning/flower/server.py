@@ -1,29 +1,23 @@
 """What peers take over of an app's ServerApp, and what is lost without it.
 
-Flower has no way to ask a ServerApp for either, so it is rehearsed. A second rehearsal, with other
-replies, shows what depends on them.
+Flower's own strategies are known. Code of the app's counts as unlike Flower until real replies
+confirm it, and only a simulation has these.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 
 from peer.base.names import shown
-from peer.errors import UserError
 from peer.learning.flower.instructions import TRAIN, Instructions
-from peer.learning.flower.rehearsal.made_up import Manner, Pattern
-from peer.learning.flower.rehearsal.probes import refuse_what_is_no_mean
-from peer.learning.flower.rehearsal.reactions import freeze_reactions
-from peer.learning.flower.rehearsal.setting import NeedsServerError, Setting
-from peer.learning.flower.rehearsal.transcript import Central, Round, Transcript
+from peer.learning.flower.rehearsal.stand_ins import clear_configs
+from peer.learning.flower.rehearsal.transcript import NeedsServerError, Setting, Transcript
 from peer.learning.flower.server_rules import WEIGHTED_MEAN, Optimiser, Rule
 from peer.learning.learner import LocalState
 
-Rehearse = Callable[[Setting], Transcript]
-"""Imports the app anew, and rehearses its ServerApp."""
-AskForPattern = Callable[[Instructions, LocalState, Central | None], Pattern | None]
-"""Returns real replies to round 1 with these arrays, and a central result, if it can."""
+_BY_FLOWER = "run it with Flower, as simulate compare --methods flower does"
+_CHECK = "simulate run --flower with this app checks it"
 
 
 @dataclass(frozen=True)
@@ -31,173 +25,169 @@ class ServerSide:
     """What a ServerApp has shown.
 
     Attributes:
+        appended: by kind of message, the arrays that it sends after the model's, as FedPer's head.
         strategy: what aggregates, within a sentence.
         rounds: its number of rounds, if that is known.
+        is_cut_short: whether it would have gone on beyond the horizon of its dry run.
         weight_key: the metric by which a reply is weighed.
         rule: our rule that does what it does with replies, or else the nearest one.
         sampled: how many of how many nodes it lets train in a round, at least.
         lost: a sentence for each kind of thing that it does and peers do not, whatever their plan.
+        optimisers_by_round: its server optimiser in each round that was run.
+        stops_early: whether it has ended before the rounds that it had announced.
+        has_real_replies: whether real replies have checked it, and made its configs.
+        has_central: whether it has a central evaluation.
+        has_central_headline: whether that gives numbers here, and nodes are never asked.
+        has_stub: whether nodes are never asked, and would fail or answer the same for any model.
     """
 
     initial: LocalState
+    appended: Mapping[str, LocalState]
     instructions: Instructions
     strategy: str
     rounds: int | None
+    is_cut_short: bool
     weight_key: str
     rule: Rule
     sampled: tuple[int, int]
     lost: Mapping[str, str]
-    rehearsed: Sequence[Round]
+    optimisers_by_round: Sequence[Optimiser | None]
+    stops_early: bool
+    has_real_replies: bool
+    has_central: bool
+    has_central_headline: bool = False
+    has_stub: bool = False
+
+    @property
+    def rounds_seen(self) -> int:
+        """The rounds whose configs are known."""
+        return len(self.optimisers_by_round)
 
     def optimiser_in(self, t: int) -> Optimiser | None:
         """Return the server optimiser of round t, if there is one."""
-        return self.rehearsed[min(t, len(self.rehearsed)) - 1].optimiser
+        return self.optimisers_by_round[min(t, self.rounds_seen) - 1]
 
     @property
     def optimisers(self) -> list[str]:
         """The names of its server optimisers."""
-        return sorted({own.optimiser.kind for own in self.rehearsed if own.optimiser})
-
-    def central_in(self, t: int) -> Central | None:
-        """Return the central evaluation of round t, or else the nearest one."""
-        order = [*reversed(self.rehearsed[:t]), *self.rehearsed[t:]]
-        return next((own.central for own in order if own.central), None)
+        return sorted({own.kind for own in self.optimisers_by_round if own})
 
 
-def server_side(rehearse: Rehearse, setting: Setting, ask_for_pattern: AskForPattern) -> ServerSide:
-    """Return what a ServerApp would do in a `setting`.
+def server_side(transcript: Transcript, setting: Setting) -> ServerSide:
+    """Return what a dry run has shown.
 
-    Raises UserError if it fails before its first round, or if peers without it would learn
-    something wrong or lose a protection.
+    Raises NeedsServerError if peers would learn something wrong, or lose a protection.
     """
-    setting, first, lost = _first_rehearsal(rehearse, setting, ask_for_pattern)
-    fewest = min(len(own.instructions[TRAIN]) for own in first.rounds)
-    if _lacks_own_configs(first):
-        setting = replace(setting, samples_all=True)
-        first = rehearse(setting)
-    try:
-        second = rehearse(replace(setting, manner=Manner.CONTRARY))
-    except NeedsServerError:
-        raise
-    except UserError:  # with these metrics it has not even begun
-        second = Transcript(first.nodes, rules=first.rules)
-    name = "the ServerApp" if first.strategy is None else f"the strategy {first.strategy}"
-    fitting = [rule for rule in first.rules if rule in second.rules or second.hides_aggregate]
-    if not (first.rules or first.hides_aggregate):
-        refuse_what_is_no_mean(rehearse, setting, name)
-    rule = next(iter(fitting or first.rules), first.robust or WEIGHTED_MEAN)
-    lost |= _lost_of_models(first, second, name, rule, fits=bool(fitting))
-    lost |= _lost_of_rounds(first, second, setting)
-    rounds = len(first.rounds) if first.has_ended else first.declared
+    strategy, rounds = transcript.strategy, [own.instructions for own in transcript.rounds]
+    name = "the ServerApp" if strategy is None else f"the strategy {strategy}"
+    _refuse_what_is_no_mean(transcript, name)
+    rule = transcript.known.rule if transcript.known else WEIGHTED_MEAN
+    if transcript.comparison.checked and transcript.comparison.rules:
+        rule = transcript.comparison.rules[0]
+    lost = _lost_of_models(transcript, name, rule) | _lost_of_configs(transcript, setting)
+    if transcript.other_messages:
+        kinds = shown(sorted(transcript.other_messages))
+        lost["messages"] = f"the ServerApp also sends {kinds}, which peers never get"
+    stops_early = transcript.has_ended and len(rounds) < (transcript.declared or 0)
+    has_true_end = transcript.has_ended and (transcript.has_real_replies or not stops_early)
+    asked = min(len(by_kind[TRAIN]) for by_kind in rounds)
     return ServerSide(
-        first.initial,
-        _instructions_of(first),
-        "own aggregation" if first.strategy is None else f"strategy {first.strategy}",
-        rounds,
-        first.weight_key,
-        rule,
-        (fewest, first.nodes),
-        lost,
-        first.rounds,
+        initial=transcript.initial,
+        appended=transcript.appended,
+        instructions=Instructions(rounds, transcript.evaluate_config),
+        strategy="own aggregation" if strategy is None else f"strategy {strategy}",
+        rounds=len(rounds) if has_true_end else transcript.declared,
+        is_cut_short=not transcript.has_ended and len(rounds) == setting.horizon,
+        weight_key=transcript.weight_key,
+        rule=rule,
+        sampled=(min(asked, transcript.sampled or asked), transcript.nodes),
+        lost=lost,
+        optimisers_by_round=[own.optimiser for own in transcript.rounds],
+        stops_early=stops_early and bool(has_true_end),
+        has_real_replies=bool(transcript.has_real_replies),
+        has_central=transcript.central_in(1) is not None,
     )
 
 
-def _first_rehearsal(
-    rehearse: Rehearse, setting: Setting, ask_for_pattern: AskForPattern
-) -> tuple[Setting, Transcript, dict[str, str]]:
-    """Return a setting in which the ServerApp runs, its transcript, and what that has cost."""
-    lost = {}
-    try:
-        first = rehearse(replace(setting, is_first=True))
-    except NeedsServerError:
-        raise
-    except UserError as error:
-        setting = replace(setting, has_plain_server=True)
-        try:
-            first = rehearse(setting)
-        except UserError:
-            raise error from error.__cause__
-        lost["server"] = (
-            f"the app's own Server and central evaluation are left out: {error.message}"
+def _refuse_what_is_no_mean(transcript: Transcript, name: str) -> None:
+    if transcript.comparison.signs.takes_updates:
+        raise NeedsServerError(
+            f"the replies are no models to {name}, but updates or sums: it adds them to its model, "
+            "or subtracts them",
+            "let the ClientApp return its trained model, or " + _BY_FLOWER,
         )
-    # Only the app's own code can tell which metrics its own aggregation reads.
-    if first.has_own_aggregation or first.failure is not None:
-        central = first.failure and next((own.central for own in first.rounds if own.central), None)
-        pattern = ask_for_pattern(_instructions_of(first), first.initial, central or None)
-        if pattern is not None:
-            setting = replace(setting, pattern=pattern)
-            first = rehearse(setting)
-    return setting, first, lost
+    if transcript.comparison.signs.adds_noise:
+        raise NeedsServerError(
+            f"{name} adds noise to the model, and no peer would",
+            "take it out, or " + _BY_FLOWER + "; noise that the ClientApp adds stays",
+        )
 
 
-def _instructions_of(transcript: Transcript) -> Instructions:
-    rounds = [own.instructions for own in transcript.rounds]
-    return Instructions(rounds, transcript.evaluate_config)
-
-
-def _lacks_own_configs(transcript: Transcript) -> bool:
-    """Tell whether nodes get different configs in a round in which some of them get none."""
-    return any(
-        len(by_peer) < transcript.nodes and len({*map(id, by_peer.values())}) > 1
-        for own in transcript.rounds
-        for by_peer in own.instructions.values()
-    )
-
-
-def _lost_of_models(
-    first: Transcript, second: Transcript, name: str, rule: Rule, *, fits: bool
-) -> dict[str, str]:
+def _lost_of_models(transcript: Transcript, name: str, rule: Rule) -> dict[str, str]:
     """Return what the ServerApp does with models, and peers that combine them by `rule` do not."""
+    comparison, failure = transcript.comparison, transcript.failure
     lost = {}
-    ours = "the mean" if rule.name == "mean" else f"panmesh's {rule.name}"
-    if not first.checked and first.has_own_aggregation:
+    if not transcript.has_real_replies:
+        if failure:
+            lost["unchecked"] = (
+                f"peers keep the config of round {len(transcript.rounds)}, and what comes after it "
+                f"is unchecked, since without real replies {failure}; {_CHECK}"
+            )
+        elif transcript.has_own_code:
+            lost["unchecked"] = (
+                f"the app's own code in {name} is unchecked, since a device has no replies of "
+                f"others, and no config that rests on these has its true value; {_CHECK}"
+            )
+    elif failure:
+        lost["unchecked"] = f"not all of {name} is checked, since {failure}"
+    elif not comparison.checked:
         lost["unchecked"] = f"{name} sends nothing that shows what it makes of the replies"
-    if failure := first.failure or second.failure:
-        lost["unchecked"] = (
-            f"a rehearsal with made-up replies has not seen all that {name} does, since {failure}"
-        )
-    if first.hides_aggregate:
-        return lost
-    if not first.rules:
+
+    is_compared = bool(transcript.has_real_replies and comparison.checked)
+    is_known_to_differ = transcript.known is not None and not transcript.known.is_equal
+    differs = not comparison.rules if is_compared else is_known_to_differ
+    if differs:
+        ours = "the mean" if rule.name == "mean" else f"panmesh's {rule.name}"
         lost["aggregation"] = (
-            f"{name} makes something else of the replies than {ours}, which peers take instead; "
-            "if that is a defence, give the plan a defence.rule"
+            f"{name} makes something else of the replies than {ours}, which peers take instead"
         )
-    elif not fits:
-        lost["aggregation"] = (
-            f"{name} departs from {ours} when a reply is far off or the metrics change, and peers "
-            "do not; if that is a defence, give the plan a defence.rule"
-        )
-    if first.changes_weights or (second.changes_weights and not second.hides_aggregate):
+        if rule.name == "mean":
+            lost["aggregation"] += "; if that is a defence, give the plan a defence.rule"
+    if is_compared and comparison.changes_weights:
         lost["weights"] = (
             f"{name} sends nodes other weights than it has aggregated, and peers get the aggregate"
         )
     return lost
 
 
-def _lost_of_rounds(first: Transcript, second: Transcript, setting: Setting) -> dict[str, str]:
-    """Return what is lost of the rounds and their configs, and freeze what depends on replies."""
-    lost = {}
-    if reacting := freeze_reactions(first, second):
-        lost["configs"] = (
-            f"the ServerApp sets {shown(reacting)} in the config by the replies or by chance, and "
-            "peers keep the value from before that"
+def _lost_of_configs(transcript: Transcript, setting: Setting) -> dict[str, str]:
+    """Return which configs are not the true ones, and take out what stand-ins have put in."""
+    rounds = [own.instructions for own in transcript.rounds]
+    reasons = []
+    may_hold_stand_ins = transcript.has_own_code and not transcript.has_real_replies
+    if may_hold_stand_ins and (unknown := [*clear_configs(rounds), *transcript.withheld]):
+        reasons.append(
+            f"the ServerApp sets {shown(unknown)} once it has replies, which a device lacks, so "
+            "its configs keep what they had before any reply"
         )
-    elif _lacks_own_configs(first):
-        lost["configs"] = (
+    if may_hold_stand_ins and (changing := Instructions(rounds, {}).changing_keys()):
+        reasons.append(
+            f"the ServerApp has changed {shown(changing)} without real replies, which is right "
+            "only if that goes by the round alone"
+        )
+    has_true_number = setting.knows_nodes and transcript.nodes == setting.nodes
+    if transcript.counts_nodes and not has_true_number:
+        reasons.append(
+            f"the ServerApp counts the nodes, and was shown {transcript.nodes} in place of the "
+            "true number, so a config that rests on it is wrong; a plan's n sets that number"
+        )
+    if any(
+        len(by_peer) < transcript.nodes and len({*map(id, by_peer.values())}) > 1
+        for by_kind in rounds
+        for by_peer in by_kind.values()
+    ):
+        reasons.append(
             "nodes get configs of their own, but not all nodes in each round, so a peer may get "
             "another node's"
         )
-    if second.failure is None and len(second.rounds) != len(first.rounds):
-        lost["stopping"] = (
-            "the ServerApp decides by the replies when it stops, and peers run the plan's rounds"
-        )
-    if first.other_messages:
-        kinds = shown(sorted(first.other_messages))
-        lost["messages"] = (
-            f"the ServerApp also sends {kinds}, which peers never get, so no answer counts"
-        )
-    is_cut_short = not first.has_ended and len(first.rounds) == setting.horizon < setting.last
-    if is_cut_short:
-        lost["schedule"] = f"peers keep the config of round {setting.horizon} in all later rounds"
-    return lost
+    return {"configs": "; and ".join(reasons)} if reasons else {}

@@ -1,7 +1,5 @@
 """Flower's server optimisers and robust rules, as panmesh applies them within a bag.
 
-The rehearsal of a ServerApp checks each of them against what that app really sends.
-
 FedAdagrad, FedYogi and FedAdam are of S. J. Reddi et al., "Adaptive federated optimization", 2021.
 FedAvgM is of T.-M. H. Hsu, H. Qi and M. Brown, "Measuring the effects of non-identical data
 distribution for federated visual classification", 2019.
@@ -15,7 +13,10 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
+from peer.aggregation.defence import pool
+from peer.aggregation.robust import tolerated
 from peer.learning.learner import Vector
+from peer.plan import DefencePlan
 
 
 class Rule(NamedTuple):
@@ -27,27 +28,15 @@ class Rule(NamedTuple):
     weighted: bool = False
 
     def of(self, models: Sequence[Vector], weights: Sequence[float]) -> Vector:
-        """Return the one model [e] that peers would make of some by this rule.
-
-        It only serves to check a ServerApp. A test keeps it equal to `peer.aggregation`, which a
-        learner may not import.
-        """
-        stack, m = np.stack(models), len(models)
-        if self.name in ("median", "trimmed-mean"):
-            f = min(m if self.name == "median" else self.byzantine, (m - 1) // 2)
-            stack = np.sort(stack, axis=0)[f : m - f]
-        elif self.name != "mean":
-            f = max(0, min(self.byzantine, (m - 3) // 2))
-            distances = np.sort([((stack - own) ** 2).sum(1, dtype=float) for own in stack])
-            ranks = np.argsort(distances[:, : max(2, m - f - 1)].sum(1), kind="stable")
-            stack = stack[ranks[: 1 if self.name == "krum" else m - f]]
-        shares = np.array(weights if self.weighted else [1] * len(stack), np.float32)
-        return np.asarray((shares / shares.sum()) @ stack, np.float32)
+        """Return the one model [e] that peers would make of some by this rule."""
+        defence = DefencePlan.model_validate({"rule": self.name, "byzantine": self.byzantine})
+        return pool(defence, None, models, weights if self.weighted else None)
 
 
 WEIGHTED_MEAN = Rule(weighted=True)
 PLAIN_RULES = (WEIGHTED_MEAN, Rule(), Rule("median"))
 """What any aggregation is compared with, in the order of preference."""
+_WEIGHTED_MEANS = ("FedAvg", "FaultTolerantFedAvg", "FedAvgM", "FedAdagrad", "FedYogi", "FedAdam")
 
 
 class Moments(NamedTuple):
@@ -103,18 +92,28 @@ def optimiser_of(kind: str, strategy: Any, number: int, t: int) -> Optimiser | N
     return Optimiser(kind, number, t, *map(float, numbers))
 
 
-def robust_rule_of(kind: str, strategy: Any, replies: int) -> Rule | None:
-    """Return our nearest rule to the aggregation of so many `replies` by Flower's class `kind`."""
+class Known(NamedTuple):
+    """Our nearest `rule` to one of Flower's aggregations, and whether it `is_equal` to that."""
+
+    rule: Rule
+    is_equal: bool
+
+
+def known_rule_of(kind: str, strategy: Any, replies: int) -> Known:
+    """Return what Flower's class `kind` does with so many `replies`, before any optimiser."""
     if kind == "FedMedian":
-        return Rule("median")
+        return Known(Rule("median"), is_equal=True)
     if kind == "FedTrimmedAvg":
-        return Rule("trimmed-mean", int(strategy.beta * replies))
+        return Known(Rule("trimmed-mean", int(strategy.beta * replies)), is_equal=True)
     if kind not in ("Krum", "MultiKrum", "Bulyan"):
-        return None
+        return Known(WEIGHTED_MEAN, is_equal=kind in _WEIGHTED_MEANS)
     # Flower's older strategies speak of clients, and its newer ones of nodes.
     told = vars(strategy)
     byzantine = told.get("num_malicious_nodes", told.get("num_malicious_clients", 0))
     if kind == "Bulyan":
-        return Rule("trimmed-mean", 2 * byzantine)
+        return Known(Rule("trimmed-mean", 2 * byzantine), is_equal=False)
     kept = told.get("num_nodes_to_select", told.get("num_clients_to_keep", 1))
-    return Rule("krum" if kept <= 1 else "multi-krum", byzantine)
+    if kept <= 1:
+        return Known(Rule("krum", byzantine), is_equal=tolerated(replies, byzantine) == byzantine)
+    # Ours leaves out as many as may be Byzantine, and counts the others equally.
+    return Known(Rule("multi-krum", max(byzantine, replies - kept)), is_equal=False)

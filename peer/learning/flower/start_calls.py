@@ -6,7 +6,6 @@ exist. This is no sandbox: a process that the script starts is not covered.
 
 from __future__ import annotations
 
-import argparse
 import importlib
 import logging
 import sys
@@ -18,11 +17,9 @@ from functools import wraps
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, NoReturn
-from unittest.mock import patch
 from weakref import WeakSet
 
-from peer.errors import UserError
-from peer.wording import flag
+from peer.base.script_arguments import command_line
 
 _STARTS = {
     "flwr.client": ("start_client", "start_numpy_client"),
@@ -59,9 +56,6 @@ def listening(program: str, options: Mapping[str, Any], *, names_ray: bool) -> I
     It has no arguments, but a parser of argparse gets those `options` that it knows, and raises
     UserError. If the script `names_ray`, `ray.init` does nothing.
     """
-    if _listening:
-        hint = "call panmesh from another file, or give the client itself as flower"
-        raise UserError(f"{program} calls panmesh while panmesh imports it", hint)
     for module, names in _STARTS.items():
         for name in names:
             _stand_in(module, name, _note_and_end)
@@ -71,7 +65,11 @@ def listening(program: str, options: Mapping[str, Any], *, names_ray: bool) -> I
     threads = {*threading.enumerate()}
     _listening.append((heard, threading.get_ident(), threads - {threading.current_thread()}))
     try:
-        with _command_line(program, options, heard), _surroundings_kept(), suppress(_Started):
+        with (
+            command_line(program, options, heard.options),
+            _surroundings_kept(),
+            suppress(_Started),
+        ):
             yield heard
     finally:
         _left_behind.update({*threading.enumerate()} - threads)
@@ -120,49 +118,3 @@ def _surroundings_kept() -> Iterator[None]:
     finally:
         root.handlers[:] = handlers
         root.setLevel(level)
-
-
-@contextmanager
-def _command_line(program: str, options: Mapping[str, Any], heard: Heard) -> Iterator[None]:
-    parse = argparse.ArgumentParser.parse_known_args
-
-    def parse_options(parser: Any, args: Any = None, namespace: Any = None) -> Any:
-        if args is None:
-            known = _known_to(parser, options)
-            heard.options.update(known)
-            args = [*sys.argv[1:], *(word for words in known.values() for word in words)]
-        return parse(parser, args, namespace)
-
-    def refuse(_: Any, message: str) -> NoReturn:
-        raise UserError(
-            f"{program} cannot read its arguments: {message}",
-            "give its --KEY VALUE as " + flag("run_config", "KEY=VALUE") + ", or, if each device "
-            "has its own, as " + flag("node_config", "KEY=VALUE"),
-        )
-
-    parser = patch.multiple(argparse.ArgumentParser, parse_known_args=parse_options, error=refuse)
-    with patch.object(sys, "argv", [program]), parser:
-        yield
-
-
-def _known_to(parser: argparse.ArgumentParser, options: Mapping[str, Any]) -> dict[str, list[str]]:
-    """Return the words of a command line for each of the options that a parser has."""
-    known = {}
-    for action in parser._actions:
-        flags = {own.lstrip("-").replace("-", "_"): own for own in action.option_strings}
-        for key, value in options.items():
-            name = key.replace("-", "_")
-            if name not in (flags or [action.dest]):
-                continue
-            if "{index}" in str(value):
-                raise UserError(
-                    f"the script reads {key} before a peer has its number",
-                    "write that number in place of {index}",
-                )
-            if not flags:
-                known[key] = [str(value)]
-            elif action.nargs == 0:
-                known[key] = [flags[name]] if value else []
-            else:
-                known[key] = [f"{flags[name]}={value}"]
-    return known

@@ -45,6 +45,7 @@ class Hosted(NamedTuple):
 def hosted_for(plan: Any, arguments: Mapping[str, Any]) -> Iterator[Hosted]:
     """Yield what `run` is to host, as a `python_call`. Raises UserError."""
     # The readers of data are slow to import, and the command needs them only later.
+    from peer.base.dry.process import dry_runs_ended
     from peer.data.sources.objects import sites_in
     from peer.runtime.python.objects import DATA_OPTIONS, by_site, sources_of
 
@@ -58,7 +59,8 @@ def hosted_for(plan: Any, arguments: Mapping[str, Any]) -> Iterator[Hosted]:
     metric, direction = given.pop("metric", None), given.pop("direction", None)
     if isinstance(given.get("bootstrap"), Path):
         given["bootstrap"] = str(given["bootstrap"])
-    with python_call({*PeerSettings.model_fields, *DATA_OPTIONS, "site", "metric", "direction"}):
+    known = {*PeerSettings.model_fields, *DATA_OPTIONS, "site", "metric", "direction"}
+    with python_call(known), dry_runs_ended():
         if metric is not None or direction is not None:
             plan = _with_metric(plan, metric, direction)
         is_whole = plan is not None and not given.keys() & _OF_SINGLE_PEERS
@@ -117,15 +119,19 @@ def _sites_of_loaders(data: Any, model: Any) -> dict[str, Any] | None:
     return {str(name).strip(): site for name, site in data.items()}
 
 
-def _for_app(plan: Plan, given: Mapping[str, Any], *, is_whole: bool) -> Plan:
-    """Return the plan with the keys that the `given` Flower app implies. Raises UserError."""
-    from peer.learning.flower.importing import simulated_app
+def _for_app(plan: Plan, given: dict[str, Any], *, is_whole: bool) -> Plan:
+    """Return the plan with the keys that the `given` Flower app implies. Raises UserError.
+
+    `given` then has the opened app, so that the peers need no dry run of their own.
+    """
+    from peer.learning.flower.build import simulated_app
     from peer.learning.flower.planning import app_changes, stated_keys
 
     if not is_whole:  # the others must come to the same plan, whatever their data say
         return with_keys(plan, model=FLOWER)
     app = simulated_app(given["flower"], given.get("run_config"), given.get("node_config"))
     assert app is not None
+    given["flower"] = app
     keys = plan.model_dump(exclude_unset=True)
     for key, value in app_changes(app, stated_keys(plan), method=None).items():
         table, _, name = key.rpartition(".")

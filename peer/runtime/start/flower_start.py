@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from typing import TYPE_CHECKING, NamedTuple
 
 from peer.base.condition import Condition
 from peer.base.progress import tell
@@ -11,7 +12,11 @@ from peer.learning.learner import Learner
 from peer.plan import Plan
 from peer.plan.catalog import FLOWER
 from peer.plan.periods import OPEN
+from peer.runtime.start.flower_handover import handed_over
 from peer.settings import PeerSettings
+
+if TYPE_CHECKING:
+    from peer.learning.flower.scripts import ScriptFacts
 
 log = logging.getLogger(__name__)
 
@@ -24,17 +29,30 @@ def app_learner(
     The device's `condition` is told if it gets no verdict.
     """
     sources = settings.sources
-    assert sources.flower is not None
     opened: OpenApp | None = sources.scans.get(OpenApp)  # the replicas of a process share it
     if opened is None or opened.plan != plan:
-        opened = OpenApp(
-            sources.flower,
-            plan,
-            is_simulated=settings.dealt,
-            first=index,
-            replicas=settings.replicas,
-        )
-        sources.scans[OpenApp] = opened
+        opened = sources.scans[OpenApp] = _opened(settings, plan, index, is_dry=False)
+    return _learner_of(opened, settings, index, condition)
+
+
+def _opened(settings: PeerSettings, plan: Plan, index: int, *, is_dry: bool) -> OpenApp:
+    app = settings.sources.flower
+    assert app is not None
+    return OpenApp(
+        app,
+        plan,
+        is_simulated=settings.dealt,
+        is_dry=is_dry,
+        first=index,
+        replicas=settings.replicas,
+        shown=handed_over(plan, settings.state.parent) if settings.dealt else None,
+    )
+
+
+def _learner_of(
+    opened: OpenApp, settings: PeerSettings, index: int, condition: Condition | None
+) -> Learner:
+    plan, sources = opened.plan, settings.sources
     meets_strangers = settings.is_invited or settings.federation or settings.insecure
     is_device = bool(meets_strangers) and not settings.dealt
     learner = opened.learner(index, threads=settings.threads, is_device=is_device)
@@ -55,14 +73,23 @@ def app_learner(
     return learner
 
 
-def rehearse_app(settings: PeerSettings, plan: Plan | None, index: int) -> str:
-    """Train once and evaluate, keep nothing, and say what was done. Raises UserError."""
-    learner = app_learner(settings, plan or Plan(model=FLOWER), index)
+class Tried(NamedTuple):
+    """What a dry run of a peer's start has done, in a `text`, and the facts of a `script`."""
+
+    text: str
+    script: ScriptFacts | None
+
+
+def rehearse_app(settings: PeerSettings, plan: Plan | None, index: int) -> Tried:
+    """Train once and evaluate, in a dry run. Raises UserError."""
+    opened = _opened(settings, plan or Plan(model=FLOWER), index, is_dry=True)
+    learner = _learner_of(opened, settings, index, None)
     model = learner.fit(learner.initial(), 1)
     learner.evaluate(model)
     if plan is not None and plan.judges_by_loss:
         learner.train_losses([model], 1)  # it refuses an app whose losses the method cannot use
-    return (
+    text = (
         f"it has trained {learner.manifest.size:,} weights on {learner.samples:,} examples; only "
         "the start compares them with the members' weights"
     )
+    return Tried(text, opened.shown.script)

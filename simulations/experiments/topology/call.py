@@ -15,14 +15,14 @@ from numbers import Integral
 from pathlib import Path
 from typing import Any
 
+from peer.base.dry.process import dry_runs_ended
 from peer.base.flower_app import GivenConfig
 from peer.base.logs import warn_once
 from peer.base.user_code import takes
 from peer.compute.surroundings import plain_torch
 from peer.data.pretrained.base import planned_model
 from peer.errors import UserError
-from peer.learning.flower.build import OpenApp
-from peer.learning.flower.importing import simulated_app
+from peer.learning.flower.build import OpenApp, simulated_app
 from peer.learning.flower.planning import app_changes
 from peer.learning.task_check import measure_keys, task_kind
 from peer.learning.training.tasks import Task
@@ -132,14 +132,14 @@ def simulate_topology(
         [('b', 'c'), ('c',)]
     """
     known = [*inspect.signature(simulate_topology).parameters, *DATA_OPTIONS]
-    with python_call(known), plain_torch(), ExitStack() as stack:
+    with python_call(known), plain_torch(), dry_runs_ended(), ExitStack() as stack:
         _check_names(options, known)
         evaluate_every = arguments.counted(evaluate_every, "evaluate_every")
         workers = None if workers is None else arguments.counted(workers, "workers")
         rounds = arguments.number_of(plan, "rounds")
         app = simulated_app(flower, run_config, node_config)
         if app is not None and "rounds" not in arguments.keys_of(plan):
-            rounds = OpenApp(app, Plan(n=2, model=FLOWER)).server.rounds or rounds
+            rounds = OpenApp(app, Plan(n=2, model=FLOWER), is_dry=True).server.rounds or rounds
         variants = _variants(methods, seeds, len(graphs) if isinstance(graphs, Mapping) else 1)
         usual_seed = arguments.number_of(plan, "seed")
         drawn_for = [*dict.fromkeys(variant.get("seed", usual_seed) for variant in variants)]

@@ -1,1 +1,1 @@
-"""Runs a Flower app as Flower would: its real ServerApp against its ClientApps, in this process."""
+"""Runs a Flower app as Flower would: its real ServerApp against its ClientApps, in a dry run."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 import logging
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Executor, Future
 from contextlib import ExitStack, contextmanager
 from threading import Event
@@ -23,6 +23,7 @@ from peer.learning.flower.private_names import (
     WORKFLOW_MODEL,
     located,
 )
+from peer.learning.flower.replies import numbers_in
 from simulations.populations.server_app.grid import too_few_nodes
 
 
@@ -58,7 +59,7 @@ class Watch:
                 model = result.arrays
             if self._is_new("central", found := _last(result.evaluate_metrics_serverapp.values())):
                 central = found
-        return News(model, _numbers_in(central))
+        return News(model, numbers_in(central))
 
     def _is_new(self, name: str, found: object) -> bool:
         before, self._seen[name] = self._seen.get(name), found
@@ -67,15 +68,6 @@ class Watch:
 
 def _last(items: Iterable[Any]) -> Any:
     return next(reversed([*items]), None)
-
-
-def _numbers_in(metrics: Mapping[str, Any]) -> dict[str, float]:
-    """The older strategies pass on whatever the app returns, such as a tensor of one number."""
-    return {
-        name: float(value)
-        for name, value in metrics.items()
-        if hasattr(value, "__float__") and tuple(getattr(value, "shape", ())) == ()
-    }
 
 
 class _Done(Future[Any]):

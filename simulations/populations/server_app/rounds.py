@@ -10,10 +10,10 @@ from dataclasses import dataclass, field
 import numpy as np
 from flwr.app import ArrayRecord, Message, RecordDict
 
+from peer.learning.flower.clients import Clients, index_of, kind_of
 from peer.learning.flower.instructions import EVALUATE, TRAIN
 from peer.learning.flower.private_names import EVALUATE_PREFIX, FIT_PREFIX
-from peer.learning.flower.replies import WEIGHT, metrics_in, refusal_in
-from simulations.populations.server_app.clients import Clients, index_of, kind_of
+from peer.learning.flower.replies import WEIGHT, metrics_in
 from simulations.populations.server_app.hooks import Watch
 
 Metrics = dict[str, float]
@@ -97,6 +97,8 @@ class Rounds:
         self._on_round(self.t)
 
     def _exchange(self, message: Message) -> Message:
+        if message.metadata.dst_node_id not in self._clients.node_ids:
+            raise ValueError(f"there is no node {message.metadata.dst_node_id}")
         now, index = self.all[-1], index_of(message)
         reply = self._clients.answer(message, self.t)
         now.received[index] = now.received.get(index, 0) + _payload(message)
@@ -104,7 +106,7 @@ class Rounds:
         if _is_training(message):
             self._latest[TRAIN] = copy.deepcopy(message)
             now.asked_to_train.add(index)
-            if _has_succeeded(reply):
+            if not reply.has_error():
                 now.trained.add(index)
         elif kind_of(message) == EVALUATE:
             now.asked_to_evaluate[index] = self._latest[EVALUATE] = copy.deepcopy(message)
@@ -112,7 +114,7 @@ class Rounds:
         return reply
 
     def _note_scores(self, index: int, reply: Message) -> None:
-        if _has_succeeded(reply):
+        if not reply.has_error():
             metrics, examples = metrics_in(reply.content, WEIGHT)
             if metrics and examples != 0:
                 self.all[-1].scores[index] = metrics
@@ -123,6 +125,8 @@ class Rounds:
         if not self._is_over:
             self._end_round()
         last = self.all[-1]
+        if last.central and EVALUATE not in self._latest:  # the app means its central score
+            return
         order = next(iter(last.asked_to_evaluate.values()), None) or self._final_evaluation()
         if order is None:
             return
@@ -148,10 +152,6 @@ class Rounds:
 def _is_training(message: Message) -> bool:
     """Secure aggregation also sends its keys in messages to train, but no model with them."""
     return kind_of(message) == TRAIN and bool(message.content.array_records)
-
-
-def _has_succeeded(reply: Message) -> bool:
-    return not reply.has_error() and refusal_in(reply.content) is None
 
 
 def _label(message: Message) -> tuple[object, ...]:

@@ -125,6 +125,7 @@ class RealFederation(FederationProcesses):
                 *inputs.bootstrap_flags,
             ],
             host="127.0.0.1" if isolation is None else isolation.host,
+            shown=inputs.dry_run(scenario.plan),
         )
         self._hand_over(handed)
         self.measurements = Measurements()

@@ -118,9 +118,7 @@ CASES = {
             rounds=4,
             samples=24,
             app_saves="after training",
-        ),
-        fault="the model alone overwrites the file in which a Flower app saves its model",
-        signs=(SCORE,),
+        )
     ),
     "an app with arrays in its state": Case(
         Choices(code="flower", call="run", method="fedavg", app_state="arrays", export="npz"),

@@ -19,6 +19,7 @@ LIBRARIES = [
     "peft", "transformers.models.auto.tokenization_auto", "networkx", "pydantic_settings",
     "matplotlib.backends.backend_agg", "opacus", "scipy.cluster.hierarchy", "python_socks",
     "transformers.models.bert.modeling_bert", "tests.support.arrays_are_no_frames",
+    "flwr.server.workflow", "flwr.serverapp.strategy",
 ]  # fmt: skip
 
 _CLIENT = pytest.StashKey[Client]()

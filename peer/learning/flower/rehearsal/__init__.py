@@ -1,1 +1,1 @@
-"""Runs a ServerApp against made-up replies, to learn what it does with real ones."""
+"""The dry run of an app's ServerApp, which shows its configs and what it makes of replies."""

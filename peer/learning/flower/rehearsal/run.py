@@ -1,38 +1,45 @@
-"""Runs an app's ServerApp against made-up replies, and notes what it does.
+"""Runs an app's ServerApp in a dry run, and notes what it does.
 
-Its own code and Flower's run as they are, with three exceptions: its central evaluation is only
-noted, since no device has those data; it waits for nothing; and what it saves is thrown away.
+Its own code and Flower's run as they are, with three exceptions: all nodes take part in each round,
+it waits for nothing, and its central evaluation runs only among real replies.
 """
 
 from __future__ import annotations
 
-import logging
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
 
-from flwr.app import Context, RecordDict
+from flwr.app import Context
 from flwr.serverapp import ServerApp
 
 from peer.errors import UserError
+from peer.learning.flower.clients import Clients
 from peer.learning.flower.instructions import TRAIN
-from peer.learning.flower.rehearsal.grid import EnoughSeen
-from peer.learning.flower.rehearsal.setting import NeedsServerError, Setting
-from peer.learning.flower.rehearsal.transcript import Transcript
+from peer.learning.flower.rehearsal.grid import EnoughSeen, NotingGrid
+from peer.learning.flower.rehearsal.transcript import NeedsServerError, Setting, Transcript
 from peer.learning.flower.rehearsal.watch import Watch
 from peer.learning.flower.running import app_errors
-from peer.learning.flower.shelter import sheltered
 
 
-def rehearse(server: ServerApp, setting: Setting) -> Transcript:
-    """Return what a ServerApp does. Raises UserError if it fails before its first round, or does
-    what peers cannot do without it."""
-    with sheltered(is_preparing=setting.is_first) as shelter, _quiet(), ExitStack() as stack:
-        watch = Watch(setting, shelter, stack)
-        transcript, grid = watch.transcript, watch.grid
+def rehearse(
+    server: ServerApp,
+    context: Context,
+    clients: Clients,
+    setting: Setting,
+    on_round: Callable[[Transcript], None],
+) -> Transcript:
+    """Return what a ServerApp does, and tell `on_round` of each round that begins.
+
+    Raises UserError if it fails before its first round, or does what peers cannot do without it.
+    """
+    grid: NotingGrid = NotingGrid(setting, clients, lambda: on_round(grid.transcript))
+    transcript = grid.transcript
+    with ExitStack() as stack:
+        watch = Watch(setting, grid, stack)
         watch.begin()
         try:
             with app_errors("the app's ServerApp has failed"), suppress(EnoughSeen):
-                server(grid, Context(1, 1, {}, RecordDict(), dict(setting.run_config)))
+                server(grid, context)
             if grid.refusal is not None:
                 raise grid.refusal
         except UserError as error:
@@ -42,23 +49,9 @@ def rehearse(server: ServerApp, setting: Setting) -> Transcript:
             transcript.failure = transcript.failure or error.message
         else:
             transcript.has_ended = not grid.is_closed
-        grid.close()
-        if transcript.rounds and watch.refusal is None:
-            shelter.keep_preparation()
     if watch.refusal is not None:  # the app has caught it
         raise watch.refusal
     if not transcript.rounds:
         raise UserError("the app's ServerApp asks nobody to train", "let it run at least one round")
+    grid.close()
     return transcript
-
-
-@contextmanager
-def _quiet() -> Iterator[None]:
-    """Keep Flower from logging of rounds and samples that do not take place."""
-    logger = logging.getLogger("flwr")
-    level = logger.level
-    logger.setLevel(logging.CRITICAL)
-    try:
-        yield
-    finally:
-        logger.setLevel(level)

@@ -1,14 +1,13 @@
-"""Watches a ServerApp's strategies in a rehearsal, and stands in for what must not run."""
+"""Watches a ServerApp's strategies in its dry run, and stands in for what must not run."""
 
 from __future__ import annotations
 
 import inspect
 import random
-import sys
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, nullcontext, suppress
 from functools import partial, wraps
 from types import SimpleNamespace
 from typing import Any
@@ -16,58 +15,49 @@ from unittest.mock import patch
 
 import flwr.server.strategy
 import flwr.serverapp.strategy
-import numpy as np
 from flwr.app import Array, ArrayRecord
 from flwr.common import ndarrays_to_parameters
 from flwr.server import Server, SimpleClientManager
 from flwr.server.workflow import DefaultWorkflow, SecAggPlusWorkflow
 
-from peer.base.progress import tell
 from peer.errors import UserError
 from peer.learning.flower import private_names
 from peer.learning.flower.arrays import NEEDS_WEIGHTS
 from peer.learning.flower.instructions import TRAIN, record_of
-from peer.learning.flower.rehearsal.grid import EnoughSeen, StandInGrid
-from peer.learning.flower.rehearsal.made_up import AnyMetrics, MadeUpReplies
-from peer.learning.flower.rehearsal.setting import NeedsServerError, Setting
-from peer.learning.flower.rehearsal.transcript import Central, Transcript
+from peer.learning.flower.rehearsal.grid import EnoughSeen, NotingGrid
+from peer.learning.flower.rehearsal.own_code import (
+    has_own_methods,
+    is_flowers,
+    may_react,
+    notes_undone,
+)
+from peer.learning.flower.rehearsal.transcript import Central, NeedsServerError, Setting
 from peer.learning.flower.replies import arrays_in
-from peer.learning.flower.running import app_errors, seeded_rng
-from peer.learning.flower.server_rules import optimiser_of, robust_rule_of
-from peer.learning.flower.shelter import Shelter
+from peer.learning.flower.running import app_errors
+from peer.learning.flower.server_rules import WEIGHTED_MEAN, known_rule_of, optimiser_of
 from peer.learning.learner import LocalState
 
 _AGGREGATIONS = ("aggregate_train", "aggregate_fit")
 _CONFIGURATIONS = ("configure_train", "configure_fit")
-_FRACTIONS = ("fraction_train", "fraction_fit", "fraction_evaluate")
+_TRAINING_SHARES = {"fraction_train": "min_train_nodes", "fraction_fit": "min_fit_clients"}
 _MOST_SLEEPS = 10_000
 """[choice] A ServerApp that sleeps so often without a message has nothing more to say."""
-_NOTICE_SECONDS = 20.0
-"""A rehearsal that takes long says so at this interval."""
 
 
 class Watch:
     """Sees which strategies a ServerApp uses, and what they do. Its patches go onto the `stack`."""
 
-    def __init__(self, setting: Setting, shelter: Shelter, stack: ExitStack) -> None:
-        self.transcript = Transcript(setting.nodes)
+    def __init__(self, setting: Setting, grid: NotingGrid, stack: ExitStack) -> None:
+        self.transcript = grid.transcript
         self.refusal: NeedsServerError | None = None
-        self.grid = StandInGrid(
-            self.transcript,
-            MadeUpReplies(setting.manner, setting.pattern),
-            horizon=setting.horizon,
-            ask=setting.ask,
-            on_round=self._on_round,
-        )
+        self.grid = grid
         self._setting = setting
-        self._shelter = shelter
         self._stack = stack
         self._strategies: list[Any] = []
         self._with_start: set[type] = set()
         self._starts = 0
         self._is_in_start = False
         self._sleeps = 0, 0  # how many, and after how many messages
-        self._told_at = time.monotonic()
 
     def begin(self) -> None:
         """Put the stand-ins in place."""
@@ -86,8 +76,7 @@ class Watch:
             self._wrap(module, name, self._register_clients)
         self._wrap(DefaultWorkflow, "__call__", self._run_workflow)
         self._wrap(SecAggPlusWorkflow, "__call__", self._refuse_secure_aggregation)
-        self._shelter.divert(time, "sleep", self._sleep, always=True)
-        self._shelter.divert(np.random, "default_rng", seeded_rng, always=True)
+        self._wrap(time, "sleep", self._sleep)
 
     def _watch_start_of(self, kind: type) -> None:
         """A class may have its `start` from a mixin that is no Strategy."""
@@ -104,21 +93,12 @@ class Watch:
 
         self._stack.enter_context(patch.object(owner, name, wrapped))
 
-    def _on_round(self, t: int) -> None:
-        self._shelter.end_preparation()
-        if t == 1 and self._setting.draws_otherwise:
-            random.random()
-            np.random.random()
-            if "torch" in sys.modules:
-                sys.modules["torch"].rand(1)
-        if time.monotonic() > self._told_at + _NOTICE_SECONDS:
-            self._told_at = time.monotonic()
-            with patch.object(self._shelter, "is_on", False):
-                tell(f"rehearsing the app's ServerApp: round {t}")
-
-    def _sleep(self, _real: Any, _seconds: float) -> None:
-        count, pushed = self._sleeps
-        self._sleeps = (count + 1 if pushed == self.grid.pushed else 0), self.grid.pushed
+    def _sleep(self, real: Any, seconds: float) -> None:
+        if threading.current_thread().daemon:  # a library's, which waits in the background
+            real(seconds)
+            return
+        count, messages = self._sleeps
+        self._sleeps = (count + 1 if messages == self.grid.messages else 0), self.grid.messages
         if count > _MOST_SLEEPS:
             raise EnoughSeen
 
@@ -140,23 +120,29 @@ class Watch:
         while strategy is not None and not any(strategy is own for own in self._strategies):
             self._strategies.append(strategy)
             self._refuse_what_needs_a_server(strategy)
-            for key, value in [*vars(strategy).items()]:
-                is_minimum = key.startswith("min_") and key.endswith(("nodes", "clients"))
-                if is_minimum and isinstance(value, int):
-                    transcript.nodes = max(transcript.nodes, value)
-                if key in _FRACTIONS and value and self._setting.samples_all:
-                    self._stack.enter_context(patch.object(strategy, key, 1.0))
-            names = [name for name in _AGGREGATIONS if hasattr(strategy, name)]
-            is_own = any(not _is_flowers(getattr(strategy, name)) for name in names)
-            if transcript.strategy is None:
-                transcript.strategy = type(strategy).__name__
-                transcript.has_own_aggregation = False
-            transcript.has_own_aggregation |= is_own
+            self._let_all_nodes_take_part(strategy)
+            transcript.strategy = transcript.strategy or type(strategy).__name__
+            transcript.has_own_code |= has_own_methods(strategy) or may_react(strategy)
             transcript.weight_key = getattr(strategy, "weighted_by_key", transcript.weight_key)
-            for name in (*names, "aggregate_evaluate"):
+            for name in (*_AGGREGATIONS, "aggregate_evaluate"):
                 if hasattr(strategy, name):
-                    self._wrap(strategy, name, self._despite_errors)
+                    self._wrap(strategy, name, partial(self._despite_errors, strategy, name))
             strategy = getattr(strategy, "strategy", None)
+
+    def _let_all_nodes_take_part(self, strategy: Any) -> None:
+        """All peers train, and each needs a config. Note how many the strategy would sample."""
+        transcript, told = self.transcript, vars(strategy)
+        for key, value in [*told.items()]:
+            is_minimum = key.startswith("min_") and key.endswith(("nodes", "clients"))
+            if is_minimum and isinstance(value, int):
+                told[key] = min(value, transcript.nodes)
+        for share, minimum in _TRAINING_SHARES.items():
+            if told.get(share):
+                sampled = max(int(transcript.nodes * told[share]), told.get(minimum, 1))
+                transcript.sampled = min(sampled, transcript.sampled or sampled)
+                told[share] = 1.0
+        if told.get("fraction_evaluate"):
+            told["fraction_evaluate"] = 1.0
 
     def _refuse_what_needs_a_server(self, strategy: Any) -> None:
         names = " ".join(kind.__name__ for kind in type(strategy).__mro__)
@@ -168,25 +154,37 @@ class Watch:
         if "FedXgb" in names:
             self._refuse("the app learns trees, which cannot be averaged", NEEDS_WEIGHTS)
 
-    def _despite_errors(self, real: Any, *given: Any, **named: Any) -> Any:
-        """Let an aggregation fail as if it had no replies, so that the later configs still show."""
+    def _despite_errors(
+        self, strategy: Any, name: str, real: Any, *given: Any, **named: Any
+    ) -> Any:
+        """Let a strategy's method fail as if it had no replies, so that later configs still show.
+
+        That is to be expected with stand-ins, which lack the app's metrics.
+        """
         if self.grid.is_closed:
             raise EnoughSeen
         self.grid.is_round_over = True
+        undone = notes_undone(strategy, self.transcript.withheld)
         try:
-            with app_errors("the app's ServerApp has failed"), suppress(EnoughSeen):
-                return real(*given, **named)
+            with (
+                nullcontext() if self.grid.has_real_replies else undone,
+                app_errors("the app's ServerApp has failed"),
+                suppress(EnoughSeen),
+            ):
+                result = real(*given, **named)
+                if name in _AGGREGATIONS and (made := result[0]) is not None:
+                    self.grid.show(made if isinstance(made, ArrayRecord) else record_of(made))
+                return result
         except NeedsServerError:
             raise
         except UserError as error:
-            self.transcript.failure = self.transcript.failure or error.message
-            self.transcript.hides_aggregate |= real.__name__ in _AGGREGATIONS
-            if real.__name__ == "evaluate":
-                return None
-            is_legacy = hasattr(getattr(real, "__self__", None), "aggregate_fit")
-            if is_legacy:
+            if self.grid.has_real_replies:
+                self.transcript.failure = self.transcript.failure or error.message
+            if name in _AGGREGATIONS:
+                self.grid.forget_replies()
+            if hasattr(strategy, "aggregate_fit"):
                 return None, {}
-            return None if real.__name__ == "aggregate_evaluate" else (None, None)
+            return None if name == "aggregate_evaluate" else (None, None)
         raise EnoughSeen
 
     def _configure(self, real: Any, strategy: Any, *given: Any, **named: Any) -> Any:
@@ -194,35 +192,42 @@ class Watch:
         return real(strategy, *given, **named)
 
     def _aggregate(self, kind: str, real: Any, strategy: Any, *given: Any, **named: Any) -> Any:
-        """Note the optimiser or the robust rule that Flower's class `kind` is about to apply."""
+        """Note the rule and the optimiser that Flower's class `kind` is about to apply."""
         self._take(strategy)
-        if rounds := self.transcript.rounds:
+        transcript = self.transcript
+        if transcript.rounds:
+            now = transcript.rounds[-1]
             t = given[0] if given else named["server_round"]
             number = next(at for at, own in enumerate(self._strategies) if own is strategy)
-            rounds[-1].optimiser = optimiser_of(kind, strategy, number, t) or rounds[-1].optimiser
-            replies = len(rounds[-1].instructions[TRAIN])
-            if (rule := robust_rule_of(kind, strategy, replies)) is not None:
-                self.transcript.note_robust(rule)
+            now.optimiser = optimiser_of(kind, strategy, number, t) or now.optimiser
+            if transcript.known is None:
+                transcript.known = known_rule_of(kind, strategy, len(now.instructions[TRAIN]))
+                if transcript.known.rule != WEIGHTED_MEAN:
+                    transcript.comparison.prefer(transcript.known.rule)
         return real(strategy, *given, **named)
 
     def _declare(self, rounds: Any) -> int:
         """Note the rounds that a loop announces, and return them; 0 if they are no number."""
         self._starts += 1
+        self.transcript.has_own_code |= self._starts > 1
+        self.grid.expects_own_code |= rounds == 1  # it is called in a loop, or else costs little
         is_known = isinstance(rounds, int)
         self.transcript.declared = rounds if is_known and self._starts == 1 else None
         return rounds if is_known else 0
 
-    def _central(self, central: Central | None, record: ArrayRecord) -> AnyMetrics | None:
-        """Stand in for a central evaluation, which may be none."""
+    def _central(
+        self, central: Central | None, record: ArrayRecord, call: Callable[[], Any]
+    ) -> Any:
+        """Note a central evaluation, and `call` it only among real replies."""
         if self.grid.is_closed:
             raise EnoughSeen
-        rounds = self.transcript.rounds
+        transcript = self.transcript
         self.grid.show(record)
         if central is None:
             return None
-        if rounds and central.t:
-            rounds[-1].central = central
-        return AnyMetrics(self.grid.replies, len(rounds))
+        if transcript.rounds and central.t:
+            transcript.rounds[-1].central = central
+        return call() if self.grid.has_real_replies else None
 
     # The Message API.
 
@@ -239,25 +244,23 @@ class Watch:
         self.transcript.evaluate_config = dict(arguments.get("evaluate_config") or {})
         function: Any = arguments.get("evaluate_fn")
 
-        def stand_in(*given: Any, **named: Any) -> AnyMetrics | None:
-            values = [*given, *named.values()]
-            record = next((own for own in values if isinstance(own, ArrayRecord)), None)
-            if record is None:
-                return AnyMetrics(self.grid.replies, len(self.transcript.rounds))
-            t = next((own for own in values if type(own) is int), len(self.transcript.rounds))
-            if function is None:
-                return self._central(None, record)
-            # An own `start` may hand over more than the round and the arrays.
-            call = [*map(_kept, given)], {key: _kept(own) for key, own in named.items()}
-            return self._central(
-                Central(partial(_evaluated, function, *call), t, last or t), record
-            )
+        self.transcript.has_own_code |= may_react(strategy, [*call.arguments.values()][1:])
 
-        if self._setting.has_plain_server and "evaluate_fn" in arguments:
-            arguments["evaluate_fn"] = None
-        elif function is not None or _is_flowers(real):
-            arguments["evaluate_fn"] = stand_in
-        with patch.object(self, "_is_in_start", True):
+        def stand_in(*given: Any, **named: Any) -> Any:
+            values = [*given, *named.values()]
+            record = next((own for own in values if isinstance(own, ArrayRecord)), ArrayRecord())
+            t = next((own for own in values if type(own) is int), len(self.transcript.rounds))
+            # An own `start` may hand over more than the round and the arrays.
+            kept = [*map(_kept, given)], {key: _kept(own) for key, own in named.items()}
+            central = Central(partial(_evaluated, function, *kept), t, last or t)
+            return self._central(central, record, partial(function, *given, **named))
+
+        if function is not None:
+            arguments["evaluate_fn"] = None if self._setting.has_plain_server else stand_in
+        with (
+            patch.object(self, "_is_in_start", True),
+            patch.object(self.grid, "is_in_flowers_loop", True),
+        ):
             return real(*call.args, **call.kwargs)
 
     # The older API.
@@ -266,39 +269,34 @@ class Watch:
         server, config = real(*given, **named)
         if self._setting.has_plain_server:
             server = Server(client_manager=SimpleClientManager(), strategy=server.strategy)
+        self.transcript.has_own_code |= any(map(has_own_methods, (server, server.client_manager())))
+        self.grid.is_in_flowers_loop = True
         self._take_legacy(server.strategy, config.num_rounds)
-        self.transcript.has_own_aggregation |= type(server) is not Server
         return server, config
 
     def _run_workflow(self, real: Any, workflow: Any, grid: Any, context: Any) -> None:
         if isinstance(workflow.fit_workflow, SecAggPlusWorkflow):
             self._refuse_secure_aggregation()
+        parts = (workflow.fit_workflow, workflow.evaluate_workflow)
+        self.transcript.has_own_code |= not all(map(is_flowers, parts))
         self._take_legacy(context.strategy, context.config.num_rounds)
-        real(workflow, grid, context)
+        with patch.object(self.grid, "is_in_flowers_loop", True):
+            real(workflow, grid, context)
 
     def _take_legacy(self, strategy: Any, rounds: int) -> None:
         self._take(strategy)
         last = self._declare(rounds)
         function = strategy.evaluate
-        is_flowers_and_empty = _is_flowers(function) and not getattr(strategy, "evaluate_fn", True)
+        is_flowers_and_empty = is_flowers(function) and not getattr(strategy, "evaluate_fn", True)
 
         def evaluate(t: int, arrays: LocalState) -> Mapping[str, Any] | None:
             found = function(t, ndarrays_to_parameters([*arrays.values()]))
             return found and {**found[1], "loss": found[0]}
 
-        def made_up(*_: Any, **__: Any) -> tuple[float, AnyMetrics]:
-            metrics = AnyMetrics(self.grid.replies, len(self.transcript.rounds))
-            return metrics["loss"], metrics
-
         def stand_in(real: Any, server_round: int, parameters: Any) -> Any:
             central = None if is_flowers_and_empty else Central(evaluate, server_round, last)
-            if self._central(central, record_of(parameters)) is None:
-                return None
-            if _is_flowers(real) or not getattr(strategy, "evaluate_fn", None):
-                return made_up()
-            # Its own `evaluate` may change a rate by the result, or end the run.
-            with patch.object(strategy, "evaluate_fn", made_up):
-                return self._despite_errors(real, server_round, parameters)
+            call = partial(real, server_round, parameters)
+            return self._central(central, record_of(parameters), call)
 
         def configure(real: Any, server_round: int, parameters: Any, client_manager: Any) -> Any:
             if self.grid.is_closed:
@@ -330,7 +328,7 @@ class Watch:
 
 
 def _kept(argument: Any) -> Any:
-    """Return an argument of a central evaluation without the made-up arrays, which may be large."""
+    """Return an argument of a central evaluation without the arrays, which may be large."""
     return ArrayRecord() if isinstance(argument, ArrayRecord) else argument
 
 
@@ -349,14 +347,10 @@ def _evaluated(
     return function(*map(filled, given), **{key: filled(own) for key, own in named.items()})
 
 
-def _is_flowers(function: Any) -> bool:
-    return str(getattr(function, "__module__", "")).startswith("flwr.")
-
-
 def _flowers_strategies() -> set[type]:
     found: set[type] = set()
     for base in (flwr.serverapp.strategy.Strategy, flwr.server.strategy.Strategy):
-        found.update(kind for kind in _with_subclasses(base) if _is_flowers(kind))
+        found.update(kind for kind in _with_subclasses(base) if is_flowers(kind))
     return found
 
 

@@ -1,4 +1,4 @@
-"""Finds out whether an app keeps a state in files, which a model alone would share and spoil."""
+"""Finds out whether code keeps a state in files: it reads them, and then changes them."""
 
 from __future__ import annotations
 
