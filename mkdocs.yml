@@ -76,6 +76,7 @@ nav:
           - Long tails and far values: reference/data/adaptive.md
           - Training and test rows: reference/data/splits.md
           - Your module, step and measure: reference/data/own-code.md
+          - Rules for Flower apps: reference/data/flower.md
           - Pretrained models: reference/data/pretrained.md
       - Running a federation:
           - Running peers: reference/running/peers.md
