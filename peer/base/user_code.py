@@ -73,7 +73,15 @@ def is_users_module(module: ModuleType) -> bool:
     """Tell whether a module is neither of Python nor an installed library."""
     places = [*getattr(module, "__path__", ()), getattr(module, "__file__", None)]
     is_installed = any("-packages" in str(place) for place in places)
-    return any(places) and not is_installed and module.__name__ not in _NOT_OWN
+    return any(places) and not is_installed and module.__name__.split(".")[0] not in _NOT_OWN
+
+
+def is_of_library(kind: type) -> bool:
+    """Tell whether a class is of Python or of an installed library."""
+    if kind.__module__ == "__main__":
+        return False
+    module = sys.modules.get(kind.__module__)
+    return module is not None and not is_users_module(module)
 
 
 def first_line(error: BaseException) -> str:

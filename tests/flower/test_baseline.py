@@ -22,6 +22,7 @@ from simulations.running.flower_baseline import ServerAppTask
 from simulations.running.maker import ComputeOptions
 from tests.flower.apps import by_flower, calls, write_app
 
+pytestmark = pytest.mark.ci
 START = """
     config = ConfigRecord({{"lr": 0.5}})
     {strategy}.start(grid, record(initial()), 4, train_config=config, evaluate_fn={central})

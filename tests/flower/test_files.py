@@ -18,6 +18,7 @@ from tests.flower.apps import learner_of, write_app
 from tests.flower.test_runs import simulate
 from tests.support import hosted
 
+pytestmark = pytest.mark.ci
 IMPORTS = """
 import ctypes, logging, shutil, sqlite3, subprocess, threading
 from os import remove, replace

@@ -18,6 +18,7 @@ from peer.metrics.headline import headline_of
 from peer.plan import Plan
 from tests.flower.apps import calls, learner_of, write_app
 
+pytestmark = pytest.mark.ci
 PLAN = Plan(n=4, model="flower")
 METRICS = '"eval_loss": loss, "eval_acc": accuracy'
 

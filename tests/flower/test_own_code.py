@@ -18,6 +18,7 @@ from tests.flower.test_rehearsal import CHECKPOINTS, OWN_START, STOPPING, legacy
 from tests.flower.test_runs import simulate
 from tests.support import hosted
 
+pytestmark = pytest.mark.ci
 PLAIN = "start(FedAvg(), grid, record(initial()), 6)"
 
 
@@ -125,9 +126,13 @@ start(Plateau(), grid, record(initial()), 6)
 """
 
 
-@pytest.mark.parametrize("setting", ["self.lr = 0.5", "pass"], ids=["instance", "class"])
+@pytest.mark.parametrize("setting", ["instance", "class", "helper"])
 def test_missing_metrics_lower_no_rate_on_a_device(tmp_path, setting):
-    app = message_app(tmp_path, PLATEAU.format(setting))
+    main = PLATEAU.format("self.lr = 0.5" if setting == "instance" else "pass")
+    if setting == "helper":
+        main = PLATEAU.replace("self.lr", "self.rates.lr").format("self.rates = Rates()")
+        main = "class Rates:\n    lr = 0.5" + main
+    app = message_app(tmp_path, main)
     marks, notes = on_device(app)
     assert [call["lr"] for call in calls(app, "train", 0)] == [0.5] * 6
     assert "configs" in marks

@@ -22,6 +22,7 @@ from simulations.running.maker import ComputeOptions, PopulationMaker
 from simulations.running.run import changed
 from tests.flower.apps import by_flower, calls, learner_of, write_app
 
+pytestmark = pytest.mark.ci
 START = """
 def start(strategy, grid, arrays, rounds, lr=0.5):
     config = ConfigRecord({"lr": lr})
@@ -255,6 +256,15 @@ def test_what_would_be_wrong_or_unprotected_is_refused(
     app = FlowerApp.of(message_app(tmp_path, main, edits))
     with pytest.raises(UserError, match=reason):
         OpenApp(app, Plan(n=4, model="flower"), is_simulated=is_simulated)
+
+
+def test_an_app_that_cannot_train_in_a_dry_run_is_unchecked_and_its_noise_refused(tmp_path):
+    edits = WIDE | {
+        "    for _ in": '    assert "IN_PANMESH_DRY_RUN" not in os.environ\n    for _ in'
+    }
+    assert simulated(message_app(tmp_path, CHECKPOINTS, edits))[1] == {"unchecked"}
+    with pytest.raises(UserError, match="noise"):
+        learner_of(message_app(tmp_path / "noisy", NOISE, edits))
 
 
 def test_a_simulation_refuses_noise_of_late_rounds(tmp_path):

@@ -24,6 +24,7 @@ from simulations.experiments.sweep_process import CellOptions
 from simulations.running.maker import ComputeOptions
 from tests.flower.apps import write_app
 
+pytestmark = pytest.mark.ci
 CLIENT = '''
 import argparse, json, sys
 import flwr as fl

@@ -29,6 +29,7 @@ from tests.flower.test_runs import final_arrays
 from tests.support.simulator.seams import simulated
 from tests.support.simulator.world import World
 
+pytestmark = pytest.mark.ci
 CHOOSING = {"method": "fedavg", "rounds": 4, "final": {"blend": True}}
 BEFORE_TRAINING = "    arrays, count ="
 SUM_IN_STATE = {

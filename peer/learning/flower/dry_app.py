@@ -142,12 +142,17 @@ class DryApp:
                 "the app's own Server, its central evaluation and what they load are left out, "
                 f"since {error.message}"
             )
+        if transcript.has_real_replies and transcript.failure and not transcript.comparison.checked:
+            # Real training may work all the same, and stand-ins still show what is to be refused.
+            lost["unchecked"] = f"the ServerApp is unchecked: in a dry run, {transcript.failure}"
+            self._whole = None
+            transcript = self._rehearse(replace(setting, is_simulated=False))
         self._transcript = transcript
         for by_peer in (peers for own in transcript.rounds for peers in own.instructions.values()):
             for instruction in by_peer.values():
                 instruction.change_texts(self.surroundings.mirror.as_real)
         server = server_side(transcript, setting)
-        lost |= server.lost
+        lost = dict(server.lost) | lost
         as_real = self.surroundings.mirror.as_real
         server = replace(server, lost={kind: as_real(text) for kind, text in lost.items()})
         if not any(own.instructions[EVALUATE] for own in transcript.rounds):

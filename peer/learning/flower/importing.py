@@ -141,8 +141,10 @@ def _check_name(module: str, folder: str) -> None:
 def _modules_of_last_app() -> list[str]:
     places, before = _last_import[0] if _last_import else ([], set())
     new = sys.modules.keys() - before
-    outermost = [name for name in new if "." not in name and name not in _OWN_PACKAGES]
-    packages = {name for name in outermost for place in places if _is_in(name, place)}
+    # A package without __init__.py forgets a folder that is gone, but its modules do not.
+    ours = [name for name in new if name.count(".") <= 1 and name.partition(".")[0] in new]
+    found = {name.partition(".")[0] for name in ours for place in places if _is_in(name, place)}
+    packages = found.difference(_OWN_PACKAGES)
     return [name for name in new if name.partition(".")[0] in packages]
 
 
@@ -156,10 +158,11 @@ def _forget_last_app() -> dict[str, ModuleType]:
     return forgotten
 
 
-def _is_in(package: str, folder: str) -> bool:
-    """Tell whether an imported package lies directly in a folder, and not in a .venv below it."""
-    spec = getattr(sys.modules[package], "__spec__", None)
+def _is_in(module: str, folder: str) -> bool:
+    """Tell whether an imported module was found in a folder, and not in a .venv below it."""
+    spec = getattr(sys.modules[module], "__spec__", None)
     places = [] if spec is None else spec.submodule_search_locations or [spec.origin]
     paths = (Path(place) for place in places if place not in (None, "built-in", "frozen"))
+    roots = (root.resolve() for path in paths for root in path.parents[module.count(".") :][:1])
     # In the fork of a dry run, a folder has two paths.
-    return any(real_path(path.parent.resolve()) == real_path(Path(folder)) for path in paths)
+    return any(real_path(root) == real_path(Path(folder)) for root in roots)

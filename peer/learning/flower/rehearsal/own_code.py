@@ -10,6 +10,8 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any
 
+from peer.base.user_code import is_of_library
+
 _HARMLESS = frozenset({"__init__", "__repr__", "__str__", "summary", "initialize_parameters"})
 """Methods that run before any reply, or whose result goes only to the log."""
 _CONFIGURE = ("configure_train", "configure_fit", "configure_evaluate")
@@ -75,18 +77,23 @@ def _referred_to_by(function: Any) -> list[Any]:
 
 @contextmanager
 def notes_undone(strategy: Any, withheld: dict[str, None]) -> Iterator[None]:
-    """Undo a block's changes of a strategy's plain attributes, such as a rate or a total. Add to
-    `withheld` those that its configuration reads."""
-    members = inspect.getmembers_static(strategy, _is_plain)
-    before = {name: copy.deepcopy(own) for name, own in members if not name.startswith("__")}
+    """Undo a block's changes of plain attributes, such as a rate or a total, in a strategy and in
+    the objects that it holds. Add to `withheld` those that its configuration reads."""
+    helpers = [own for own in vars(strategy).values() if not is_of_library(type(own))]
+    before = [
+        (holder, name, copy.deepcopy(value))
+        for holder in (strategy, *helpers)
+        for name, value in inspect.getmembers_static(holder, _is_plain)
+        if not name.startswith("__")
+    ]
     try:
         yield
     finally:
         methods = (getattr(type(strategy), name, None) for name in _CONFIGURE)
         read = {name for own in methods if own for name in inspect.unwrap(own).__code__.co_names}
-        for name, value in before.items():
-            if _is_plain(now := getattr(strategy, name, None)) and now != value:
-                setattr(strategy, name, value)
+        for holder, name, value in before:
+            if _is_plain(now := getattr(holder, name, None)) and now != value:
+                setattr(holder, name, value)
                 if name in read:
                     withheld[name] = None
 
