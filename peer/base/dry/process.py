@@ -11,7 +11,7 @@ import sys
 import tempfile
 import threading
 import weakref
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from multiprocessing import Pipe
 from multiprocessing.connection import Connection
@@ -25,10 +25,13 @@ from peer.base.names import printable
 from peer.base.pickling import pickled
 from peer.base.rng import GLOBAL_RNG
 from peer.errors import UserError
+from peer.text.terminal import print_data
 
 Hosted = TypeVar("Hosted")
 Result = TypeVar("Result")
 
+_WITH_THREADS = frozenset({"jax", "flax", "keras", "tensorflow", "polars"})
+"""In a fork, these wait for ever for the threads of its parent."""
 _OUTPUT = "output.txt"
 _MOST_PICKLED = 2**30
 """[choice] Bytes. A fork shares larger objects with its parent."""
@@ -41,7 +44,7 @@ class DryProcess(Generic[Hosted]):
 
     It is a new Python, since GPUs and some libraries survive no fork. It is a fork if `make`
     cannot be pickled, or if it `needs_program`, that is the modules of this process as they are
-    now, and a fork is safe.
+    now.
     The process may write to its `Surroundings.folder`, which lasts as long as this object.
     """
 
@@ -54,7 +57,7 @@ class DryProcess(Generic[Hosted]):
     ) -> None:
         self._make = make
         self._folders = [*folders, Path.cwd()]
-        self._is_forked = needs_program and _survives_fork()
+        self._is_forked = needs_program
         self._lock = threading.RLock()
         self._may_be_stale = False
         self._running: list[_Child] = []
@@ -152,10 +155,11 @@ def dry_runs_ended() -> Iterator[None]:
             process.stop_if_idle()
 
 
-def _survives_fork() -> bool:
+def survives_fork(libraries: Collection[str]) -> bool:
+    """Tell whether code that uses some `libraries` would work in a fork of this process."""
     torch = sys.modules.get("torch")
     has_used_gpu = torch is not None and (torch.cuda.is_initialized() or sys.platform == "darwin")
-    return not (has_used_gpu or sys.modules.keys() & {"jax", "tensorflow", "polars"})
+    return not (has_used_gpu or _WITH_THREADS.intersection(libraries, sys.modules))
 
 
 class _Child:
@@ -181,7 +185,7 @@ class _Child:
             if kind is Kind.NEWS:
                 on_news(value)
             elif kind is Kind.PRINTED:
-                sys.stdout.write(value)
+                print_data(value)
             elif kind is Kind.WARNING:
                 warn_once(value)
             else:

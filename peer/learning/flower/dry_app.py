@@ -19,8 +19,9 @@ from flwr.app import Context, RecordDict
 from peer.base.dry.child import Surroundings, is_dry_run
 from peer.base.dry.mirror import folders_in
 from peer.base.dry.new_files import set_aside
-from peer.base.dry.process import DryProcess
+from peer.base.dry.process import DryProcess, survives_fork
 from peer.base.flower_app import FlowerApp, config_of
+from peer.base.flower_files import imported_names
 from peer.base.imports import on_import
 from peer.base.logs import warn_once
 from peer.base.rng import Purpose, integer_seed
@@ -75,11 +76,12 @@ def dry_process(app: FlowerApp, seed: int) -> DryProcess[DryApp]:
     if is_dry_run():
         hint = "call panmesh from another file, or give the client itself as flower"
         raise UserError(f"{app.name} calls panmesh while panmesh imports it", hint)
-    app.code  # noqa: B018 - only this process can tell the code of an object that it holds
+    # The app then keeps its code, which only this process can tell for an object that it holds.
+    libraries = imported_names(app.code)
     return DryProcess(
         partial(DryApp, app, seed),
         [*map(Path, app.places), *folders_in(app.whole_run_config(), config_of(app.node_config))],
-        needs_program=is_imported_by_program(app),
+        needs_program=is_imported_by_program(app) and survives_fork(libraries),
     )
 
 

@@ -15,9 +15,11 @@ from peer.learning.flower.rehearsal.stand_ins import clear_configs
 from peer.learning.flower.rehearsal.transcript import NeedsServerError, Setting, Transcript
 from peer.learning.flower.server_rules import WEIGHTED_MEAN, Optimiser, Rule
 from peer.learning.learner import LocalState
+from peer.wording import either
 
 _BY_FLOWER = "run it with Flower, as simulate compare --methods flower does"
-_CHECK = "simulate run --flower with this app checks it"
+_CHECK = either("the command simulate run --flower APP checks it")
+"""It is a whole command, so Python does not reword its option."""
 
 
 @dataclass(frozen=True)
