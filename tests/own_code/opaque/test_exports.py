@@ -111,7 +111,7 @@ def test_load_state_dict_takes_an_export_and_the_model_of_a_run(trained, tmp_pat
     with collected_warnings() as notes:
         models[0].export(tmp_path / "model.safetensors")
     assert len(notes) == 1 and "only the weights, without mean," in notes[0]
-    assert "without mean," in write_network(models[0], tmp_path / "net.safetensors")[1]
+    assert "without mean," in write_network(models[0], tmp_path / "net.safetensors")[0]
     with RunWriter(tmp_path / "run", plan) as writer:
         writer.write_model(0, tensors[0])
     of_run = tmp_path / "run" / "models" / "peer-000.safetensors"
