@@ -71,8 +71,11 @@ class Shown(NamedTuple):
     folder: Path
 
 
-def dry_process(app: FlowerApp, seed: int) -> DryProcess[DryApp]:
-    """Return a process for an app under a plan's `seed`. It starts with its first call."""
+def dry_process(app: FlowerApp, seed: int, *, is_one_of_many: bool = False) -> DryProcess[DryApp]:
+    """Return a process for an app under a plan's `seed`. It starts with its first call.
+
+    One that `is_one_of_many` on this machine is a fork if it can, which imports no library again.
+    """
     if is_dry_run():
         hint = "call panmesh from another file, or give the client itself as flower"
         raise UserError(f"{app.name} calls panmesh while panmesh imports it", hint)
@@ -81,7 +84,7 @@ def dry_process(app: FlowerApp, seed: int) -> DryProcess[DryApp]:
     return DryProcess(
         partial(DryApp, app, seed),
         [*map(Path, app.places), *folders_in(app.whole_run_config(), config_of(app.node_config))],
-        needs_program=is_imported_by_program(app) and survives_fork(libraries),
+        needs_program=(is_one_of_many or is_imported_by_program(app)) and survives_fork(libraries),
     )
 
 
