@@ -100,7 +100,8 @@ class Signs:
         mean = updates.mean(0)
         chance = max(0.05, 4 / math.sqrt(start.size))  # four standard deviations
         sizes = mean, start, updates.std(0)
-        if any(abs(_cosine(_ranks(unexplained), _ranks(own))) > chance for own in sizes):
+        correlations = (_cosine(_ranks(unexplained), _ranks(size)) for size in sizes)
+        if any(abs(correlation) > chance for correlation in correlations):
             return False
 
         # An adaptive optimiser bends each weight's update in the same way.

@@ -63,7 +63,8 @@ def script_of(client: Any) -> Script:
 def servers_in(module: str) -> tuple[Any, ...]:
     """Return the ServerApps among the variables of a module, if that is imported."""
     variables = vars(sys.modules[module]).values() if module in sys.modules else ()
-    return tuple({id(own): own for own in variables if type(own).__name__ == "ServerApp"}.values())
+    servers = {id(value): value for value in variables if type(value).__name__ == "ServerApp"}
+    return tuple(servers.values())
 
 
 def _own(folder: Path) -> str:

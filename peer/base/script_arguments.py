@@ -42,7 +42,7 @@ def _known_to(parser: argparse.ArgumentParser, options: Mapping[str, Any]) -> di
     """Return the words of a command line for each of the options that a parser has."""
     known = {}
     for action in parser._actions:
-        flags = {own.lstrip("-").replace("-", "_"): own for own in action.option_strings}
+        flags = {name.lstrip("-").replace("-", "_"): name for name in action.option_strings}
         for key, value in options.items():
             name = key.replace("-", "_")
             if name not in (flags or [action.dest]):

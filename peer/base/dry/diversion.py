@@ -91,8 +91,9 @@ class Diversion:
         for name, module in [*sys.modules.items()]:
             if type(module) is ModuleType and name not in _AT_THE_SOURCE:
                 variables = vars(module)
-                for key in [key for key, own in variables.items() if id(own) in self._diverted]:
-                    variables[key] = self._diverted[id(variables[key])]
+                for key, value in [*variables.items()]:
+                    if id(value) in self._diverted:
+                        variables[key] = self._diverted[id(value)]
         if (of_numpy := sys.modules.get("numpy.lib._datasource")) is not None:
             # np.savetxt takes its `open` from this table.
             of_numpy._file_openers._file_openers[None] = builtins.open

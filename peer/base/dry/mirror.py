@@ -53,8 +53,11 @@ class Mirror:
 
     def placed(self, config: Mapping[str, Any]) -> dict[str, Any]:
         """Return a config whose absolute paths lead here, as far as their folders are mirrored."""
-        mirrored = {key for key, value in config.items() if _folder_of(value) in self._opened}
-        return {key: f"{self.root}{own}" if key in mirrored else own for key, own in config.items()}
+        placed = dict(config)
+        for key, value in config.items():
+            if _folder_of(value) in self._opened:
+                placed[key] = f"{self.root}{value}"
+        return placed
 
     def refresh(self) -> None:
         """Take over what is new, changed or gone in the real folders. All else stays as the code
@@ -161,7 +164,7 @@ def _folder_of(value: object) -> Path | None:
     if not (isinstance(value, str) and os.path.isabs(value)):  # noqa: PTH117 - it may be any text
         return None
     path = Path(value)
-    folder = next((own for own in (path, *path.parents) if os.path.isdir(own)), path)  # noqa: PTH112
+    folder = next(filter(os.path.isdir, (path, *path.parents)), path)
     is_plain = folder != folder.parent and folder == folder.resolve()
     return folder if is_plain else None
 

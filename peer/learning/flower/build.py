@@ -75,7 +75,7 @@ def nodes_of(app: FlowerApp, indices: Iterable[int], partitions: int | None) -> 
 
 
 def _node_config(app: FlowerApp, index: int, partitions: int | None) -> Config:
-    config = config_of([own.replace("{index}", str(index)) for own in app.node_config])
+    config = config_of([pair.replace("{index}", str(index)) for pair in app.node_config])
     return {"partition-id": index, "num-partitions": partitions} | config if partitions else config
 
 

@@ -110,7 +110,7 @@ class Instructions:
     def changing_keys(self) -> list[str]:
         """Return the keys whose values for a training change, but for the round's number."""
         first, *later = (self.of(TRAIN, 0, t).values for t in range(1, len(self.rounds) + 1))
-        changed = (place for own in later for place in own if own[place] != first.get(place))
+        changed = (place for now in later for place in now if now[place] != first.get(place))
         return [*dict.fromkeys(key for _, key in changed if not _ROUND.fullmatch(key))]
 
     def of(self, kind: str, index: int, t: int) -> Instruction:

@@ -30,15 +30,15 @@ def hand_over(shown: Shown, plan: Plan, directory: Path) -> None:
     """Write what a dry run has shown for the peers of a plan, whose states are in `directory`."""
     from flwr.app import RecordDict
 
-    def packed_instruction(own: Any) -> Any:
-        return own._replace(records=bytes_of(RecordDict(dict(own.records))))
+    def packed_instruction(instruction: Any) -> Any:
+        return instruction._replace(records=bytes_of(RecordDict(dict(instruction.records))))
 
     server = {field.name: getattr(shown.server, field.name) for field in fields(shown.server)}
     server["initial"] = _packed(shown.server.initial)
-    server["appended"] = {kind: _packed(own) for kind, own in shown.server.appended.items()}
+    server["appended"] = {kind: _packed(arrays) for kind, arrays in shown.server.appended.items()}
     rounds = [
         {
-            kind: {index: packed_instruction(own) for index, own in by_peer.items()}
+            kind: {index: packed_instruction(sent) for index, sent in by_peer.items()}
             for kind, by_peer in by_kind.items()
         }
         for by_kind in shown.server.instructions.rounds
@@ -70,7 +70,7 @@ def handed_over(plan: Plan, directory: Path) -> Shown | None:
 
 
 def _packed(arrays: LocalState) -> dict[str, Any]:
-    return {name: (own.dtype.str, own.shape, own.tobytes()) for name, own in arrays.items()}
+    return {name: (array.dtype.str, array.shape, array.tobytes()) for name, array in arrays.items()}
 
 
 def _unpacked(packed: dict[str, Any]) -> LocalState:
@@ -85,23 +85,27 @@ def _server_of(packed: dict[str, Any]) -> Any:
     from peer.learning.flower.server import ServerSide
 
     def instruction_of(values: tuple[Any, ...]) -> Instruction:
-        own = Instruction(*values)
-        return own._replace(records=dict(records_of(values[2])))
+        instruction = Instruction(*values)
+        return instruction._replace(records=dict(records_of(values[2])))
 
     packed_rounds, fallback = packed["instructions"]
     rounds = [
         {
-            kind: {index: instruction_of(own) for index, own in by_peer.items()}
+            kind: {index: instruction_of(values) for index, values in by_peer.items()}
             for kind, by_peer in by_kind.items()
         }
         for by_kind in packed_rounds
     ]
-    fallback = {key: [*own] if isinstance(own, tuple) else own for key, own in fallback.items()}
+    fallback = {
+        key: [*value] if isinstance(value, tuple) else value for key, value in fallback.items()
+    }
     parts: dict[str, Any] = {
         "initial": _unpacked(packed["initial"]),
-        "appended": {kind: _unpacked(own) for kind, own in packed["appended"].items()},
+        "appended": {kind: _unpacked(arrays) for kind, arrays in packed["appended"].items()},
         "instructions": Instructions(rounds, fallback),
         "rule": Rule(*packed["rule"]),
-        "optimisers_by_round": [own and Optimiser(*own) for own in packed["optimisers_by_round"]],
+        "optimisers_by_round": [
+            values and Optimiser(*values) for values in packed["optimisers_by_round"]
+        ],
     }
     return ServerSide(**packed | parts)

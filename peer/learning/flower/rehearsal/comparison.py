@@ -61,7 +61,7 @@ class Comparison:
             return  # peers leave out a model that has diverged
         self.checked += 1
         given = _distinct([*models.given.values()])
-        self.changes_weights |= not all(_is_close(layout, own, start, start) for own in given)
+        self.changes_weights |= not all(_is_close(layout, model, start, start) for model in given)
 
         if self.checked == 1:
             cuts = range(1, min(len(replies) // 2, _MOST_TRIMMED + 1))
@@ -72,16 +72,16 @@ class Comparison:
             if models.optimiser is not None:
                 last = self._moments.get(rule)
                 ours, self._moments[rule] = models.optimiser.step(start, ours, last)
-            if any(_is_close(layout, own, ours, start) for own in seen):
+            if any(_is_close(layout, model, ours, start) for model in seen):
                 fitting[rule] = ours
         self.rules = [*fitting]
         if fitting:
             ours = fitting[self.rules[0]]
-            self.changes_weights |= not all(_is_close(layout, own, ours, start) for own in sent)
+            self.changes_weights |= not all(_is_close(layout, model, ours, start) for model in sent)
         made = sent[0] if sent else models.shown[-1]
         if np.isfinite(made).all():
             trainable = layout.manifest.trainable
-            before, after, *returned = (own[:trainable] for own in (start, made, *replies))
+            before, after, *returned = (model[:trainable] for model in (start, made, *replies))
             is_plain = bool(fitting) and not self.changes_weights
             self.signs.observe(before, after, returned, weights, is_plain=is_plain)
 

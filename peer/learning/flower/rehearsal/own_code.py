@@ -51,13 +51,13 @@ def may_react(strategy: Any, arguments: Iterable[Any] = ()) -> bool:
     `arguments` of its `start`.
     """
     given = [getattr(strategy, name, None) for name in _HEAR_RESULTS]
-    hearers = [own for own in (*given, *arguments) if callable(own) and not is_flowers(own)]
+    hearers = [value for value in (*given, *arguments) if callable(value) and not is_flowers(value)]
     makers = [getattr(strategy, name, None) for name in _MAKE_CONFIGS]
     if hearers and any(maker and not _is_ours(maker) for maker in makers):
         return True
-    configs = [own for own in arguments if type(own).__name__ == "ConfigRecord"]
+    configs = [value for value in arguments if type(value).__name__ == "ConfigRecord"]
     reached = {id(value) for hearer in hearers for value in _referred_to_by(hearer)}
-    return any(id(own) in reached for own in (strategy, *configs))
+    return any(id(source) in reached for source in (strategy, *configs))
 
 
 def _is_ours(function: Any) -> bool:
@@ -79,7 +79,7 @@ def _referred_to_by(function: Any) -> list[Any]:
 def notes_undone(strategy: Any, withheld: dict[str, None]) -> Iterator[None]:
     """Undo a block's changes of plain attributes, such as a rate or a total, in a strategy and in
     the objects that it holds. Add to `withheld` those that its configuration reads."""
-    helpers = [own for own in vars(strategy).values() if not is_of_library(type(own))]
+    helpers = [value for value in vars(strategy).values() if not is_of_library(type(value))]
     before = [
         (holder, name, copy.deepcopy(value))
         for holder in (strategy, *helpers)
@@ -90,7 +90,12 @@ def notes_undone(strategy: Any, withheld: dict[str, None]) -> Iterator[None]:
         yield
     finally:
         methods = (getattr(type(strategy), name, None) for name in _CONFIGURE)
-        read = {name for own in methods if own for name in inspect.unwrap(own).__code__.co_names}
+        read = {
+            name
+            for method in methods
+            if method
+            for name in inspect.unwrap(method).__code__.co_names
+        }
         for holder, name, value in before:
             if _is_plain(now := getattr(holder, name, None)) and now != value:
                 setattr(holder, name, value)

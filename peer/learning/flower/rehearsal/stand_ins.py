@@ -60,7 +60,9 @@ def content_of(arrays: ArrayRecord, weight: float, key: str, weight_key: str) ->
         "metrics": ConfigRecord(),
         "status": ConfigRecord({"code": 0, "message": ""}),
     }
-    return RecordDict({f"{private_names.FIT_REPLY}.{name}": own for name, own in records.items()})
+    return RecordDict(
+        {f"{private_names.FIT_REPLY}.{name}": record for name, record in records.items()}
+    )
 
 
 def clear_configs(rounds: Sequence[dict[str, ByPeer]]) -> list[str]:
@@ -75,7 +77,7 @@ def clear_configs(rounds: Sequence[dict[str, ByPeer]]) -> list[str]:
 
     for kind, record, key in unknown:
         before_replies = rounds[0][TRAIN] if kind == TRAIN else {}
-        true_values = {i: own.values.get((record, key)) for i, own in before_replies.items()}
+        true_values = {i: sent.values.get((record, key)) for i, sent in before_replies.items()}
         for by_kind in rounds:
             for index, instruction in by_kind[kind].items():
                 if true_values.get(index) is not None:
