@@ -158,17 +158,20 @@ class Conv2d(Product):
     def __init__(self, layer: nn.Conv2d, weight: Parameter, bias: Parameter | None) -> None:
         super().__init__(weight, bias)
         self._geometry: tuple[Any, Any, Any] = (layer.stride, layer.padding, layer.dilation)
-        self._groups = layer.groups
+        self.groups = layer.groups
         self.wide = layer.out_channels // layer.groups >= _WIDE
 
     @override
     def forward(self, x: Tensor, context: Context | None) -> Tensor:
-        """Return the convolution of every client's channels with its own filters."""
+        """Return the convolution of every client's channels with its own filters.
+
+        Without groups, x may also be one batch [b, C, H, W] for all clients.
+        """
         weight = self._weight.operand(rounded=self.rounds).flatten(0, 1)
         bias = None
         if self._bias is not None:
             bias = self._bias.operand(rounded=self.rounds).reshape(-1)
-        groups = self._groups * len(self._weight.value)
+        groups = x.shape[1] // weight.shape[1]
         if context is not None:
             self._x, self._w = x, weight
         return nn.functional.conv2d(x, weight, bias, *self._geometry, groups)
@@ -179,7 +182,7 @@ class Conv2d(Product):
         dx, dw, db = _aten.convolution_backward(
             dy, self._x, self._w, [len(self._w)] if self.biased else None,
             *self._geometry, False, [0, 0],
-            self._groups * len(self._weight.value), [inputs, True, self.biased],
+            self.groups * len(self._weight.value), [inputs, True, self.biased],
         )  # fmt: skip
         self._weight.accumulate(dw, momentum)
         if self._bias is not None:
@@ -211,13 +214,18 @@ class MaxPool2d(Layer):
             for value in (layer.kernel_size, layer.stride, layer.padding, layer.dilation)
         )
         self._geometry = (kernel, stride, padding, dilation, layer.ceil_mode)
+        self._halves = self._geometry == ([2, 2], [2, 2], [0, 0], [1, 1], False)
 
     @override
     def forward(self, x: Tensor, context: Context | None) -> Tensor:
-        """Return the maxima, and remember where they were."""
-        y, self._places = _aten.max_pool2d_with_indices(x, *self._geometry)
+        """Return the maxima; a training pass remembers where they were."""
+        if context is None and self._halves:
+            # torch finds the places in any case, which takes ten times as long with few channels.
+            rows = torch.maximum(x[:, :, :-1:2], x[:, :, 1::2])
+            return torch.maximum(rows[..., :-1:2], rows[..., 1::2])
+        y, places = _aten.max_pool2d_with_indices(x, *self._geometry)
         if context is not None:
-            self._x = x
+            self._x, self._places = x, places
         return y  # type: ignore[no-any-return]
 
     @override
@@ -378,6 +386,7 @@ def image_batch(x: Tensor, dtype: torch.dtype) -> Tensor:
     The memory is laid out first and permuted then, so that it has channels-last strides even for
     one channel, where torch's own conversion leaves those that make it take the slow path.
     """
-    x = x.permute(1, 3, 4, 0, 2)
-    batch = torch.empty(x.shape, dtype=dtype, device=x.device).copy_(x)
-    return batch.flatten(3).permute(0, 3, 1, 2)
+    # With clients and channels as one axis, the copy takes a quarter of the time.
+    pixels = x.transpose(0, 1).flatten(1, 2).permute(0, 2, 3, 1)
+    batch = torch.empty(pixels.shape, dtype=x.dtype, device=x.device).copy_(pixels)
+    return batch.to(dtype).permute(0, 3, 1, 2)

@@ -152,16 +152,14 @@ class Engine(Commands):
         described = describe(plan, dataset, self.card, device, counts, mixed=mixed, sources=sources)
         self.manifest, initial, stack = described.manifest, described.initial, described.stack
         self.stacked = stack is not None and not exact and _can_stack(plan)
-        channels_last = self.stacked and stack is not None and stack.images
+        self._shares_weights = self.stacked and stack is not None and not stack.shares_images
         n, e = len(self.peers), self.manifest.size
-        fields = shares.fields(channels_last=channels_last) | self._model_fields(
-            is_shard=shard is not None
-        )
+        fields = shares.fields() | self._model_fields(is_shard=shard is not None)
         workers = _worker_count(workers, device, n)
         layout = lay_out(fields)
         check_memory(plan, e, memory_of(layout), workers, n)
         self._arena = Arena(layout)
-        shares.fill(self._arena.arrays, channels_last=channels_last)
+        shares.fill(self._arena.arrays)
         self._arena["initial"][0] = initial
         self.samples: list[int] = self._arena["train_counts"][:n].tolist()
         self.sketches, self.norms = self._arena["sketches"], self._arena["norms"]
@@ -307,10 +305,10 @@ class Engine(Commands):
         if not pairs:
             return []
         i, j = np.array(pairs, dtype=np.int64).T
-        # Pairs of one model go to one worker, which reads its weights once; without stacks they go
-        # to the worker that has the learner of i.
-        order = np.lexsort((i, j)) if self.stacked else np.argsort(i, kind="stable")
-        if self.stacked:
+        # Pairs of one model go to one worker, which reads its weights once. But the worker of i has
+        # its learner, and a convolution gains more from reading i's images once.
+        order = np.lexsort((i, j)) if self._shares_weights else np.argsort(i, kind="stable")
+        if self._shares_weights:
             first = np.flatnonzero(np.diff(j[order], prepend=-1))
             cuts = [0, *first[1:], len(order)]
             ideal = np.linspace(0, len(order), self._crew.count + 1)[1:-1]

@@ -208,11 +208,9 @@ class Shares:
                 "use " + flag("backend", "processes"),
             )
 
-    def fields(self, *, channels_last: bool) -> dict[str, tuple[tuple[int, ...], str]]:
+    def fields(self) -> dict[str, tuple[tuple[int, ...], str]]:
         """Return the shape and dtype of every array that `fill` writes."""
         shape = self.dataset.shape
-        if channels_last:
-            shape = (*shape[1:], shape[0])
         fields: dict[str, tuple[tuple[int, ...], str]] = {"in_time": ((self.plan.n,), "|b1")}
         for name, split, x, y in self._parts():
             size = sum(map(len, split.picked))
@@ -224,7 +222,7 @@ class Shares:
                 fields[key] = ((size, *values.shape[1:]), values.dtype.str)
         return fields
 
-    def fill(self, arrays: Mapping[str, Array], *, channels_last: bool) -> None:
+    def fill(self, arrays: Mapping[str, Array]) -> None:
         """Write every cluster's transformed samples, and the peers' rows.
 
         Raises UserError when the transform does not fit the data.
@@ -233,9 +231,8 @@ class Shares:
             start = 0
             for number, picked in enumerate(split.picked):
                 x, y = self._made(stored_x[picked], stored_y[picked], number)
-                x = np.asarray(x)
                 stop = start + len(y)
-                arrays[f"{name}_x"][start:stop] = np.moveaxis(x, 1, -1) if channels_last else x
+                arrays[f"{name}_x"][start:stop] = np.asarray(x)
                 arrays[f"{name}_y"][start:stop] = y
                 start = stop
             arrays[f"{name}_rows"][:] = np.concatenate(split.rows)

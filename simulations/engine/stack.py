@@ -37,7 +37,9 @@ class Stack:
 
     `images` says whether inputs are image batches or vectors (see `layers`), `dtype` in
     which precision; `alike_sizes`, whether the clients of a chunk must have batches of one size;
-    `draws`, whether training needs generators.
+    `draws`, whether training needs generators; `shares_images`, whether clients that are evaluated
+    on the same images can take them as one client's batch; `fewest`, how many clients a chunk
+    should have, however large their activations are.
     """
 
     def __init__(self, layers: Sequence[Layer], *, images: bool) -> None:
@@ -46,6 +48,12 @@ class Stack:
         self.dtype = _given(layers)
         self.alike_sizes = any(layer.alike_sizes for layer in self._layers)
         self.draws = any(isinstance(layer, Dropout) for layer in self._layers)
+        first = self._layers[0]
+        self.shares_images = isinstance(first, Conv2d) and first.groups == 1
+        # One client's narrow convolutions and their poolings leave most of a vector unused.
+        self.fewest = 1
+        if any(isinstance(layer, Conv2d) and not layer.wide for layer in self._layers):
+            self.fewest = 2
         self._first = next(i for i, layer in enumerate(self._layers) if layer.parametric)
 
     def bind(self, rows: Tensor, velocity: Tensor | None = None) -> None:

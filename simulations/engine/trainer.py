@@ -43,13 +43,14 @@ DUAL_CHUNKS = 4
 """Chunks that work side by side in the dual form, whose steps touch no large weights."""
 PART = 200
 """Samples a forward pass when nothing is trained: bounds the memory of activations."""
+IMAGES = 400
+"""The same for images, of all models of a pass together: they must stay in the cache."""
 
 
 @dataclass(frozen=True)
 class Table:
     """Samples that peers draw on: inputs as stored [m, *shape], labels [m], and the inputs' scale.
 
-    For a stack of images the rows are [H, W, C]: channels last, as the layers want them.
     `objective_of` takes peers by the plan's index, `ties_of` one of them and its rows.
     """
 
@@ -68,7 +69,8 @@ class Table:
         x = self.x.index_select(0, read.flatten()).view(*read.shape, *self.x.shape[1:])
         if not stack.images:
             return self._scaled(x.flatten(2).to(stack.dtype)).expand(c, -1, -1)
-        x = x.permute(0, 1, 4, 2, 3).expand(c, -1, -1, -1, -1)
+        if not stack.shares_images:
+            x = x.expand(c, -1, -1, -1, -1)
         return self._scaled(image_batch(x, stack.dtype))
 
     def _scaled(self, x: Tensor) -> Tensor:
@@ -354,7 +356,7 @@ def evaluate(
     objective, tested = table.objective_of(peers), torch.from_numpy(rows).to(table.y.device)
     right, total = (torch.zeros(c, device=models.device) for _ in range(2))
     reduced = []
-    for part in torch.split(tested, PART):
+    for part in _parts(tested, stack, c):
         labels = table.y[part].expand(c, -1)
         outputs = objective.shifted(stack.forward(table.inputs(part.expand(c, -1), stack)))
         reduced.append(scorer.reduce(outputs.float().cpu().numpy()).copy())
@@ -372,26 +374,35 @@ def evaluate(
 
 
 def mean_losses(
-    stack: Stack, model: Tensor, table: Table, samples: Sequence[Indices], peers: Sequence[int]
+    stack: Stack, models: Tensor, table: Table, samples: Sequence[Indices], peers: Sequence[int]
 ) -> list[float]:
-    """Return the mean loss of one `model` [e] on the `samples` of each of `peers`, rows of the
-    table; infinity for one that is not finite, as on a device.
+    """Return the mean loss of each of the `models` [c, e] on the `samples` of each of `peers`.
 
-    The peers that received the same model share its products: its weights are read once.
+    The samples are rows of the table. The result [c * peers] has the first model's losses first,
+    and infinity for one that is not finite, as on a device.
     """
-    stack.bind(model[None])
+    c = len(models)
+    stack.bind(models)
     sizes = [len(own) for own in samples]
     rows = torch.from_numpy(np.concatenate(samples)).to(table.y.device)
-    parts = [stack.forward(table.inputs(part[None], stack)) for part in torch.split(rows, PART)]
+    batches = (table.inputs(part.expand(c, -1), stack) for part in _parts(rows, stack, c))
+    outputs = torch.cat([*map(stack.forward, batches)], dim=1)
     # Each sample as a client of its own, with the objective of its peer.
     objective, labels = table.objective_of(np.repeat(peers, sizes)), table.y[rows][:, None]
-    each = losses(objective.shifted(torch.cat(parts, dim=1).transpose(0, 1)), labels)
+    each = losses(objective.shifted(outputs.transpose(0, 1)), labels.expand(-1, c))
     if (weights := objective.weights_of(labels)) is None:
-        means = [part.mean() for part in torch.split(each, sizes)]
+        means = [part.mean(dim=0) for part in torch.split(each, sizes)]
     else:
         pairs = zip(torch.split(each * weights, sizes), torch.split(weights, sizes), strict=True)
-        means = [part.sum() / weight.sum() for part, weight in pairs]
-    return [mean if math.isfinite(mean) else math.inf for mean in map(float, means)]
+        means = [part.sum(dim=0) / weight.sum() for part, weight in pairs]
+    by_model = torch.stack(means, dim=1).flatten().tolist()
+    return [mean if math.isfinite(mean) else math.inf for mean in by_model]
+
+
+def _parts(rows: Tensor, stack: Stack, c: int) -> Sequence[Tensor]:
+    """Return the `rows` [m] in parts that c models take in one forward pass."""
+    size = min(PART, max(1, IMAGES // c)) if stack.images else PART
+    return torch.split(rows, size)
 
 
 def _padded(clients: Sequence[_Client]) -> tuple[Indices, Indices]:

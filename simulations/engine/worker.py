@@ -59,6 +59,8 @@ _IN_CACHE = 16_000_000
 
 Measured: with more, the products wait for memory; with much less, Python's share grows.
 """
+_SHARING = 16
+"""Models that are tested on one batch of images: their first filters then fill the vectors."""
 
 
 class Worker(Distances, Mixer):
@@ -300,30 +302,35 @@ class Worker(Distances, Mixer):
         used = self._plan.training.batch * bytes_per_sample + 24 * self._job.manifest.size
         budget = _IN_CACHE if self._device.type == "cpu" else 1 << 32
         most = 20 if self._device.type == "cpu" else 1 << 10
-        return int(max(1, min(most, budget // used)))
+        return int(max(self._stack.fewest, min(most, budget // used)))
 
     # Losses
 
     def losses(self, t: int, pairs: Pairs, held: bool, lent: Lent | None) -> list[float]:
         """Return F_i(w_j) of the pairs, on round t's draw of peer i's training samples.
 
-        `held`: on those that it holds out instead. A j from n on is a lent model. Pairs of one j
-        are best given to one worker, one after another: they share its products.
+        `held`: on those that it holds out instead. A j from n on is a lent model. Consecutive pairs
+        share work: those of one i the first convolution, or else those of one j its weights.
         """
         if not self._job.stacked:
             return [
                 self._device_losses(i, [self._received(j, lent).cpu().numpy()], t, held)[0]
                 for i, j in zip(pairs.i.tolist(), pairs.j.tolist(), strict=True)
             ]
-        found: list[float] = []
-        cuts = np.flatnonzero(np.diff(pairs.j)) + 1
-        for asking, j in zip(np.split(pairs.i, cuts), np.split(pairs.j, cuts), strict=True):
-            if len(j):
-                samples = [self._loss_rows(i, t, held) for i in asking.tolist()]
-                model, table = self._received(int(j[0]), lent), self._tables["train"]
-                peers = self._named(asking.tolist())
-                found += trainer.mean_losses(self._stack, model, table, samples, peers)
-        return found
+        by_peer = self._stack.shares_images
+        cuts = np.flatnonzero(np.diff(pairs.i if by_peer else pairs.j)) + 1
+        values: list[float] = []
+        for i, j in zip(np.split(pairs.i, cuts), np.split(pairs.j, cuts), strict=True):
+            peers, senders = (i[:1], j) if by_peer else (i, j[:1])
+            if len(peers):
+                models = torch.stack([self._received(sender, lent) for sender in senders.tolist()])
+                values += self._stacked_losses(models, peers.tolist(), t, held)
+        return values
+
+    def _stacked_losses(self, models: Tensor, peers: list[int], t: int, held: bool) -> list[float]:
+        samples = [self._loss_rows(i, t, held) for i in peers]
+        table = self._tables["train"]
+        return trainer.mean_losses(self._stack, models, table, samples, self._named(peers))
 
     def _loss_rows(self, i: int, t: int, held: bool) -> Rows:
         own, index = self._rows[i], self._job.first + i
@@ -362,8 +369,7 @@ class Worker(Distances, Mixer):
         found = {}
         try:
             if stacked:
-                stored = np.ascontiguousarray(np.moveaxis(x, 1, -1)) if self._stack.images else x
-                table = replace(self._tables["test"], x=self._tensor(stored), y=self._tensor(y))
+                table = replace(self._tables["test"], x=self._tensor(x), y=self._tensor(y))
                 found = self._stacked_scores(exported, stacked, table, np.arange(len(y)))
             if others := [i for i in own if i not in found]:
                 inputs = to_inputs(x, self._job.card.schema.scale)
@@ -380,7 +386,8 @@ class Worker(Distances, Mixer):
         """Return the scores of some peers' `exported` models [n, e] on the same rows of a table."""
         scorer = Scorer(self._plan, self._task, self._job.card.schema.classes, self._job.target)
         found: dict[int, Scores] = {}
-        for chunk in balanced(peers, self._stack_trainer.chunk):
+        side_by_side = _SHARING if self._stack.shares_images else self._stack_trainer.chunk
+        for chunk in balanced(peers, side_by_side):
             models = exported.index_select(0, torch.tensor(chunk, device=self._device))
             named = self._named(chunk)
             scores = trainer.evaluate(self._stack, models, table, rows, scorer, peers=named)
@@ -402,9 +409,7 @@ class Worker(Distances, Mixer):
         models = self._arena["asked"][:count]
         if not self._job.stacked:
             return self._device_losses(i, [*models], t, held)
-        rows, table = [self._loss_rows(i, t, held)], self._tables["train"]
-        tensors, peers = map(self._tensor, models), self._named([i])
-        return [trainer.mean_losses(self._stack, w, table, rows, peers)[0] for w in tensors]
+        return self._stacked_losses(self._tensor(models), [i], t, held)
 
     def _device_losses(self, i: int, models: list[Vector], t: int, held: bool) -> list[float]:
         own = self._learner(i)
@@ -440,7 +445,7 @@ class Worker(Distances, Mixer):
         schema, arrays = job.card.schema, self._arena.arrays
         taken = (rows[0][:0], rows[1][:0]) if labels_only else rows
         data = peer_data(arrays, *taken, scale=schema.scale, classes=schema.classes)
-        data = replace(
+        return replace(
             data,
             train_y=arrays["train_y"][rows[0]],
             class_names=schema.class_names,
@@ -453,12 +458,6 @@ class Worker(Distances, Mixer):
             in_time=bool(arrays["in_time"][job.first + i]),
             own=job.own.get(job.first + i),
         )
-        if job.stacked and self._stack.images:  # the arena has them with their channels last
-            first = [
-                np.ascontiguousarray(np.moveaxis(x, 3, 1)) for x in (data.train_x, data.test_x)
-            ]
-            data = replace(data, train_x=first[0], test_x=first[1], shape=job.card.schema.shape)
-        return data
 
     def _plain_learner(
         self, index: int, plan: Plan, data: PeerData
