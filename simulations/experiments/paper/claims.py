@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-from simulations.experiments.paper.tables import PaperClaim
+from simulations.experiments.paper.table import PaperClaim
 from simulations.running.study import Line
 
 LEAST = 0.002

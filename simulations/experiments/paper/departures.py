@@ -8,7 +8,7 @@ from operator import attrgetter
 
 from peer.plan import Plan
 from peer.plan.safety import set_keys
-from simulations.experiments.paper.tables import PANM, PaperSetup
+from simulations.experiments.paper.table import PANM, PaperSetup
 from simulations.running.maker import ComputeOptions
 from simulations.running.study import Study
 

@@ -13,7 +13,8 @@ from peer.storage.run_directory import read_plan
 from peer.storage.runs.rows import final_rows, read_metrics
 from peer.text.figures import Figure
 from simulations.experiments.paper.claims import reading
-from simulations.experiments.paper.tables import OURS, PaperTable
+from simulations.experiments.paper.table import PaperTable
+from simulations.experiments.paper.tables import OURS
 from simulations.reports.figures.cfl_splits import attempts_of, splits_of
 from simulations.reports.figures.studies import study_figure
 from simulations.reports.purity import purity, purity_figure, purity_rows, purity_table

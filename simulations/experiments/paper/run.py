@@ -22,9 +22,11 @@ from simulations.experiments.paper.departures import (
 from simulations.experiments.paper.gap import measure_gaps
 from simulations.experiments.paper.gap_findings import gap_findings
 from simulations.experiments.paper.output import show
-from simulations.experiments.paper.tables import GAP, ON_DIGITS, TABLES, PaperTable, paper_plan
+from simulations.experiments.paper.table import PaperTable
+from simulations.experiments.paper.tables import GAP, ON_DIGITS, TABLES, paper_plan
 from simulations.reports.tables import make_console
 from simulations.running.maker import ComputeOptions
+from simulations.running.plans import load_plan
 from simulations.running.run import changed
 from simulations.running.study import Study, StudyOptions, StudySetting, run_studies
 
@@ -103,7 +105,7 @@ def _study(
         for setting in own
     ]
     return Study(
-        base=paper_plan(full),
+        base=paper_plan(full) if table.plan is None else load_plan(table.plan),
         settings=settings,
         variants=variants,
         seeds=seeds or (FULL_SEEDS if full else (0,)),

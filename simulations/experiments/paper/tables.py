@@ -7,86 +7,36 @@ cores an hour at most. Models and the numbers of rounds and images are [choice],
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
 from peer.plan import Plan
 from peer.plan.methods import traits_of
+from simulations.experiments.paper.headlines import HEADLINES
+from simulations.experiments.paper.table import (
+    CFL_SETUP,
+    PANM,
+    PANM_SETUP,
+    PaperClaim,
+    PaperSetup,
+    PaperTable,
+    above,
+    variants_of,
+)
 from simulations.running.study import StudySetting, Variant
 
 SEARCH_ROUNDS = 6
 GAP = "gap"
 
 
-@dataclass(frozen=True)
-class PaperSetup:
-    """What a paper says of its experiments: the data sets, the values that keys of a plan have in
-    them, and the size of a peer's test set if it matters."""
-
-    data: Sequence[str]
-    values: Mapping[str, Sequence[object]]
-    test_samples: int | None = None
-
-
-_PANM_SETUP = PaperSetup(
-    data=("mnist", "fashion-mnist", "cifar10"),
-    values={
-        "n": (100,),
-        "matching.l": (10,),
-        "partition.kind": ("rotation", "label-swap"),
-        "partition.clusters": (2, 4),
-    },
-    test_samples=100,
-)
-_CFL_SETUP = PaperSetup(
-    data=("mnist", "cifar10"),
-    values={"n": (20,), "training.epochs": (3,), "training.batch": (100,)},
-)
-
-
 def _panm_varies(varied: str) -> PaperSetup:
-    values = {key: value for key, value in _PANM_SETUP.values.items() if key != varied}
-    return replace(_PANM_SETUP, values=values)
+    values = {key: value for key, value in PANM_SETUP.values.items() if key != varied}
+    return replace(PANM_SETUP, values=values)
 
 
 def _cfl_with(values: Mapping[str, Sequence[object]]) -> PaperSetup:
-    return replace(_CFL_SETUP, values={**_CFL_SETUP.values, **values})
-
-
-@dataclass(frozen=True)
-class PaperClaim:
-    """A claim of the paper about two groups of lines: one figure is above the other.
-
-    `better` and `worse` select lines by labels ("method" is the variant's name); lines that agree
-    in all other labels are compared. The claim holds where `better` is above `worse` by LEAST, or
-    by either standard deviation over seeds if that is more; with a `margin`, where it is at most
-    that much below.
-    """
-
-    text: str
-    better: Mapping[str, str]
-    worse: Mapping[str, str]
-    figure: str = "accuracy_mean"
-    margin: float | None = None
-
-
-@dataclass(frozen=True)
-class PaperTable:
-    """A table or figure of the paper: its runs, and what the paper reads from them.
-
-    `optional`: keys that a user may set for all runs; variants that set any are then left out.
-    `setup`: what the runs are compared with to find departures; None if no paper has the table.
-    """
-
-    title: str
-    settings: Callable[[bool], list[StudySetting]]
-    variants: Sequence[Variant]
-    claims: Sequence[PaperClaim]
-    changes: Mapping[str, Any] = field(default_factory=dict)
-    baseline: bool = True
-    optional: Sequence[str] = ()
-    setup: PaperSetup | None = _PANM_SETUP
+    return replace(CFL_SETUP, values={**CFL_SETUP.values, **values})
 
 
 def paper_plan(full: bool) -> Plan:
@@ -118,20 +68,6 @@ ON_DIGITS: Mapping[str, Any] = {
     "data": "digits", "model": "mlp", "training.lr": 0.05, "training.batch": 10,
 }  # fmt: skip
 """What trains on images of 8 x 8."""
-
-
-def _variants(*names: str) -> tuple[Variant, ...]:
-    return tuple(Variant(name, name) for name in names)
-
-
-def _above(
-    text: str, better: str, worse: Iterable[str], margin: float | None = None, **options: Any
-) -> Iterator[PaperClaim]:
-    """Yield the claim that a method is above each of others, or with a margin not far below."""
-    where = "above" if margin is None else f"at most {100 * margin:g} points below"
-    for name in worse:
-        said, other = f"{text}: {better} {where} {name}", {"method": name}
-        yield PaperClaim(said, {"method": better}, other, margin=margin, **options)
 
 
 def _data_sets(full: bool) -> list[StudySetting]:
@@ -190,19 +126,19 @@ def _one_key(label: str, key: str, small: Sequence[Any], full: Sequence[Any]) ->
     ]
 
 
-EVERYBODY = _variants("local", "fixed", "random", "oracle", "pens", "panm-loss", "panm-grad")
+EVERYBODY = variants_of("local", "fixed", "random", "oracle", "pens", "panm-loss", "panm-grad")
 BLIND = ("local", "fixed", "random")
-PANM = ("panm-loss", "panm-grad")
 
 TABLES: dict[str, PaperTable] = {
+    **HEADLINES,
     "iii": PaperTable(
         "Table III: probability that all neighbours are true, theory and runs",
         lambda _: [StudySetting({"clusters": str(k)}, {"partition.clusters": k}) for k in (4, 2)],
-        _variants("pens", "panm-loss", "panm-grad"),
+        variants_of("pens", "panm-loss", "panm-grad"),
         (),
         {"rounds": SEARCH_ROUNDS, "matching.t1": SEARCH_ROUNDS},
         baseline=False,
-        setup=replace(_PANM_SETUP, test_samples=None),
+        setup=replace(PANM_SETUP, test_samples=None),
     ),
     "iv": PaperTable(
         "Table IV: three data sets, two rotations",
@@ -215,9 +151,9 @@ TABLES: dict[str, PaperTable] = {
             PaperClaim(
                 "Random improves on local training", {"method": "random"}, {"method": "local"}
             ),
-            *_above("wrong neighbours impede", "oracle", ("fixed", "random")),
-            *(c for m in PANM for c in _above("PANM", m, ("pens", "random", "fixed"))),
-            *(c for m in PANM for c in _above("PANM surpasses Oracle", m, ("oracle",))),
+            *above("wrong neighbours impede", "oracle", ("fixed", "random")),
+            *(c for m in PANM for c in above("PANM", m, ("pens", "random", "fixed"))),
+            *(c for m in PANM for c in above("PANM surpasses Oracle", m, ("oracle",))),
         ),
         {"partition.clusters": 2},
     ),
@@ -226,20 +162,20 @@ TABLES: dict[str, PaperTable] = {
         _heterogeneity,
         EVERYBODY,
         (
-            *(c for m in PANM for c in _above("PANM is robust", m, ("pens", "random", "fixed"))),
-            *(c for m in PANM for c in _above("PANM outperforms Oracle in some", m, ("oracle",))),
+            *(c for m in PANM for c in above("PANM is robust", m, ("pens", "random", "fixed"))),
+            *(c for m in PANM for c in above("PANM outperforms Oracle in some", m, ("oracle",))),
             *(
                 claim
                 for m in PANM
                 for figure in ("precision", "recall")
-                for claim in _above(f"stage 2, {figure}", m, ("pens",), figure=figure)
+                for claim in above(f"stage 2, {figure}", m, ("pens",), figure=figure)
             ),
         ),
     ),
     "vi": PaperTable(
         "Table VI: candidates l and neighbours k",
         _grid,
-        _variants("oracle", "pens", "panm-loss", "panm-grad"),
+        variants_of("oracle", "pens", "panm-loss", "panm-grad"),
         (
             *(
                 PaperClaim(
@@ -249,7 +185,7 @@ TABLES: dict[str, PaperTable] = {
                 )
                 for method in ("oracle", "panm-loss")
             ),
-            *_above("PANM-Loss surpasses Oracle in most", "panm-loss", ("oracle",)),
+            *above("PANM-Loss surpasses Oracle in most", "panm-loss", ("oracle",)),
             PaperClaim(
                 "PENS needs small k/l: k=3 above k=8",
                 {"method": "pens", "k": "3"},
@@ -262,10 +198,10 @@ TABLES: dict[str, PaperTable] = {
         "Table VII: peers among themselves, and central methods",
         _rotations,
         (
-            *_variants("fedavg"),
+            *variants_of("fedavg"),
             *(Variant(f"ifca c={c}", "ifca", {"central.clusters": c}) for c in (2, 4)),
             Variant("ifca c=4, 10 %", "ifca", {"central.clusters": 4, "central.fraction": 0.1}),
-            *_variants("panm-loss", "panm-grad"),
+            *variants_of("panm-loss", "panm-grad"),
         ),
         (
             PaperClaim(
@@ -284,9 +220,9 @@ TABLES: dict[str, PaperTable] = {
             *(
                 claim
                 for m in PANM
-                for claim in _above("on par with full IFCA", m, ("ifca c=4",), margin=0.01)
+                for claim in above("on par with full IFCA", m, ("ifca c=4",), margin=0.01)
             ),
-            *(c for m in PANM for c in _above("PANM", m, ("fedavg",))),
+            *(c for m in PANM for c in above("PANM", m, ("fedavg",))),
         ),
     ),
     "train-size": PaperTable(
@@ -294,8 +230,8 @@ TABLES: dict[str, PaperTable] = {
         _one_key("images", "partition.train_per_peer", (100, 200, 400), (100, 250, 500, 1000)),
         EVERYBODY,
         (
-            *(c for m in PANM for c in _above("PANM", m, (*BLIND, "pens"))),
-            *(c for m in PANM for c in _above("comparable", m, ("oracle",), margin=0.01)),
+            *(c for m in PANM for c in above("PANM", m, (*BLIND, "pens"))),
+            *(c for m in PANM for c in above("comparable", m, ("oracle",), margin=0.01)),
         ),
     ),
     "peers": PaperTable(
@@ -303,15 +239,15 @@ TABLES: dict[str, PaperTable] = {
         _one_key("peers", "n", (40, 60, 80), (40, 60, 100, 200)),
         EVERYBODY,
         (
-            *(c for m in PANM for c in _above("PANM", m, (*BLIND, "pens"))),
-            *(c for m in PANM for c in _above("comparable", m, ("oracle",), margin=0.01)),
+            *(c for m in PANM for c in above("PANM", m, (*BLIND, "pens"))),
+            *(c for m in PANM for c in above("comparable", m, ("oracle",), margin=0.01)),
         ),
         setup=_panm_varies("n"),
     ),
     "cosines": PaperTable(
         "Figure 2: the two cosines of PANM-Grad, alone and together",
         _one_key("alpha", "matching.alpha", (0.0, 0.5, 1.0), (0.0, 0.25, 0.5, 0.75, 1.0)),
-        _variants("panm-grad"),
+        variants_of("panm-grad"),
         tuple(
             PaperClaim(f"both cosines above {name} alone", {"alpha": "0.5"}, {"alpha": alpha})
             for name, alpha in (("that of h (alpha = 0)", "0.0"), ("that of g (alpha = 1)", "1.0"))
@@ -321,7 +257,7 @@ TABLES: dict[str, PaperTable] = {
     "cfl": PaperTable(
         "CFL: the true clusters come apart, and then nothing more",
         _separable,
-        _variants("cfl"),
+        variants_of("cfl"),
         (),
         {"rounds": 100, "partition.train_per_peer": 300, "model": "mlp", "training.lr": 0.05},
         baseline=False,
@@ -335,7 +271,7 @@ TABLES: dict[str, PaperTable] = {
             (20, 50, 100, 200, 500),
             (20, 50, 100, 200, 500, 1000, 2000),
         ),
-        _variants("fedavg"),
+        variants_of("fedavg"),
         (),
         # These are the numbers of the paper's experiment on images, up to its first split.
         {
@@ -394,12 +330,12 @@ TABLES["rivals"] = PaperTable(
     "All methods among peers (+: merging and outer momentum; ++: and quantisation; -: none)",
     _everywhere,
     (
-        *_variants(*_RIVALS), *_with_keys("-", OURS), *_with_keys("+", *_ARMED),
-        *_with_keys("++", *_EQUAL), *_variants(OURS),
+        *variants_of(*_RIVALS), *_with_keys("-", OURS), *_with_keys("+", *_ARMED),
+        *_with_keys("++", *_EQUAL), *variants_of(OURS),
     ),
     (
-        *_above("without the options", f"{OURS} -", _RIVALS),
-        *_above("with all options", OURS, [f"{name} ++" for name in _EQUAL], margin=0.001),
+        *above("without the options", f"{OURS} -", _RIVALS),
+        *above("with all options", OURS, [f"{name} ++" for name in _EQUAL], margin=0.001),
     ),
     {
         "rounds": 40, "partition.train_per_peer": 300,
