@@ -7,7 +7,11 @@ So nobody has to know what has arrived: a lost or repeated answer, or a restart,
 from __future__ import annotations
 
 import threading
-from typing import Final, NamedTuple
+from collections.abc import Mapping
+from typing import Any, Final, NamedTuple
+
+import numpy as np
+import numpy.typing as npt
 
 from peer.errors import ProtocolError
 from peer.network.wire.changes import Packed, change_of, changed
@@ -109,6 +113,18 @@ class Bases:
             self.keep(j, t, model)
         return sizes
 
+    def saved(self) -> dict[str, Any]:
+        """Return the kept models as plain values, so that a resumed simulation counts the same
+        bytes. A device that restarts does without them."""
+        own = {t: _plain(model) for t, model in self._own.items()}
+        theirs = {j: (t, _plain(base)) for j, (t, base) in self._theirs.items()}
+        return {"own": own, "theirs": theirs}
+
+    def restore(self, saved: Mapping[str, Any]) -> None:
+        """Go on from what was `saved`."""
+        self._own = {t: _of_plain(*model) for t, model in saved["own"].items()}
+        self._theirs = {j: (t, _of_plain(*base)) for j, (t, base) in saved["theirs"].items()}
+
     def opened(self, model: Base) -> Rounded:
         """Return the integers of a model that is kept."""
         if isinstance(model, Rounded):
@@ -118,6 +134,15 @@ class Bases:
 
 def _packed(model: Base) -> Packed:
     return Packed.of(model) if isinstance(model, Rounded) else model
+
+
+def _plain(model: Base) -> tuple[npt.NDArray[np.uint8], str]:
+    packed = _packed(model)
+    return np.frombuffer(packed.content, np.uint8), packed.digest
+
+
+def _of_plain(content: npt.NDArray[np.uint8], digest: str) -> Packed:
+    return Packed(content.tobytes(), digest)
 
 
 def check_digest(model: Rounded, digest: str) -> None:

@@ -53,7 +53,8 @@ class ErrorFeedback:
     def __init__(self, plan: Plan, trainable: int | None) -> None:
         self._factor = plan.central.quantisation
         self._trainable = trainable
-        self._error: Vector | None = None
+        self.error: Vector | None = None
+        """What rounding has left out so far, [trainable]."""
 
     def sent(self, t: int, vector: Vector, base: Vector) -> Sent:
         """Return a `vector` [e] of round t as it is sent, which was made of a `base` [e].
@@ -63,8 +64,8 @@ class ErrorFeedback:
         if not self._factor or t == 1:
             return Sent(vector)
         origin, wanted = base[: self._trainable], vector.copy()
-        if self._error is not None:
-            wanted[: origin.size] += self._error
+        if self.error is not None:
+            wanted[: origin.size] += self.error
         # The step must not follow the error, or a coarse one would let that grow for ever.
         delta = step_size(vector, base, origin, self._factor, self._factor)
         made = rounded(wanted, origin, delta, None)
@@ -72,5 +73,5 @@ class ErrorFeedback:
             return Sent(vector)
         sent = made[:]
         wanted -= sent
-        self._error = wanted[: origin.size]
+        self.error = wanted[: origin.size]
         return Sent(sent, Change(digest_of(base), memoryview(content)))

@@ -39,13 +39,22 @@ from simulations.experiments.sweep import (
 from simulations.reports.report import write_report
 from simulations.reports.tables import comparison_table, make_console, remark_lines
 from simulations.reports.topology_text import common_test, measure_lines
+from simulations.running.checkpoints import discard_checkpoint
 from simulations.running.divergence import tell_divergence
 from simulations.running.jobs import on_ctrl_c, progress_bar
 from simulations.running.launcher import ProcessInputs
 from simulations.running.maker import ComputeOptions, PopulationMaker
 from simulations.running.ray_cluster import RayCluster, RayOptions
 from simulations.running.ray_whole_run import needs_one_node, run_on_one_node
-from simulations.running.run import changed, kept_in, note_attributes, run_population, run_processes
+from simulations.running.reuse import StudyFolder, Wanted
+from simulations.running.run import (
+    changed,
+    check_out,
+    kept_in,
+    note_attributes,
+    run_population,
+    run_processes,
+)
 from simulations.running.study import remark_on
 from simulations.scenarios.laboratory import beyond_laboratory
 from simulations.scenarios.run_scenario import Isolation, refuse_threat, run_real, run_scenario
@@ -162,7 +171,22 @@ def _laboratory(
         ray = stack.enter_context(RayCluster(cluster, compute.sources))
         sharded = partial(sharded_engine, ray, compute=compute, shards=shards)
     maker = stack.enter_context(PopulationMaker(compute, sharded=sharded))
-    return partial(run_population, maker=maker)
+    return partial(run_population if sharded else _run_or_resume, maker=maker)
+
+
+def _run_or_resume(
+    plan: Plan, out: Path, *, maker: PopulationMaker, overwrite: bool, **options: Any
+) -> dict[str, Any]:
+    """Do what `run_population` does, from a checkpoint of the same inputs unless `overwrite`."""
+    compute = maker.compute
+    compute.check(plan)
+    check_out(out, overwrite=overwrite)
+    if overwrite:
+        discard_checkpoint(out)
+    # A study has these options in the names of its folders.
+    further = {"options": f"{compute.label(plan)} {compute.reference} {options['evaluate_every']}"}
+    inputs = StudyFolder(out, compute, overwrite=overwrite).fingerprint_of(Wanted(plan, further))
+    return run_population(plan, out, maker=maker, overwrite=overwrite, inputs=inputs, **options)
 
 
 def with_logged_metric(plan: Plan, compute: ComputeOptions) -> Plan:

@@ -36,6 +36,7 @@ from simulations.engine.description import describe
 from simulations.engine.estimate import check_memory
 from simulations.engine.job import Job, Lent, Mixture, Pairs
 from simulations.engine.machine import cores
+from simulations.engine.matrices.matrices import WORKED_ON
 from simulations.engine.shares import Arena, Array, Holding, Shares, lay_out, memory_of
 
 Item = TypeVar("Item")
@@ -239,6 +240,19 @@ class Engine(Commands):
         """Return a copy of w_i^{t-1/2} [e] of one peer."""
         trained: Vector = self._fetch("trained", i).copy()
         return trained
+
+    def matrices(self) -> dict[str, Array]:
+        """Return by name the matrices [n, e] that a round leaves to the next; see `models`."""
+        arrays = self._arena.arrays
+        kept = {name: self._fetch(name) for name in WORKED_ON if name in arrays}
+        return kept | ({"personal": arrays["personal"]} if "personal" in arrays else {})
+
+    def set_matrices(self, matrices: Mapping[str, Array]) -> None:
+        """Go on from the `matrices` of an engine of the same plan."""
+        for name, matrix in matrices.items():
+            self._arena[name][:] = matrix
+            if self._on_device and name in WORKED_ON:
+                self._everyone("set_models", matrix, slice(None), name)
 
     def reset(self, models: Sequence[Vector] | Array) -> None:
         """Go on from `models`, one [e] for each peer."""

@@ -23,6 +23,8 @@ from peer.learning.learner import (
     Vector,
     columns_of,
     enter_round,
+    local_state,
+    restore,
     tensors_of,
 )
 from peer.learning.training.budget import spent_by
@@ -37,7 +39,8 @@ from peer.rounds.feedback import ErrorFeedback
 from peer.rounds.finisher import pools
 from peer.rounds.permutation import Permutation
 from simulations.populations.attacks import Models, Threat
-from simulations.populations.lockstep import Population, Row
+from simulations.populations.lockstep import Population, Row, Saved
+from simulations.populations.saved_methods import restored_method, saved_method
 from simulations.populations.snapshots import arrive, offered
 from simulations.populations.sums import among, renew_sums
 
@@ -183,6 +186,25 @@ class CentralPopulation(Population):
     def tensors(self, i: int, model: Vector) -> LocalState:
         """Return all tensors of a `model` [e] of peer i by name."""
         return tensors_of(self.clients.learners[i], model)
+
+    def saved(self) -> Saved:
+        """Return the coordinator's state, and what each peer keeps beside its model."""
+        return {
+            "method": saved_method(self.method),
+            "weights": self._weights,
+            "errors": [feedback.error for feedback in self._feedback],
+            "learners": [*map(local_state, self.clients.learners)],
+        }
+
+    def restore(self, t: int, saved: Saved) -> None:
+        """Go on after round t."""
+        self.t = t
+        self.method = restored_method(self.plan, self.manifest.trainable, t, saved["method"])
+        self._weights = saved["weights"]
+        for feedback, error in zip(self._feedback, saved["errors"], strict=True):
+            feedback.error = error
+        for learner, state in zip(self.clients.learners, saved["learners"], strict=True):
+            restore(learner, state)
 
     def step(self, *, evaluate: bool = True) -> list[Row]:
         """Run the next round and return every peer's row, by index."""

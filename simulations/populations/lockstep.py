@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 Row = dict[str, Any]
 """One peer's line of the metrics: t, index, cluster, accuracy, loss, bag, neighbours, precision,
 recall, payload_received (bytes of models and evidence), diverged, epsilon, notes. JSON-able."""
+Saved = dict[str, Any]
+"""A state between two rounds: numbers, texts and arrays, in Python's containers."""
 
 
 class Population(ABC):
@@ -46,6 +48,14 @@ class Population(ABC):
     @abstractmethod
     def tensors(self, i: int, model: Vector) -> LocalState:
         """Return all tensors of a `model` [e] of peer i by name, also those that it keeps."""
+
+    @abstractmethod
+    def saved(self) -> Saved:
+        """Return all that the next round depends on, but for t. The next round may change it."""
+
+    @abstractmethod
+    def restore(self, t: int, saved: Saved) -> None:
+        """Let a new population go on from what one of the same inputs has `saved` after round t."""
 
     def run(self, *, evaluate_every: int = 1) -> Iterator[list[Row]]:
         """Yield the rows of every round that is left, as each is finished.

@@ -28,7 +28,8 @@ from peer.rounds.blending import BLENDING
 from peer.rounds.local_work import LocalWork
 from peer.rounds.program import AddUp, Compare, Consult, Program, Publish, Pull, Receive, Train
 from peer.rounds.rules import Divergence
-from simulations.populations.lockstep import Lockstep, Row
+from peer.storage.checkpoint import PeerState
+from simulations.populations.lockstep import Lockstep, Row, Saved
 from simulations.populations.snapshots import Rules, SimulatedSnapshot
 from simulations.populations.sums import among, renew_sums
 
@@ -118,6 +119,18 @@ class ReferencePopulation(Lockstep):
     def tensors(self, i: int, model: Vector) -> LocalState:
         """Return all tensors of a `model` [e] of peer i by name."""
         return tensors_of(self.learners[i], model)
+
+    def saved(self) -> Saved:
+        """Return what each peer would have in its checkpoint, and the bases of its partners."""
+        states = [vars(peer.saved()) for peer in self.peers]
+        return {"peers": states, "bases": [peer.bases.saved() for peer in self.peers]}
+
+    def restore(self, t: int, saved: Saved) -> None:
+        """Go on after round t."""
+        self.t = t
+        for peer, state, bases in zip(self.peers, saved["peers"], saved["bases"], strict=True):
+            peer.restore(PeerState(**state))
+            peer.bases.restore(bases)
 
     def step(self, *, evaluate: bool = True) -> list[Row]:
         """Run the next round at every peer and return its rows, by index."""

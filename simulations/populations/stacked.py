@@ -23,7 +23,7 @@ from simulations.engine.learner import learners_of
 from simulations.engine.pool import Engine
 from simulations.engine.sharded import ShardedEngine
 from simulations.engine.shares import Holding
-from simulations.populations.lockstep import Lockstep, Row
+from simulations.populations.lockstep import Lockstep, Row, Saved
 from simulations.populations.reference import ReferencePopulation
 from simulations.populations.snapshots import offered
 from simulations.populations.stacked_similarity import StackedSimilarity, by_peer
@@ -88,6 +88,31 @@ class StackedPopulation(Lockstep):
         if self.engine.stacked and not (self.plan.prior or self.plan.blends):
             return self.manifest.unflatten(model)  # the vector is all of the model
         return self.engine.at_learner(i, tensors_of, model)
+
+    def saved(self) -> Saved:
+        """Return the engine's matrices, and the states of matchers and learners. Not of shards."""
+        assert isinstance(self.engine, Engine)
+        matrices = self.engine.matrices()
+        if self._reference is not None:
+            return {"matrices": matrices, **self._reference.saved()}
+        return {
+            "matrices": matrices,
+            "matchers": [matcher.state() for matcher in self.matchers],
+            "learners": [learner.local_state() for learner in learners_of(self.engine)],
+        }
+
+    def restore(self, t: int, saved: Saved) -> None:
+        """Go on after round t."""
+        assert isinstance(self.engine, Engine)
+        self.t = t
+        self.engine.set_matrices(saved["matrices"])
+        if self._reference is not None:
+            self._reference.restore(t, saved)
+            return
+        for matcher, state in zip(self.matchers, saved["matchers"], strict=True):
+            matcher.restore(state)
+        for learner, state in zip(learners_of(self.engine), saved["learners"], strict=True):
+            learner.restore(state)
 
     def step(self, *, evaluate: bool = True) -> list[Row]:
         """Run the next round at every peer and return its rows, by index."""

@@ -6,6 +6,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
@@ -47,10 +48,16 @@ def progress_bar(
             nonlocal due
             bar.update(task, **changes)
             if not console.is_terminal and time.monotonic() >= due:
-                due, (own,) = time.monotonic() + LINE_EVERY, bar.tasks
-                tell(f"{own.description}: {own.completed:,} of {own.total:,} {unit}")
+                due = time.monotonic() + LINE_EVERY
+                tell(_line(bar.tasks[0], unit))
 
         yield update
+
+
+def _line(task: progress.Task, unit: str) -> str:
+    line = f"{task.description}: {task.completed:,} of {task.total:,} {unit}"
+    seconds = task.time_remaining
+    return f"{line}, {timedelta(seconds=seconds)} left" if seconds else line
 
 
 @contextmanager

@@ -29,6 +29,7 @@ from peer.storage.run_directory import (
     write_json,
 )
 from peer.wording import flag, for_python
+from simulations.running.checkpoints import discard_checkpoint
 from simulations.running.fingerprints import fingerprint
 from simulations.running.maker import ComputeOptions
 from simulations.running.own_parts import DATA, fingerprints, method_part, own_parts
@@ -92,6 +93,8 @@ class StudyFolder:
         """
         for folder in wanted:
             check_out(folder, overwrite=True)
+        for folder in wanted if self._overwrite else ():
+            discard_checkpoint(folder)
         pending = [
             folder
             for folder, run in wanted.items()
@@ -108,6 +111,12 @@ class StudyFolder:
         _forget(folder for folder in pending if not _has_record(folder))
         self._tell_reuse(wanted.keys() - pending, len(wanted))
         return pending
+
+    def fingerprint_of(self, run: Wanted) -> str | None:
+        """Return hex digits of all inputs of a run, by which an unfinished one is resumed; None if
+        a change of some could not be told."""
+        inputs = self._inputs_of(run)
+        return None if None in inputs.values() else digest_of(dict(inputs))
 
     def record(self, folder: Path) -> None:
         """Record the inputs of a `pending` run that has just been made. Raises StateError."""

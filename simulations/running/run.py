@@ -6,7 +6,7 @@ import shutil
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager, nullcontext, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -21,6 +21,7 @@ from peer.plan import Plan
 from peer.plan.mistakes import describe, meant_key
 from peer.runtime.start.plan_check import check_plan
 from peer.storage.run_directory import INTERRUPTED, METRICS, MODELS, PLAN, SUMMARY, read_json
+from peer.storage.runs.rows import final_rows, read_metrics, read_topology
 from peer.storage.runs.writer import RunWriter
 from peer.storage.state import IDENTITY
 from peer.views.terminal import FederationView
@@ -28,6 +29,7 @@ from peer.wording import flag
 from simulations.engine.machine import cores
 from simulations.populations.central import CentralPopulation
 from simulations.populations.lockstep import Population, Row
+from simulations.running.checkpoints import Checkpoints, discard_checkpoint, has_checkpoint
 from simulations.running.launcher import (
     NO_INPUTS,
     FederationProcesses,
@@ -92,7 +94,7 @@ def check_out(out: Path, *, overwrite: bool = False) -> None:
     """Raise UserError when a run must not be written to `out`.
 
     The rule for all runs: a directory that is no run stays, and so does a finished run, unless told
-    to `overwrite` it. An unfinished run is replaced.
+    to `overwrite` it. An unfinished run is resumed or replaced.
     """
     if not out.exists():
         return
@@ -128,6 +130,8 @@ def kept_in(out: Path) -> str:
     kept = "no round was finished"
     if (out / METRICS).is_file() and (out / METRICS).stat().st_size:
         kept = f"the finished rounds stay, and simulate report {out} draws them"
+    if has_checkpoint(out):
+        return f"{kept}; repeat the command, without --overwrite, to resume"
     return f"{kept}; the same command starts anew"
 
 
@@ -215,33 +219,41 @@ def run_population(
     models: bool | None = None,
     overwrite: bool = False,
     on_row: OnRow | None = None,
+    inputs: str | None = None,
 ) -> dict[str, Any]:
     """Run `plan` by the engine, or by what `maker` makes; return the summary of the run in `out`.
 
     A given `maker` stays open. `models`: whether to write every peer's final model (by default up
-    to MAX_MODELS). `on_row` is told every row of metrics. In the summary, `bytes_moved` counts
-    models and evidence, each byte once; `products` is their precision; under an attack, `chosen` is
-    the share of attackers among honest peers' neighbours. Raises UserError before anything runs
-    when the plan cannot be run, or `out` holds a finished run (see `overwrite`).
+    to MAX_MODELS). `on_row` is told every new row of metrics. With a fingerprint of its `inputs`, a
+    long run keeps a checkpoint, and resumes from one of the same inputs.
+
+    In the summary, `bytes_moved` counts models and evidence, each byte once; `products` is their
+    precision; under an attack, `chosen` is the share of attackers among honest peers' neighbours.
+    Raises UserError before anything runs when the plan cannot be run, or `out` holds a finished run
+    (see `overwrite`).
     """
     plan = simulated(plan)
-    own = PopulationMaker() if maker is None else nullcontext(maker)
     compute = ComputeOptions() if maker is None else maker.compute
     compute.check(plan)
     threat = compute.threat_to(plan)
     attackers = [] if threat is None else threat.attackers(plan)
     check_out(out, overwrite=overwrite)
-    with (
-        own as making,
+    with ExitStack() as stack:
+        making = stack.enter_context(PopulationMaker()) if maker is None else maker
         # What cannot be trained is refused here: nothing is written, and an earlier run stays.
-        nullcontext(making.make(plan)) as population,
-        RunWriter(clear_run(out, overwrite=overwrite), plan) as writer,
-    ):
-        began = time.monotonic()  # or the first run of a study would pay for starting the engine
-        last: list[MetricRow] = []
+        population = making.make(plan)
+        # Its clock starts only now, or the first run of a study would pay for starting the engine.
+        checkpoints = Checkpoints(population, out, inputs)
+        if not checkpoints.resume():
+            clear_run(out, overwrite=overwrite)
+        writer = stack.enter_context(RunWriter(out, plan))
+        last = final_rows(read_metrics(out))
         taken: Counter[int] = Counter()  # how often honest peers have averaged with each peer
+        for topology in read_topology(out):
+            if topology.index not in attackers:
+                taken.update(topology.neighbours)
         rounds = population.run(evaluate_every=evaluate_every)
-        for rows in metric_rows(rounds, plan.n, attackers):
+        for rows in metric_rows(rounds, plan.n, attackers, before=last):
             for metric, topology in rows:
                 writer.append(metric, topology)
                 if on_row is not None:
@@ -249,8 +261,9 @@ def run_population(
                 if not metric.attacker:
                     taken.update(topology.neighbours)
             last = [metric for metric, _ in rows]
+            checkpoints.after_round()
             if progress is not None:
-                progress(plan.method, last[0].t)
+                progress(plan.method, population.t)
         if plan.traits.sends_updates:
             _keep_tree(population, out)
         if wants_models(plan, models):
@@ -264,7 +277,9 @@ def run_population(
             chosen = sum(taken[j] for j in attackers) / taken.total() if taken else None
             extra |= {"attack": threat.label, "attackers": attackers, "chosen": chosen}
             extra |= _harm(plan, threat, population, compute)
-        return writer.write_summary(wall_s=time.monotonic() - began, extra=extra)
+        summary = writer.write_summary(wall_s=checkpoints.seconds, extra=extra)
+    discard_checkpoint(out)
+    return summary
 
 
 def note_attributes(run: Path) -> None:
@@ -317,10 +332,19 @@ def _keep_tree(population: Population, out: Path) -> None:
 
 
 def metric_rows(
-    rounds: Iterable[list[Row]], n: int, attackers: Sequence[int] = ()
+    rounds: Iterable[list[Row]],
+    n: int,
+    attackers: Sequence[int] = (),
+    *,
+    before: Iterable[MetricRow] = (),
 ) -> Iterator[list[tuple[MetricRow, TopologyRow]]]:
-    """Yield the rows of every round of a population, by index, their bytes summed up."""
+    """Yield the rows of every round of a population, by index, their bytes summed up.
+
+    The sums of a resumed run go on from the rows of the round `before`.
+    """
     received, sent = [0] * n, [0] * n
+    for metric in before:
+        received[metric.index], sent[metric.index] = metric.payload_received, metric.payload_sent
     for rows in rounds:
         pairs = []
         for row in rows:

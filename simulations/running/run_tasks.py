@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from threadpoolctl import threadpool_limits
@@ -27,7 +27,7 @@ class RunTask:
     """A run to be made: its plan, its directory, and what computes it.
 
     Peers are evaluated in every `evaluate_every`-th round (by default a twentieth of all) and in
-    the last. `models` is as in `run_population`.
+    the last. `models` and `inputs` are as in `run_population`.
     """
 
     plan: Plan
@@ -35,6 +35,7 @@ class RunTask:
     compute: ComputeOptions
     evaluate_every: int | None = None
     models: bool | None = False
+    inputs: str | None = field(default=None, kw_only=True)
 
     @property
     def name(self) -> str:
@@ -76,6 +77,7 @@ class RunTask:
             progress=lambda _method, t: on_rows(t * plan.n),
             models=self.models,
             overwrite=True,
+            inputs=self.inputs,
         )
 
 

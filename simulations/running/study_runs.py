@@ -43,6 +43,7 @@ def make_runs(
     with StudyFolder(out, compute, overwrite=overwrite) as kept:
         wanted = {folder: task.wanted for folder, task in by_folder.items()}
         pending = [by_folder[folder] for folder in kept.pending(wanted, _runs_of(cells, compute))]
+        pending = [replace(task, inputs=kept.fingerprint_of(task.wanted)) for task in pending]
         warn_of_former_rules(cells)
         if pending:
             sources = _as_begun(compute, cells)

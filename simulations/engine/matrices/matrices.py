@@ -12,6 +12,8 @@ from simulations.engine.job import Job, Lent
 from simulations.engine.shares import Arena, Array
 
 LARGEST = {"float16": 65504.0, "bfloat16": float(torch.finfo(torch.bfloat16).max)}
+WORKED_ON = ("models", "trained", "previous")
+"""The matrices of the arena that live on the device."""
 
 
 class Matrices(Gauges):
@@ -26,19 +28,21 @@ class Matrices(Gauges):
         self._job = job
         self._plan = job.plan
         self._arena = arena
-        self._models, self._trained, self._initial = (
-            self._matrix(name) for name in ("models", "trained", "initial")
-        )
-        self._previous = self._matrix("previous") if "previous" in arena.arrays else None
+        self._worked_on = {name: self._matrix(name) for name in WORKED_ON if name in arena.arrays}
+        self._models = self._worked_on["models"]
+        self._trained = self._worked_on["trained"]
+        self._previous = self._worked_on.get("previous")
+        self._initial = self._matrix("initial")
 
-    def set_models(self, models: Array, rows: int | slice = slice(None)) -> None:
-        """Start from other models than w_0, in those rows of [n, e]."""
-        self._models[rows].copy_(torch.from_numpy(models))
+    def set_models(
+        self, models: Array, rows: int | slice = slice(None), name: str = "models"
+    ) -> None:
+        """Start from other models than w_0, in those rows of one of the `WORKED_ON` [n, e]."""
+        self._worked_on[name][rows].copy_(torch.from_numpy(models))
 
     def fetch(self, name: str, rows: int | slice) -> Array:
-        """Return those rows of `models` or `trained` [n, e] as they are on the device."""
-        matrix = self._models if name == "models" else self._trained
-        return matrix[rows].cpu().numpy()
+        """Return those rows of one of the `WORKED_ON` [n, e] as they are on the device."""
+        return self._worked_on[name][rows].cpu().numpy()
 
     def _matrix(self, name: str) -> Tensor:
         return self._tensor(self._arena[name])
@@ -47,8 +51,7 @@ class Matrices(Gauges):
         return torch.from_numpy(array).to(self._device)
 
     def _put(self, name: str, i: int, vector: Vector) -> None:
-        matrix = self._models if name == "models" else self._trained
-        matrix[i] = torch.from_numpy(vector)
+        self._worked_on[name][i] = torch.from_numpy(vector)
 
     def _received(self, j: int, lent: Lent | None) -> Tensor:
         """Return w_j [e] as it arrives."""

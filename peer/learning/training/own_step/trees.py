@@ -36,11 +36,18 @@ class TreeWriter:
     An object whose id is among the `names` is not copied: its tree has only that name. `learned`
     lists the copied tensors that have gradients of their own, which an optimiser may hold. A
     `TreeReader` puts all tensors on its device, but for those that were on the CPU `beside_gpu`.
+    Unless it `copies`, the arrays are the values' own, and must be written before these change.
     """
 
     def __init__(
-        self, prefix: str = "", names: Mapping[int, str] | None = None, *, beside_gpu: bool = False
+        self,
+        prefix: str = "",
+        names: Mapping[int, str] | None = None,
+        *,
+        beside_gpu: bool = False,
+        copies: bool = True,
     ) -> None:
+        self._as_array = np.array if copies else np.asarray
         self._beside_gpu = beside_gpu
         self._prefix = prefix
         self._names = names or {}
@@ -116,11 +123,11 @@ class TreeWriter:
         return ["parameter" if isinstance(tensor, nn.Parameter) else "learned", tree]
 
     def _stored(self, array: Any) -> str:
-        """Keep a copy of an array, and return its name."""
+        """Keep an array, and return its name."""
         if array.dtype.kind not in "biuf" or array.dtype.itemsize > 8:
             raise NotStorableError
         name = f"{self._prefix}{len(self.arrays)}"
-        self.arrays[name] = np.array(array, order="C")
+        self.arrays[name] = self._as_array(array, order="C")
         return name
 
 
