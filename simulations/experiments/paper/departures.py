@@ -55,7 +55,7 @@ _RULES = (
         "cfl.rule",
         "paper",
         ("cfl",),
-        "cfl splits by the contrast of mean cosines, and the paper by its bound on gamma",
+        "The rule contrast splits by mean cosines, and the paper's by its bound on gamma",
     ),
 )
 

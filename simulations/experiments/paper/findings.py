@@ -15,8 +15,10 @@ from peer.text.figures import Figure
 from simulations.experiments.paper.claims import reading
 from simulations.experiments.paper.table import PaperTable
 from simulations.experiments.paper.tables import OURS
+from simulations.reports.curves import Measure
 from simulations.reports.figures.cfl_splits import attempts_of, splits_of
 from simulations.reports.figures.studies import study_figure
+from simulations.reports.figures.study_curves import curves_figure
 from simulations.reports.purity import purity, purity_figure, purity_rows, purity_table
 from simulations.reports.ranks import ranks, ranks_table
 from simulations.reports.tables import empty_table, study_table, write_csv, write_rows
@@ -24,6 +26,7 @@ from simulations.running.run import changed
 from simulations.running.study import Line, Study, note_of
 
 CSV = "table.csv"
+SPLITS = "splits.csv"
 
 
 @dataclass(frozen=True)
@@ -45,6 +48,30 @@ def of_accuracy(table: PaperTable, study: Study, lines: Sequence[Line], out: Pat
     write_csv(lines, out / CSV)
     figure = study_figure(lines, table.title, describe(study))
     return Findings([study_table(lines, table.title)], figure, reading(table.claims, lines))
+
+
+def of_curves(
+    table: PaperTable,
+    study: Study,
+    lines: Sequence[Line],
+    out: Path,
+    measures: Sequence[Measure] = ("accuracy",),
+) -> Findings:
+    """Return the scores of a single setting, drawn over the rounds, and any splits of CFL."""
+    write_csv(lines, out / CSV)
+    tables = [study_table(lines, table.title)]
+    splitting = {variant.name for variant in study.variants if variant.method == "cfl"}
+    splits = [
+        separation_row({"method": line.variant}, run)
+        for line in lines
+        if line.variant in splitting
+        for run in line.runs
+    ]
+    if splits:
+        write_rows(splits, out / SPLITS)
+        tables.append(_table_of(splits, "When the clusters came apart"))
+    figure = curves_figure(lines, table.title, describe(study), measures)
+    return Findings(tables, figure, reading(table.claims, lines))
 
 
 def of_ranks(table: PaperTable, study: Study, lines: Sequence[Line], out: Path) -> Findings:
@@ -73,10 +100,14 @@ def of_splits(table: PaperTable, _study: Study, lines: Sequence[Line], out: Path
     """Return when each run of CFL split, and whether it found the true clusters."""
     rows = [separation_row(line.labels, run) for line in lines for run in line.runs]
     write_rows(rows, out / CSV)
-    shown = empty_table(rows[0], [], table.title)
+    return Findings([_table_of(rows, table.title)])
+
+
+def _table_of(rows: Sequence[Mapping[str, str]], title: str) -> Table:
+    table = empty_table(rows[0], [], title)
     for row in rows:
-        shown.add_row(*row.values())
-    return Findings([shown])
+        table.add_row(*row.values())
+    return table
 
 
 def separation_row(labels: Mapping[str, str], run: Path) -> dict[str, str]:

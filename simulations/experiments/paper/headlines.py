@@ -3,38 +3,97 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import Any
 
-from simulations.experiments.paper.table import PANM, PANM_SETUP, PaperTable, variants_of
+from simulations.experiments.paper.table import (
+    CFL_SETUP,
+    PANM,
+    PANM_SETUP,
+    PaperClaim,
+    PaperTable,
+    above,
+    variants_of,
+)
 from simulations.running.study import StudySetting, Variant
 
-_ON_CIFAR = replace(PANM_SETUP, data=("cifar10",))
+_PANM_ON_CIFAR = replace(PANM_SETUP, data=("cifar10",))
+_CFL_ON_CIFAR = replace(
+    CFL_SETUP, data=("cifar10",), values={**CFL_SETUP.values, "partition.clusters": (4,)}
+)
+_DEFAULT_CFL = {"cfl.rule": "contrast", "cfl.eps2": 0.1}
+_DEFAULT_PANM = {"matching.naem": "guarded", "matching.fade": 0.1}
 
 
 def _one_setting(_full: bool) -> list[StudySetting]:
     return [StudySetting({})]
 
 
+def _panm_above(text: str, *others: str, **options: Any) -> list[PaperClaim]:
+    return [claim for method in PANM for claim in above(text, method, others, **options)]
+
+
 HEADLINES: dict[str, PaperTable] = {
+    "cfl-cifar": PaperTable(
+        "CFL on CIFAR-10 with permuted labels",
+        _one_setting,
+        (
+            Variant("fedavg", "fedavg"),
+            Variant("cfl paper", "cfl"),
+            Variant("cfl contrast", "cfl", _DEFAULT_CFL),
+        ),
+        (
+            PaperClaim(
+                "from about 20 % to nearly 60 %: cfl paper at least 30 points above fedavg",
+                {"method": "cfl paper"},
+                {"method": "fedavg"},
+                margin=-0.3,
+            ),
+        ),
+        baseline=False,
+        optional=("cfl.eps2",),
+        setup=_CFL_ON_CIFAR,
+        plan="cfl-cifar",
+    ),
     "vii-cifar": PaperTable(
-        "Table VII on CIFAR-10: a hundred peers in four rotations",
+        "Table VII on CIFAR-10: four rotations",
         _one_setting,
         (
             *variants_of("local", "random", "pens", "oracle", *PANM, "fedavg"),
             *(Variant(f"ifca c={c}", "ifca", {"central.clusters": c}) for c in (2, 4)),
             *variants_of("auto"),
         ),
-        (),
-        setup=_ON_CIFAR,
+        (
+            *_panm_above("PANM", "local", "random", "pens", "fedavg"),
+            *_panm_above("IFCA is poor with a wrong c", "ifca c=2"),
+            *_panm_above("on par with full IFCA", "ifca c=4", margin=0.01),
+            *_panm_above("PANM surpasses Oracle", "oracle"),
+        ),
+        setup=_PANM_ON_CIFAR,
         plan="panm-cifar",
     ),
     "swap-cifar": PaperTable(
-        "Table V on CIFAR-10: swapped labels, PANM against the oracle",
+        "Table V on CIFAR-10: swapped labels",
         _one_setting,
         variants_of("oracle", *PANM),
-        (),
+        _panm_above("PANM outperforms Oracle by a large margin", "oracle"),
         {"partition.kind": "label-swap"},
         baseline=False,
-        setup=_ON_CIFAR,
+        setup=_PANM_ON_CIFAR,
         plan="panm-cifar",
+    ),
+    "recall": PaperTable(
+        "Table V, with time for stage 2: precision and recall",
+        _one_setting,
+        (
+            *variants_of("pens", *PANM),
+            *(Variant(f"{method} guarded", method, _DEFAULT_PANM) for method in PANM),
+        ),
+        (
+            *_panm_above("precision", "pens", figure="precision"),
+            *_panm_above("recall", "pens", figure="recall"),
+        ),
+        baseline=False,
+        setup=replace(PANM_SETUP, data=("fashion-mnist",), test_samples=None),
+        plan="panm-recall",
     ),
 }

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Unpack
 
@@ -21,6 +22,7 @@ from simulations.experiments.paper.departures import (
 )
 from simulations.experiments.paper.gap import measure_gaps
 from simulations.experiments.paper.gap_findings import gap_findings
+from simulations.experiments.paper.headlines import HEADLINES
 from simulations.experiments.paper.output import show
 from simulations.experiments.paper.table import PaperTable
 from simulations.experiments.paper.tables import GAP, ON_DIGITS, TABLES, paper_plan
@@ -28,10 +30,16 @@ from simulations.reports.tables import make_console
 from simulations.running.maker import ComputeOptions
 from simulations.running.plans import load_plan
 from simulations.running.run import changed
-from simulations.running.study import Study, StudyOptions, StudySetting, run_studies
+from simulations.running.study import Line, Study, StudyOptions, StudySetting, run_studies
 
 FULL_SEEDS = (0, 1, 2)
-_FINDINGS = {"iii": findings.of_purity, "cfl": findings.of_splits, "rivals": findings.of_ranks}
+_FINDINGS: dict[str, Callable[[PaperTable, Study, Sequence[Line], Path], findings.Findings]] = {
+    **dict.fromkeys(HEADLINES, findings.of_curves),
+    "recall": partial(findings.of_curves, measures=("precision", "recall")),
+    "iii": findings.of_purity,
+    "cfl": findings.of_splits,
+    "rivals": findings.of_ranks,
+}
 
 
 def run_paper(
@@ -52,7 +60,7 @@ def run_paper(
     this machine are left out, with a message; without any data they run on the embedded digits.
     `only`: names of methods and labels of settings; of each kind that it names, others are left
     out. With `paper_rules`, the papers' methods follow the papers where panmesh's defaults do not.
-    Raises UserError.
+    The `HEADLINES` always do, and take no other data in place of theirs. Raises UserError.
     """
     if name not in TABLES:
         raise UserError(f"there is no table {name}", f"choose from {', '.join(TABLES)}")
@@ -60,10 +68,14 @@ def run_paper(
         raise UserError("the separation gap is measured on this machine", "leave out --ray")
     table = TABLES[name]
     console = make_console()
-    study = _study(table, full=full, seeds=seeds, overrides=overrides)
+    is_headline = name in HEADLINES
+    paper_rules |= is_headline
     if paper_rules:
-        study = by_paper_rules(study)
-    study = _with_data(_part(study, only), compute, console)
+        table = replace(table, changes={**table.changes, **table.with_paper_rules})
+    study = _study(table, full=full, seeds=seeds, overrides=overrides)
+    study = _part(by_paper_rules(study) if paper_rules else study, only)
+    if not is_headline:
+        study = _with_data(study, compute, console)
     plans = [cell.plan for cell in study.cells]
     compute.warn_of_idle_keys(plans, given=[parse_single(text)[0] for text in overrides])
     folder = out / "part" if only else out  # the files of the whole table stay
@@ -104,11 +116,12 @@ def _study(
         StudySetting(setting.labels, {**table.changes, **setting.changes, **forced})
         for setting in own
     ]
+    base = paper_plan(full) if table.plan is None else load_plan(table.plan)
     return Study(
-        base=paper_plan(full) if table.plan is None else load_plan(table.plan),
+        base=base,
         settings=settings,
         variants=variants,
-        seeds=seeds or (FULL_SEEDS if full else (0,)),
+        seeds=seeds or (FULL_SEEDS if full else (base.seed,)),
         baseline=table.baseline,
     )
 

@@ -60,7 +60,8 @@ class PaperTable:
 
     `optional`: keys that a user may set for all runs; variants that set any are then left out.
     `setup`: what the runs are compared with to find departures; None if no paper has the table.
-    `plan`: the name of the shipped plan that the runs start from, and whose data they need.
+    `plan`: the name of the shipped plan that the runs start from, in place of `paper_plan`.
+    `with_paper_rules`: further `changes`, which the paper's own rules need.
     """
 
     title: str
@@ -72,6 +73,7 @@ class PaperTable:
     optional: Sequence[str] = ()
     setup: PaperSetup | None = PANM_SETUP
     plan: str | None = None
+    with_paper_rules: Mapping[str, Any] = field(default_factory=dict)
 
 
 def variants_of(*names: str) -> tuple[Variant, ...]:

@@ -2,7 +2,7 @@
 
 Each lists what varies, the compared methods and what is claimed of them. The default size takes two
 cores an hour at most. Models and the numbers of rounds and images are [choice], also those of
-`full`.
+`full`. The experiments on the papers' own data are in `headlines`.
 """
 
 from __future__ import annotations
@@ -94,12 +94,13 @@ def _rotations(_full: bool) -> list[StudySetting]:
 
 
 def _separable(_full: bool) -> list[StudySetting]:
+    partitions = (("label-permutation", 4), ("rotation", 4), ("label-swap", 4), ("none", 1))
     return [
         StudySetting(
             {"partition": kind if kind == "none" else f"{kind} K={clusters}", "peers": str(n)},
             {"partition.kind": kind, "partition.clusters": clusters, "n": n},
         )
-        for kind, clusters in (("rotation", 4), ("label-swap", 4), ("none", 1))
+        for kind, clusters in partitions
         for n in (20, 100)
     ]
 
@@ -125,6 +126,22 @@ def _one_key(label: str, key: str, small: Sequence[Any], full: Sequence[Any]) ->
         StudySetting({label: str(v)}, {key: v}) for v in (full if whole else small)
     ]
 
+
+_TOWARDS_STATIONARITY: Mapping[str, Any] = {
+    "rounds": 70,
+    "partition.train_per_peer": 600,
+    "training.epochs": 3,
+    "training.batch": 100,
+    "training.lr": 0.1,
+    "training.momentum": 0.0,
+    "training.weight_decay": 0.05,
+    "cfl.eps2": 0.2,
+}
+"""CFL's own rule waits until the mean update falls to a tenth, which momentum's noise prevents.
+
+It then needs clusters that no single model suits. Without weight decay, the mlp learns two
+rotations at once.
+"""
 
 EVERYBODY = variants_of("local", "fixed", "random", "oracle", "pens", "panm-loss", "panm-grad")
 BLIND = ("local", "fixed", "random")
@@ -262,6 +279,7 @@ TABLES: dict[str, PaperTable] = {
         {"rounds": 100, "partition.train_per_peer": 300, "model": "mlp", "training.lr": 0.05},
         baseline=False,
         setup=_cfl_with({"partition.kind": ("label-permutation", "none")}),
+        with_paper_rules=_TOWARDS_STATIONARITY,
     ),
     GAP: PaperTable(
         "CFL: the separation gap by samples and rounds, of updates and gradients",

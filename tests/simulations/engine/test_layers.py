@@ -18,6 +18,7 @@ from simulations.engine import layers
 from simulations.engine.layers import Context, image_batch
 from simulations.engine.objective import Objective, losses
 from simulations.engine.stack import NotStackableError, Stack, compose
+from simulations.engine.trainer import Table
 
 C, B, CLASSES = 3, 4, 5
 IMAGE, VECTOR = (2, 8, 8), (7,)
@@ -56,6 +57,11 @@ MODULES: dict[str, tuple[Callable[[], nn.Module], tuple[int, ...]]] = {
         lambda: nn.Sequential(nn.Conv2d(2, 3, 3, padding=1), nn.MaxPool2d(2), *head(48)),
         IMAGE,
     ),
+    "pooling of odd sides": (
+        lambda: nn.Sequential(nn.Conv2d(2, 3, (2, 4)), nn.MaxPool2d(2), *head(18)),
+        IMAGE,
+    ),
+    "grouped first": (lambda: nn.Sequential(nn.Conv2d(2, 4, 3, groups=2), *head(144)), IMAGE),
     "pooling with overlap": (
         lambda: nn.Sequential(
             nn.Conv2d(2, 3, 1), nn.MaxPool2d(3, stride=2, padding=1, ceil_mode=True), *head(75)
@@ -177,6 +183,17 @@ def test_against_autograd(name: str, dtype: torch.dtype) -> None:
         stack.bind(rows[i : i + 1])
         one = stack.forward(stacked(x[i : i + 1], stack))
         torch.testing.assert_close(one[0], module(x[i]).detach(), rtol=rtol, atol=atol)
+
+
+@pytest.mark.parametrize("name", MODULES)
+def test_clients_that_are_evaluated_on_the_same_rows_get_their_own_outputs(name: str) -> None:
+    modules, stack, rows, _ = clients(name, torch.float32)
+    x = torch.randn(B, *MODULES[name][1])
+    table = Table(x, torch.zeros(B), 1.0, None, None)
+    stack.bind(rows)
+    logits = stack.forward(table.inputs(torch.arange(B).expand(C, -1), stack))
+    expected = torch.stack([module.eval()(x).detach() for module in modules])
+    torch.testing.assert_close(logits, expected, rtol=1e-5, atol=1e-5)
 
 
 @pytest.mark.parametrize("name", MODULES)

@@ -19,7 +19,8 @@ from peer.plan.methods import central_methods
 from peer.storage.run_directory import read_plan
 from simulations.experiments.paper.claims import reading
 from simulations.experiments.paper.run import _study, run_paper, table_names
-from simulations.experiments.paper.tables import TABLES, PaperClaim
+from simulations.experiments.paper.table import PaperClaim
+from simulations.experiments.paper.tables import TABLES
 from simulations.populations.reference import ReferencePopulation
 from simulations.reports.figures.studies import study_figure
 from simulations.reports.purity import purity_rows
@@ -47,7 +48,7 @@ def test_every_table_is_runs_of_valid_plans(name: str, full: bool) -> None:
     study = _study(TABLES[name], full=full, seeds=None, overrides=())
     plans = [cell.plan for cell in study.cells]
     assert len(plans) == len(study.settings) * len(study.variants) * (3 if full else 1)
-    assert {plan.matching.t1 or plan.rounds // 2 for plan in plans} <= {6, 20, 25, 50}
+    assert {plan.matching.t1 or plan.rounds // 2 for plan in plans} <= {6, 20, 25, 30, 50, 60}
     for plan in plans:
         clusters = plan.partition.clusters
         assert plan.n % clusters == 0  # as in the papers, equal clusters
@@ -64,6 +65,7 @@ def test_every_table_is_runs_of_valid_plans(name: str, full: bool) -> None:
 def test_the_tables_asked_for_are_there() -> None:
     names = [name for name, _, _ in table_names()]
     assert names == [
+        "cfl-cifar", "vii-cifar", "swap-cifar", "recall",
         "iii", "iv", "v", "vi", "vii", "train-size", "peers", "cosines", "cfl", "gap", "rivals",
     ]  # fmt: skip
     with pytest.raises(UserError, match="no table viii"):

@@ -16,6 +16,7 @@ from simulations.experiments.paper.departures import (
     other_departures,
     rule_departures,
 )
+from simulations.experiments.paper.headlines import HEADLINES
 from simulations.experiments.paper.run import _study
 from simulations.experiments.paper.tables import TABLES
 from simulations.running.maker import ComputeOptions
@@ -47,7 +48,7 @@ def test_a_table_names_the_departures_of_its_own_runs(name: str, parts: list[str
 
 
 @pytest.mark.parametrize("full", [False, True])
-@pytest.mark.parametrize("name", TABLES)
+@pytest.mark.parametrize("name", [name for name in TABLES if name not in HEADLINES])
 def test_the_papers_rules_change_just_the_runs_that_depart(name: str, full: bool) -> None:
     ruled = plans_of(name, rules=True, full=full)
     assert rule_departures(ruled) == []

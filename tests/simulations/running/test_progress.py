@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import re
 from pathlib import Path
 from typing import Any
 
@@ -38,7 +39,9 @@ def test_the_laboratory_tells_its_rounds_elsewhere(
 ) -> None:
     monkeypatch.setattr(jobs, "LINE_EVERY", 0, raising=False)
     told = CliRunner().invoke(app, [*RUN, str(tmp_path)]).stderr
-    assert told.splitlines()[-3:] == [f"panm-grad: {t} of 3 rounds" for t in (1, 2, 3)]
+    first, second, third = told.splitlines()[-3:]
+    assert (first, third) == ("panm-grad: 1 of 3 rounds", "panm-grad: 3 of 3 rounds")
+    assert re.fullmatch(r"panm-grad: 2 of 3 rounds, 0:00:\d\d left", second)
 
 
 def test_a_pass_over_data_is_drawn_with_the_bar(monkeypatch: pytest.MonkeyPatch) -> None:
