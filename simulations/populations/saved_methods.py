@@ -36,5 +36,7 @@ def _saved_node(node: Node) -> Saved:
 
 
 def _node_of(saved: Saved) -> Node:
-    edge = None if saved["edge"] is None else Edge(**saved["edge"])
-    return Node(**saved | {"edge": edge})
+    node = Node(**saved)
+    if saved["edge"] is not None:
+        node.edge = Edge(**saved["edge"])
+    return node

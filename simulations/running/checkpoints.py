@@ -24,10 +24,9 @@ import xxhash
 
 from peer.base.logs import warn_once
 from peer.base.progress import tell
-from peer.errors import StateError
+from peer.errors import UserError
 from peer.storage.checkpoint import keep_tensors, stored_tensors
 from peer.storage.run_directory import METRICS, TOPOLOGY, panmesh_version
-from peer.wording import flag
 from simulations.populations.lockstep import Population
 
 FOLDER = "checkpoint"
@@ -72,12 +71,20 @@ class Checkpoints:
         return time.monotonic() - self._began
 
     def resume(self) -> bool:
-        """Restore the population, and cut the rows of later rounds; tell whether that could be."""
+        """Restore the population, and cut the rows of later rounds; tell whether that could be.
+
+        Raises UserError if the user's code refuses its own state.
+        """
         files = sorted(self._folder.glob(f"*{_SUFFIX}"))
         stored = _read(files[0], self._inputs) if files and self._inputs else None
         if stored is None or not _cut_rows(self._run, stored["t"] * self._population.plan.n):
             return False
-        self._population.restore(stored["t"], stored["population"])
+        try:
+            self._population.restore(stored["t"], stored["population"])
+        except ValueError as error:
+            discard_checkpoint(self._run)
+            problem = f"{self._run} cannot be resumed: {error}"
+            raise UserError(problem, "repeat the command, and this run starts anew") from None
         self._began -= stored["seconds"]
         self._expected = files[0].stem
         tell(f"Resuming {self._run} after round {stored['t']}.")
@@ -91,8 +98,9 @@ class Checkpoints:
             if self._is_unconfirmed:
                 self._confirm()
             self._write_if_due()
-        except (OSError, StateError, TypeError) as error:  # a full disk, or an odd state
-            warn_once(f"a run goes on without checkpoints: {error or 'its state cannot be stored'}")
+        except Exception as error:  # neither a full disk nor a user's `state` may end the run
+            reason = str(error) or "its state cannot be stored"
+            warn_once(f"a run goes on without checkpoints: {reason}")
             self._inputs, self._is_unconfirmed = None, False
 
     def _check_repetition(self) -> None:
@@ -102,7 +110,7 @@ class Checkpoints:
             warn_once(
                 f"round {self._population.t} of {self._run} is not as it was before the stop. "
                 "Your code may remember something that is not stored, or this machine rounds "
-                "differently; " + flag("overwrite", True) + " starts anew"
+                "differently. Remove that folder to start anew"
             )
 
     def _confirm(self) -> None:

@@ -131,7 +131,7 @@ def kept_in(out: Path) -> str:
     if (out / METRICS).is_file() and (out / METRICS).stat().st_size:
         kept = f"the finished rounds stay, and simulate report {out} draws them"
     if has_checkpoint(out):
-        return f"{kept}; repeat the command, without --overwrite, to resume"
+        return f"{kept}; repeat the command, without " + flag("overwrite", True) + ", to resume"
     return f"{kept}; the same command starts anew"
 
 

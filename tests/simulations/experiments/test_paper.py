@@ -48,7 +48,7 @@ def test_every_table_is_runs_of_valid_plans(name: str, full: bool) -> None:
     study = _study(TABLES[name], full=full, seeds=None, overrides=())
     plans = [cell.plan for cell in study.cells]
     assert len(plans) == len(study.settings) * len(study.variants) * (3 if full else 1)
-    assert {plan.matching.t1 or plan.rounds // 2 for plan in plans} <= {6, 20, 25, 30, 50, 60}
+    assert {plan.matching.t1 or plan.rounds // 2 for plan in plans} <= {6, 20, 25, 30, 50, 75}
     for plan in plans:
         clusters = plan.partition.clusters
         assert plan.n % clusters == 0  # as in the papers, equal clusters

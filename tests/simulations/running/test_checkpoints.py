@@ -16,7 +16,7 @@ from typer.testing import CliRunner
 from peer.base.flower_app import FlowerApp
 from peer.base.logs import collected_warnings
 from peer.base.sources import Sources
-from peer.errors import StateError
+from peer.errors import StateError, UserError
 from peer.matching import registry
 from peer.matching.common import BaseMatcher
 from peer.plan import Plan
@@ -95,7 +95,7 @@ def left_in(run):
 
 
 def check_resuming(plan, make_compute, stops):
-    run(plan, "whole", make_compute())
+    run(plan, "whole", make_compute(), inputs=None)
     first = 1
     with collected_warnings() as notes:
         for stop in [*stops, None]:
@@ -159,21 +159,39 @@ def test_tables_with_models_from_sums_resume(tmp_path):
     check_resuming(plan, lambda: ComputeOptions(sources=Sources(data=spec)), [2, 5])
 
 
-def test_what_a_method_does_not_store_is_noticed(monkeypatch):
-    class Forgetful(BaseMatcher):
-        calls = 0
+class Forgetful(BaseMatcher):
+    calls = 0
 
-        def choose(self, now):
-            self.calls += 1
-            return [now.known[self.calls % len(now.known)]]
+    def choose(self, now):
+        self.calls += 1
+        return [now.known[self.calls % len(now.known)]]
 
+
+class HalfStored(Forgetful):
+    def state(self):
+        return {"calls": self.calls}
+
+
+def stopped_run_of(matcher, monkeypatch):
     monkeypatch.setattr(registry, "_methods", dict(registry._methods))
-    registry.method("forgetful")(Forgetful)
-    plan = changed(PLAN, {"method": "forgetful"})
+    registry.method("mine")(matcher)
+    plan = changed(PLAN, {"method": "mine"})
     run(plan, "run", REFERENCE, stop=4)
+    return plan
+
+
+def test_what_a_method_does_not_store_is_noticed(monkeypatch):
+    plan = stopped_run_of(Forgetful, monkeypatch)
     with collected_warnings() as notes:
         run(plan, "run", REFERENCE)
     assert "round 4 of run is not as it was before the stop" in " ".join(notes)
+
+
+def test_a_method_that_refuses_its_state_does_so_only_once(monkeypatch):
+    plan = stopped_run_of(HalfStored, monkeypatch)
+    with pytest.raises(UserError, match="run cannot be resumed"):
+        run(plan, "run", REFERENCE)
+    assert run(plan, "run", REFERENCE)[0] == 1
 
 
 def damage_checkpoint(run):
