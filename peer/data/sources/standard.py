@@ -17,7 +17,7 @@ import numpy as np
 import numpy.typing as npt
 
 from peer.base.files.cache import cache_folder, derived_file
-from peer.base.files.environment import datasets_folder
+from peer.base.files.environment import DATASETS, datasets_folder
 from peer.base.files.user_files import user_path
 from peer.base.rng import Purpose, generator
 from peer.data.dataset.classes import renumbered
@@ -121,7 +121,8 @@ def _find(
         if (found := find(folder)) is not None:
             return found
     places = ", ".join(str(folder) for folder in folders)
-    raise UserError(f"{name}: no {wanted} in {places}", f"{hint}; or write {name}:FOLDER")
+    elsewhere = f"or write {name}:FOLDER, or set {DATASETS} to the folder that holds {name}/"
+    raise UserError(f"{name}: no {wanted} in {places}", f"{hint}; {elsewhere}")
 
 
 def usual_folder(name: str) -> Path | None:

@@ -40,7 +40,8 @@ class Findings:
 
 def describe(study: Study) -> str:
     """Return in a line what all runs of a study have in common, and their seeds."""
-    return f"{note_of(study)} · seeds {', '.join(map(str, study.seeds))}"
+    word = "seed" if len(study.seeds) == 1 else "seeds"
+    return f"{note_of(study)} · {word} {', '.join(map(str, study.seeds))}"
 
 
 def of_accuracy(table: PaperTable, study: Study, lines: Sequence[Line], out: Path) -> Findings:

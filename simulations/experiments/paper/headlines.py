@@ -28,6 +28,11 @@ def _one_setting(_full: bool) -> list[StudySetting]:
     return [StudySetting({})]
 
 
+def _far_above(text: str, better: str, worse: str, *, points: int) -> PaperClaim:
+    said = f"{text}: {better} at least {points} points above {worse}"
+    return PaperClaim(said, {"method": better}, {"method": worse}, margin=-points / 100)
+
+
 def _panm_above(text: str, *others: str, **options: Any) -> list[PaperClaim]:
     return [claim for method in PANM for claim in above(text, method, others, **options)]
 
@@ -41,14 +46,7 @@ HEADLINES: dict[str, PaperTable] = {
             Variant("cfl paper", "cfl"),
             Variant("cfl contrast", "cfl", _DEFAULT_CFL),
         ),
-        (
-            PaperClaim(
-                "from about 20 % to nearly 60 %: cfl paper at least 30 points above fedavg",
-                {"method": "cfl paper"},
-                {"method": "fedavg"},
-                margin=-0.3,
-            ),
-        ),
+        [_far_above("from about 20 % to nearly 60 %", "cfl paper", "fedavg", points=30)],
         baseline=False,
         optional=("cfl.eps2",),
         setup=_CFL_ON_CIFAR,
@@ -75,7 +73,7 @@ HEADLINES: dict[str, PaperTable] = {
         "Table V on CIFAR-10: swapped labels",
         _one_setting,
         variants_of("oracle", *PANM),
-        _panm_above("PANM outperforms Oracle by a large margin", "oracle"),
+        [_far_above("a large margin", method, "oracle", points=2) for method in PANM],
         {"partition.kind": "label-swap"},
         baseline=False,
         setup=_PANM_ON_CIFAR,

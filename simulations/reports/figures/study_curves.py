@@ -9,7 +9,7 @@ from peer.text.figures import Figure
 from simulations.reports.curves import Measure, band, over_rounds
 from simulations.reports.figures.cfl_splits import attempts_of, splits_of
 from simulations.reports.figures.looks import looks_of
-from simulations.reports.figures.panels import PAGE, PAPER, add_legend, add_note
+from simulations.reports.figures.panels import PAGE, PAPER, add_note
 from simulations.reports.figures.studies import draw_bands
 from simulations.reports.figures.style import panel_title, round_axis, score_axis, styled_figure
 from simulations.reports.tables import study_notes
@@ -42,7 +42,7 @@ def curves_figure(
             for name, rounds in splits.items():
                 for t in rounds:
                     panel.axvline(t, color=looks[name].color, lw=0.7, alpha=0.6, zorder=0)
-        add_legend(figure, looks, is_below=True)
+        figure.legend(*panels[0].get_legend_handles_labels(), loc="outside right center")
         sentences = [_SPLITS] if any(splits.values()) else []
         if sentences := [*sentences, *study_notes(lines)]:
             add_note(figure, sentences)
