@@ -27,7 +27,8 @@ class RunTask:
     """A run to be made: its plan, its directory, and what computes it.
 
     Peers are evaluated in every `evaluate_every`-th round (by default a twentieth of all) and in
-    the last. `models` and `inputs` are as in `run_population`.
+    the last. `models` and `inputs` are as in `run_population`. `label` is the name of its line in
+    a study, where several lines may have one method.
     """
 
     plan: Plan
@@ -36,11 +37,12 @@ class RunTask:
     evaluate_every: int | None = None
     models: bool | None = False
     inputs: str | None = field(default=None, kw_only=True)
+    label: str | None = field(default=None, kw_only=True)
 
     @property
     def name(self) -> str:
         """What progress calls it."""
-        return f"{self.plan.method}, seed {self.plan.seed}"
+        return f"{self.label or self.plan.method}, seed {self.plan.seed}"
 
     @property
     def rows(self) -> int:

@@ -255,11 +255,13 @@ def run_studies(
     """
     tasks = []
     for study, compute in studies:
-        for plan in _plans(study).values():
+        labels = {cell.plan.digest: cell.variant.name for cell in study.cells}
+        for digest, plan in _plans(study).items():
             is_by_flower = plan.method == BY_FLOWER and compute.sources.flower is not None
             compute.check(_alone(plan) if is_by_flower else plan)
             kind = ServerAppTask if is_by_flower else RunTask
-            tasks.append(kind(plan, cell_folder(out, plan, compute), compute, evaluate_every))
+            folder = cell_folder(out, plan, compute)
+            tasks.append(kind(plan, folder, compute, evaluate_every, label=labels.get(digest)))
     check_collection(out)
     console = console or Console()
     run = partial(run_jobs, ray=ray)

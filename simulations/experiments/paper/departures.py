@@ -92,10 +92,11 @@ def rule_departures(plans: Sequence[Plan]) -> list[str]:
     """Return a sentence for each departure of the plans that `by_paper_rules` can remove."""
     sentences = []
     for rule in _RULES:
-        concerned = (plan for plan in plans if plan.method in rule.methods and rule.matters(plan))
+        concerned = [plan for plan in plans if plan.method in rule.methods and rule.matters(plan)]
         values = [value for value in map(attrgetter(rule.key), concerned) if value != rule.in_paper]
         if values:
-            sentences.append(f"{rule.otherwise} ({rule.key} = {_listed(values)}).")
+            where = "" if len(values) == len(concerned) else ", in some lines only"
+            sentences.append(f"{rule.otherwise} ({rule.key} = {_listed(values)}{where}).")
     if drawing := [plan for plan in plans if _draws_loss_samples(plan)]:
         sentences.append(
             f"The losses of {_listed((plan.method for plan in drawing), 'and')} are taken on "

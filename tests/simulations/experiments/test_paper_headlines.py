@@ -69,6 +69,8 @@ def test_the_papers_rule_finds_the_permutations_and_passes_fedavg():
     assert [row["as it should"] for row in splits.values()] == ["yes", "yes"], printed
     assert [*splits] == ["cfl paper", "cfl contrast"]
     assert "at least 30 points above fedavg: seen" in printed
+    assert "run 2 of 3: cfl paper, seed 1" in printed
+    assert "(cfl.rule = contrast, in some lines only)" in printed
     assert "A vertical line is a split" in Path("out", "table.svg").read_text()
 
 
