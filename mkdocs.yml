@@ -115,3 +115,4 @@ nav:
       - Studies of topologies: research/topologies.md
       - Your own algorithm: research/algorithms.md
       - Results: research/results.md
+      - The papers, reproduced: research/papers.md
