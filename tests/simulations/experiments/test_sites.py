@@ -169,7 +169,8 @@ def test_one_count_for_all_seeds_and_ctrl_c_says_what_stays(tmp_path, monkeypatc
     assert done.exit_code == 130
     *told, last = done.stderr.splitlines()
     steps = [line for line in told if line.startswith("training")]
-    assert steps == [f"training: {step} of 10 steps" for step in range(1, 6)]
+    counts = [re.sub(r", \d:\d\d:\d\d left$", "", line) for line in steps]
+    assert counts == [f"training: {step} of 10 steps" for step in range(1, 6)]
     assert last.startswith("stopped; the scores and predictions of the finished seeds stay in")
     assert set(pd.read_csv(out / "scores.csv").seed) == {0}
 

@@ -177,7 +177,7 @@ def test_without_a_terminal_every_finished_run_is_a_line(tmp_path: Path) -> None
     run_studies([(few, REFERENCE)], tmp_path, console=Console(file=log, width=40))
     lines = log.getvalue().splitlines()
     assert [line.partition(":")[0] for line in lines] == [f"run {i} of 3" for i in (1, 2, 3)]
-    told = r"run \d of 3: (oracle|ifca|local), seed 5: accuracy \d+\.\d, \d+ s"
+    told = r"run \d of 3: (oracle|one model|local), seed 5: accuracy \d+\.\d, \d+ s"
     assert re.fullmatch(told, lines[0])
     assert all(re.fullmatch(told + r"; \d:\d\d:\d\d left", line) for line in lines[1:])
     assert lines[-1].endswith("; 0:00:00 left")
