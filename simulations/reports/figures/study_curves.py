@@ -25,9 +25,10 @@ def curves_figure(
     rows = {line.variant: [*map(read_metrics, line.runs)] for line in lines}
     splits = {name: splits_of(attempts_of(of_seeds[0])) for name, of_seeds in rows.items()}
     looks = looks_of(rows)
-    with styled_figure(PAGE, 3.6, PAPER) as figure:
+    with styled_figure(PAGE, 1.6 + 2 * len(measures), PAPER) as figure:
         figure.has_pdf = True
-        (panels,) = figure.subplots(1, len(measures), squeeze=False)
+        # One below the other, since the note above the first needs the whole width.
+        panels = figure.subplots(len(measures), squeeze=False)[:, 0]
         panel_title(panels[0], title, note)
         for panel, measure in zip(panels, measures, strict=True):
             bands = {
