@@ -8,8 +8,9 @@ learning via stage-wise relaxed initialization", 2023.
 
 from __future__ import annotations
 
-from peer.learning.learner import has_own_step
+from peer.learning.learner import Learner, has_own_step
 from peer.plan import Plan
+from peer.plan.module_settings import share_of_small_site
 
 RELAXATION = 0.4
 MOST_MOMENTUM = 0.5
@@ -18,8 +19,10 @@ outer momentum that goes with it. The two add up, and training is unstable with 
 with a momentum of 0.7."""
 
 
-def relaxes(plan: Plan, t: int, learner: object) -> bool:
-    """Tell whether a learner's round t begins beyond the mean. A user's step gets the mean itself.
+def relaxation(plan: Plan, t: int, learner: Learner) -> float:
+    """Return by which share a learner's round t begins beyond the mean. A user's step gets the mean
+    itself. A large site gets less: its long round forgets where it began, so such a start only
+    adds to its drift.
 
     [choice] Like outer momentum, it has no part in the rounds that merge. The round that weighs a
     blend must get the mean itself. It ends with round T, after which a resting device does not
@@ -28,4 +31,6 @@ def relaxes(plan: Plan, t: int, learner: object) -> bool:
     weighs = t == plan.validated_until + 1
     is_stable = 0 < plan.outer_momentum_in(t) <= MOST_MOMENTUM
     is_due = is_stable and not weighs and t < plan.rounds
-    return is_due and plan.groups_by_gain and not has_own_step(learner)
+    if not (is_due and plan.groups_by_gain) or has_own_step(learner):
+        return 0.0
+    return RELAXATION * share_of_small_site(learner.samples)

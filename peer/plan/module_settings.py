@@ -15,12 +15,21 @@ ROUNDS: Final = 30
 BATCH: Final = 32
 STEPS: Final = range(12, 101)
 """[choice] A round is an epoch, within these numbers of steps."""
-_TAILORED: Final = {"lr": 0.02, "lr_decay": 1.0, "weight_decay": 0.15}
-"""[choice] For AdamW only: under SGD, so much weight decay would stop the learning."""
+WEIGHT_DECAY: Final = 0.15
+_TAILORED: Final = {"lr": 0.02, "lr_decay": 1.0, "weight_decay": WEIGHT_DECAY}
+"""[choice] For AdamW only: under SGD, so much weight decay would stop the learning. They suit a
+small site, whose samples fill no more than the shortest round."""
 _FOR_SGD: Final = {"lr": 0.003, "lr_decay": 0.97, "weight_decay": 0.01}
 """[choice] For SGD and for DP-SGD, whose rate no peer fits to its module."""
 BASELINE: Final = "fedavg"
 """It means one network for all, so it has no ending unless the plan asks for one."""
+
+
+def share_of_small_site(samples: int) -> float:
+    """Return the share, at most 1, that a site with so many training `samples` gets of the remedies
+    for having few. Like a Bayesian prior, they count for less with every further sample."""
+    few = STEPS[0] * BATCH
+    return few / max(few, samples)
 
 
 def module_training(given: Mapping[str, Any]) -> dict[str, Any]:

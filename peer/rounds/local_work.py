@@ -28,7 +28,8 @@ from peer.learning.learner import (
     proximal,
     restore,
 )
-from peer.learning.relaxation import relaxes
+from peer.learning.outer_momentum import with_momentum_of
+from peer.learning.relaxation import relaxation
 from peer.matching.abilities import Arrays, Networks, runs_algorithm, seeks_groups
 from peer.matching.base import Choice, Matcher, PulledModels
 from peer.network.wire.changes import Packed, changed
@@ -246,8 +247,9 @@ class LocalWork:
         is_spare = is_set_aside(state.model) and _is_unshared(done)
         state.own = done.model if sent is None else sent.vector(done.model if is_spare else None)
         began = done._replace(start=state.model, model=state.model)
-        self._outer_step = partial(rules.outer_step, plan, t, began, state.previous)
-        state.previous = state.model if plan.outer_momentum else None
+        in_use = with_momentum_of(plan, self.learner)
+        self._outer_step = partial(rules.outer_step, in_use, t, began, state.previous)
+        state.previous = state.model if in_use.outer_momentum else None
         if is_set_aside(state.model):
             del done
             _shrink()
@@ -255,10 +257,11 @@ class LocalWork:
 
     def start_of(self, t: int, model: Vector) -> Vector:
         """Return the vector [e] at which the training of a `model` [e] in round t begins."""
+        share = relaxation(self.plan, t, self.learner)
         # Without a previous model, the peer's own last one has no part in this one.
-        if self.state.previous is None or not relaxes(self.plan, t, self.learner):
+        if self.state.previous is None or not share:
             return model
-        return rules.against_drift(model, self._own(), self._trainable)
+        return rules.against_drift(model, self._own(), self._trainable, share)
 
     def as_sent(self, t: int, before: Vector, model: Vector) -> tuple[Vector, Rounded | None]:
         """Return a `model` [e] made of `before` [e] as it is sent, and any integers of it."""

@@ -17,7 +17,6 @@ from peer.base.blocks import blocks
 from peer.base.rng import Purpose, generator
 from peer.errors import UserError
 from peer.learning.learner import Learner, Manifest, Vector, has_own_step
-from peer.learning.relaxation import RELAXATION
 from peer.matching.auto.direction import direction_similarities
 from peer.matching.base import Choice, Evidence, Losses, Matcher, PulledModels, choice_of
 from peer.matching.panm.compared import similarity_of
@@ -128,12 +127,12 @@ def model_to_train(plan: Plan, t: int, learner: Learner, model: Vector, initial:
     return faded(plan, t, model, initial, learner.manifest.trainable)
 
 
-def against_drift(model: Vector, own: Values, trainable: int) -> Vector:
-    """Return where a round begins that `peer.learning.relaxation.relaxes`: beyond the mean, `model`
-    [e], as seen from the peer's `own` last model [e]."""
+def against_drift(model: Vector, own: Values, trainable: int, share: float) -> Vector:
+    """Return where a round begins that has this `share` of `peer.learning.relaxation`: beyond the
+    mean, `model` [e], as seen from the peer's `own` last model [e]."""
     start = model.copy()
     for block in blocks(trainable):
-        start[block] += np.float32(RELAXATION) * (model[block] - own[block])
+        start[block] += np.float32(share) * (model[block] - own[block])
     return start
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import cached_property, partial
+from functools import partial
 from operator import methodcaller
 from typing import Any
 
@@ -16,7 +16,6 @@ from peer.learning.learner import (
     Vector,
     contrast_of,
     frozen_tensors,
-    has_own_step,
     local_state,
     restore,
 )
@@ -40,10 +39,10 @@ class EngineLearner:
         """What is spent of epsilon, None without privacy."""
         return self._engine.epsilon_of(self._i)
 
-    @cached_property
+    @property
     def has_own_step(self) -> bool:
-        """Whether the user's code trains the model, which no stack does."""
-        return not self._engine.stacked and self.at_learner(has_own_step)
+        """Whether the user's code trains the model."""
+        return self._engine.has_own_step
 
     def initial(self) -> Vector:
         """Return w_0 [e]."""

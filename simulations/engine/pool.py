@@ -10,6 +10,7 @@ from __future__ import annotations
 import itertools
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
+from functools import cached_property
 from typing import Any, Self, TypeVar
 
 import numpy as np
@@ -21,7 +22,7 @@ from peer.data.dataset.lazy_rows import makes_batches
 from peer.data.dataset.partition import PeerData
 from peer.errors import UserError
 from peer.learning.from_samples import card_of, load_data
-from peer.learning.learner import UNTESTED, Scores, Vector
+from peer.learning.learner import UNTESTED, Scores, Vector, has_own_step
 from peer.learning.training.budget import spent_by
 from peer.learning.training.schedule import samples_per_round, with_eps
 from peer.learning.training.tailoring import with_loaders_batch
@@ -51,6 +52,7 @@ class Commands(ABC):
     """The commands that an engine passes on unchanged to its workers, or to its shards."""
 
     plan: Plan
+    stacked: bool
 
     def begin(self) -> None:
         """Begin a run: w_0 at every peer, no epsilon spent, buffers outside the vector reset."""
@@ -76,6 +78,11 @@ class Commands(ABC):
         """Return `function(learner, *arguments)` of the device's own learner of peer i."""
         found: Item = self._of_peer("at_learner", i, function, *arguments)
         return found
+
+    @cached_property
+    def has_own_step(self) -> bool:
+        """Whether the user's code trains the models, which no stack does."""
+        return not self.stacked and self.at_learner(0, has_own_step)
 
     def epsilon_of(self, i: int) -> float | None:
         """Return what peer i has spent of epsilon in this run, None without privacy."""

@@ -16,6 +16,7 @@ import numpy.typing as npt
 
 from peer.learning.blend.access import summary_of
 from peer.learning.learner import LocalState, Scores, Vector, columns_of, tensors_of
+from peer.learning.outer_momentum import with_momentum_of
 from peer.matching.base import Choice, PulledModels
 from peer.plan import Plan
 from peer.rounds import program, rules
@@ -221,7 +222,7 @@ class StackedPopulation(Lockstep):
                 for i, own in enumerate(used)
             ]
         shares = [choice.weights for choice in choices]
-        momentum = self.plan.outer_momentum_in(self.t)
+        momentum = with_momentum_of(self.plan, self.engine).outer_momentum_in(self.t)
         self.engine.mix(
             used, self._weights(), clips, shares, momentum=momentum, restarted=restarted
         )

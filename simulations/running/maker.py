@@ -297,16 +297,16 @@ class PopulationMaker:
         from simulations.populations.stacked import poisoned_holdings
 
         check_model(plan, self.compute.sources.texts.model)
-        matching = {
-            "loss_samples": plan.matching.loss_samples,
-            "sketch_buckets": plan.matching.sketch_buckets or plan.traits.sketch_buckets,
-            "outer_momentum": plan.outer_momentum,
-            "ema": plan.ema,
-            "proximal": plan.proximal or None,
-        }
         # What is held out for a gate is not trained on; a method's own gate spares small peers.
         own_gate = plan.traits.gate is not None and plan.gated
         special = own_gate or plan.traits.validates or plan.proximal or plan.traits.blend
+        matching = {
+            "loss_samples": plan.matching.loss_samples,
+            "sketch_buckets": plan.matching.sketch_buckets or plan.traits.sketch_buckets,
+            "outer_momentum": plan.matching.outer_momentum if special else plan.outer_momentum,
+            "ema": plan.ema,
+            "proximal": plan.proximal or None,
+        }
         holds_out = plan.gated or plan.traits.validates or plan.traits.blend
         gate = plan.defence.model_dump(include={"gate", "gate_samples", "gate_share"})
         # A method's own prior gives way to a user's step; one that the plan asks for is refused.

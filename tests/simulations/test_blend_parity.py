@@ -68,14 +68,14 @@ def test_all_drivers_follow_the_rules_for_a_users_module(personal, tmp_path, mon
     plan = four("auto", keys)
     losses, _ = check_live(plan, tmp_path)
     # The round after the restart has begun against the drift.
-    monkeypatch.setattr(local_work, "relaxes", partial(plain_in_round_3, local_work.relaxes))
+    monkeypatch.setattr(local_work, "relaxation", partial(plain_in_round_3, local_work.relaxation))
     others, _ = laboratory(plan, tmp_path / "plain")
     assert others[2, 0] == losses[2, 0]
     assert others[3, 0] != losses[3, 0]
 
 
-def plain_in_round_3(relaxes, plan, t, learner):
-    return t != 3 and relaxes(plan, t, learner)
+def plain_in_round_3(relaxation, plan, t, learner):
+    return 0.0 if t == 3 else relaxation(plan, t, learner)
 
 
 @pytest.mark.parametrize("second", [0.5, 2.5, 3.5])

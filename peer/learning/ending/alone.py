@@ -20,7 +20,8 @@ from peer.base.norms import model_norm
 from peer.errors import StepError
 from peer.learning.ending.network import LAST_CHANGE, Network, only_momentum, without_momentum
 from peer.learning.learner import Learner, Manifest, Vector, after_mean
-from peer.learning.relaxation import RELAXATION, relaxes
+from peer.learning.outer_momentum import with_momentum_of
+from peer.learning.relaxation import relaxation
 from peer.plan import Plan
 from peer.plan.methods import AUTO
 
@@ -52,11 +53,13 @@ def trained_alone(learner: Learner, network: Network, rounds: Iterable[int], pla
     """
     if plan.tailors_blend:
         plan = plan.model_copy(update={"method": AUTO})
+    plan = with_momentum_of(plan, learner)
     network = Network(network.vector, only_momentum(network.local))
     for t in rounds:
         start = network.vector
-        if relaxes(plan, t, learner):  # alone, the way from its own network is the outer step
-            start = _moved_on(start.copy(), network, RELAXATION * plan.outer_momentum_in(t))
+        if share := relaxation(plan, t, learner):
+            # Alone, the way from its own network is the outer step.
+            start = _moved_on(start.copy(), network, share * plan.outer_momentum_in(t))
         trained = learner.fit(start, t)
         del start  # it may be large
         if not _is_sound(trained, learner.manifest, plan):

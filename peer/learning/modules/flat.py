@@ -125,6 +125,10 @@ class FlatWeights(Weights):
         vector: Vector = self.flat.cpu().numpy().copy()
         return vector
 
+    def gradients(self) -> list[Tensor]:
+        """Return each trained parameter's view of `velocity`."""
+        return [view for _, view in self._gradients]
+
     @contextmanager
     def momentum(self) -> Iterator[None]:
         """Give `velocity` memory for as long as the block runs, at first all zeros.

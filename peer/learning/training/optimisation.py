@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Literal, Protocol
 
@@ -188,7 +189,19 @@ class AdamW:
         self._eps = flat.trained.new_tensor(adam_eps(plan))
         self._steps = 0
         self._earlier_steps = 0
+        self._tensors: Sequence[Tensor] = ()
+        self._tensor_share = 0.0
         self._is_kept = plan.keeps_optimiser and flat.trained.numel() <= MOST_KEPT
+
+    def share_squares(self, tensors: Sequence[Tensor], share: float) -> None:
+        """Move each weight's mean squared gradient by a `share` of the way to its tensor's mean.
+        The `tensors` are views of `flat.velocity`.
+
+        Plain AdamW moves a weight with a tiny but steady gradient as fast as any other. Such are
+        the weights of the classes that a site lacks, so in a long round it would undo what the
+        other sites have learned.
+        """
+        self._tensors, self._tensor_share = tensors if share else (), share
 
     def go_on(self, state: LocalState) -> None:
         """Begin with the mean squared gradients of an earlier round's `state`, if it has them.
@@ -229,7 +242,10 @@ class AdamW:
         first = 1 - training.momentum**self._steps
         second = math.sqrt(1 - ADAM_BETA2 ** (self._earlier_steps + self._steps))
         # The root of 0, which inputs of absent categories give, takes seven times as long.
-        torch.clamp_min(self._square, 1e-30, out=g).sqrt_().add_(self._eps, alpha=second)
+        torch.clamp_min(self._square, 1e-30, out=g)
+        for squares in self._tensors:
+            squares.lerp_(squares.mean(), self._tensor_share)
+        g.sqrt_().add_(self._eps, alpha=second)
         w.addcdiv_(self._mean, g, value=-self._lr * second / first)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import Any, Final, NamedTuple
 
 import numpy as np
@@ -13,7 +14,7 @@ from peer.learning.training.schedule import samples_per_round
 from peer.plan import Plan
 from peer.plan.adjustment import OF_OPTIMISER, with_values
 from peer.plan.catalog import FLOWER
-from peer.plan.module_settings import STEPS
+from peer.plan.module_settings import STEPS, WEIGHT_DECAY, share_of_small_site
 
 FULL_RATE_UP_TO: Final = 10_000
 """[choice] Beyond so many trained weights, the learning rate falls with the third root of their
@@ -38,20 +39,51 @@ def tailored(plan: Plan, sizes: Sizes) -> Plan:
     """Return the plan by which a peer trains. It has nothing left to tailor."""
     if sizes.has_step:
         plan = for_own_step(plan)
-    training = with_loaders_batch(plan, sizes.batch).training
-    if not training.tailor:
+    if not plan.training.tailor:
         return plan
+    plan = _with_steps(with_loaders_batch(plan, sizes.batch), sizes)
+    training = plan.training
     update: dict[str, Any] = {"tailor": ()}
     if "lr" in training.tailor:
         by_size = (FULL_RATE_UP_TO / max(FULL_RATE_UP_TO, sizes.weights)) ** (1 / 3)
         by_task = RATE_OF_REGRESSION if plan.task.kind == "regression" else 1.0
-        update["lr"] = training.lr * by_size * by_task
-    if "steps" in training.tailor and training.steps is not None:
-        epoch = round(sizes.samples / training.batch)
-        update["steps"] = max(training.steps, min(epoch, STEPS[-1]))
-        if sizes.has_step:  # it gets what its loader would give it
-            update |= {"steps": None, "epochs": 1}
+        # AdamW's steps are all about as long, so their noise grows with the root of their number.
+        by_steps = math.sqrt(_share_of_short_round(plan, sizes.samples))
+        update["lr"] = training.lr * by_size * by_task * by_steps
+    # Earlier releases refuse a further word in `tailor`, so the value tells that it is panmesh's.
+    if training.weight_decay == WEIGHT_DECAY and training.optimiser == "adamw":
+        update["weight_decay"] = WEIGHT_DECAY * share_of_small_site(sizes.samples)
     return plan.model_copy(update={"training": training.model_copy(update=update)})
+
+
+def _with_steps(plan: Plan, sizes: Sizes) -> Plan:
+    """Return the plan with the steps of a peer's epoch, if it asks for that."""
+    training = plan.training
+    if "steps" not in training.tailor or training.steps is None:
+        return plan
+    epoch = round(sizes.samples / training.batch)
+    update: dict[str, Any] = {"steps": max(training.steps, min(epoch, STEPS[-1]))}
+    if sizes.has_step:  # it gets what its loader would give it
+        update = {"steps": None, "epochs": 1}
+    return plan.model_copy(update={"training": training.model_copy(update=update)})
+
+
+def _share_of_short_round(plan: Plan, samples: int) -> float:
+    """Return the steps that the default rate suits, as a share of at most 1 of a peer's round."""
+    training = plan.training
+    steps = training.steps or training.epochs * samples / training.batch
+    return STEPS[0] / max(STEPS[0], steps)
+
+
+def tensor_share(plan: Plan, sizes: Sizes) -> float:
+    """Return the `peer.learning.training.optimisation.AdamW.share_squares` of a peer. It is part of
+    fitting the rate, so a rate that is taken exactly has none.
+
+    [choice] It is 0 in the shortest round, which no weight drifts far in, and approaches a half.
+    """
+    if "lr" not in plan.training.tailor:
+        return 0.0
+    return (1 - _share_of_short_round(tailored(plan, sizes), sizes.samples)) / 2
 
 
 def for_own_step(plan: Plan) -> Plan:

@@ -50,7 +50,7 @@ from peer.learning.training.model_checks import (
     check_output,
     fewest_in_batch,
 )
-from peer.learning.training.optimisation import OPTIMISERS, Loss, MlpGradient
+from peer.learning.training.optimisation import OPTIMISERS, AdamW, Loss, MlpGradient
 from peer.learning.training.own_module import caller_for, own_step_for, warn_of_privacy
 from peer.learning.training.own_step.beside_vector import BesideVector
 from peer.learning.training.own_step.step import OwnStep
@@ -71,6 +71,7 @@ from peer.learning.training.tailoring import (
     Sizes,
     needs_prior,
     tailored,
+    tensor_share,
     warn_of_idle_adjustments,
     with_loaders_batch,
     without_choices,
@@ -154,9 +155,7 @@ class TorchLearner:
         self._draws = True  # whether training draws from torch's generator; known after a round
         self._written_out = MlpGradient.applies(self._module, self._loss, plan)
         self._bind(frozen_names(self._module, self._blank, self.caller, self._device))
-        self._sizes = Sizes(self.manifest.trainable, self.samples, data.batch_size, has_step)
-        self._plan = self.plan_in_use(plan)
-        warn_of_idle_adjustments(plan, self._sizes)
+        self._tailor(plan, Sizes(self.manifest.trainable, self.samples, data.batch_size, has_step))
         self._feed = Feed(self._train, given, index, fewest=self._fewest, at_once=self._at_once)
         self._step = own_step_for(plan, self._module, step, self._resting) if has_step else None
         self._beside = BesideVector(self._module, self._step)
@@ -169,6 +168,13 @@ class TorchLearner:
             self._private = PrivateSgd(
                 self._module, plan, index, self.samples, self._loss, caller=self.caller
             )
+
+    def _tailor(self, plan: Plan, sizes: Sizes) -> None:
+        self._sizes = sizes
+        self._plan = self.plan_in_use(plan)
+        self._tensor_share = tensor_share(plan, sizes)
+        self._founding_tensor_share = tensor_share(plan.founding, sizes)
+        warn_of_idle_adjustments(plan, sizes)
 
     def _two_inputs(self, shape: tuple[int, ...]) -> Given:
         """Return inputs to try the module on: real ones for a user's module, and else zeros."""
@@ -268,6 +274,7 @@ class TorchLearner:
         other._began = None
         if self._founding_damping is not None and not plan.adjusted_keys:
             other._damping = self._founding_damping
+            other._tensor_share = self._founding_tensor_share
             other._written_out = MlpGradient.applies(self._module, self._loss, plan)
             if other._plan.training.batch < self._fewest:  # only the edit has made it trainable
                 batch = {"training.batch": self._plan.training.batch}
@@ -307,6 +314,8 @@ class TorchLearner:
         in_training(self._module, self._resting)
         optimiser = OPTIMISERS[self._plan.training.optimiser](self._flat, self._plan, lr)
         optimiser.go_on(self._beside.optimiser)
+        if isinstance(optimiser, AdamW):
+            optimiser.share_squares(self._flat.gradients(), self._tensor_share)
         with self._seeded(t), self._flat.momentum():
             written_out = self._written_out and MlpGradient(self._module, self._loss, self._prior)
             for draw, rows in enumerate(self._batches(t), t * STEPS):
@@ -403,8 +412,12 @@ class TorchLearner:
             return Contrast(0.0, 0.0)
         samples = self._held() if held else loss_sample(self._plan, self._index, t, self.samples)
         x, y = self._feed.scored(samples)
-        models = [model, rival, self._initial]
-        losses = self._inference().judged(models, x, y, self._loss.of_samples)
+        inference = self._inference()
+        losses = inference.judged([model, rival], x, y, self._loss.of_samples)
+        # The prior counts as learned. Where it alone is nearly always right, any slip would
+        # otherwise be much, and a site would leave the others for its class shares.
+        untrained = inference._replace(prior=None)
+        losses += untrained.judged([self._initial], x, y, self._loss.of_samples)
         return Contrast.of_losses(np.array([*map(np.concatenate, losses)]))
 
     def _losses(self, models: list[Vector], samples: npt.NDArray[np.int64]) -> list[float]:

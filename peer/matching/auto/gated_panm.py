@@ -74,8 +74,7 @@ class GatedPanm(BaseMatcher):
             self._donors = set()
         if self._searches and now.t <= s.t1:
             return nsmc.candidates(now.known, self._nearest, s.l, now.rng)
-        # The rate is so low by then that the networks stay together after one wide circle.
-        merges = s.merge is not None and s.merges(now.t) and not s.merges(now.t - 1)
+        merges = self._ends_period
         if not self._apart:
             return circle(s, now.t, now.known, s.k + s.l if self._searches or merges else s.k)
         members = among(sorted(self._bag), now.known)
@@ -110,7 +109,16 @@ class GatedPanm(BaseMatcher):
             self._damping = _damping(geometry, networks.samples, me)
         self._bag.update(j for j in heard if j not in self._apart)
         self._notes["stage"] = "group" if self._apart else "everybody"
-        return Choice([j for j in heard if j in self._bag or j in self._donors])
+        partners = [j for j in heard if j in self._bag or j in self._donors]
+        if self._ends_period and not self._searches:
+            self._weigh_as_a_circle(partners)
+        return Choice(partners)
+
+    def _weigh_as_a_circle(self, partners: Sequence[int]) -> None:
+        """Let all `partners` together count as k of them do. More of them then only lessen the
+        noise of the mean, and the peer's own last training keeps its share of the final network."""
+        if len(partners) > (k := self._settings.k):
+            self._damping = {j: self._damping.get(j, 1.0) * k / len(partners) for j in partners}
 
     def _check_strays(self, pulled: PulledModels, geometry: Geometry) -> None:
         """Between two searches, leave those whose networks lie far off and do harm."""
@@ -225,6 +233,15 @@ class GatedPanm(BaseMatcher):
         return self._t <= max(LEAST_EARLY, EARLY * self._settings.t1)
 
     @property
+    def _ends_period(self) -> bool:
+        """Whether this is the last round that merges, which has a wide circle. A user's step may
+        still have its full rate, so that networks part again after any earlier one."""
+        s = self._settings
+        ends = self._t == s.rounds if s.periods is None else s.periods.ends(self._t)
+        # Where all rounds merge, wide circles would multiply the traffic.
+        return s.merge is not None and ends and not s.merges(self._t - s.merge_rounds)
+
+    @property
     def _shares_bodies(self) -> bool:
         return self._t <= COMMON_BODY * self._settings.rounds
 
@@ -245,7 +262,7 @@ class GatedPanm(BaseMatcher):
 
     @property
     def damping(self) -> Mapping[int, float]:
-        """The factors of this round's networks that lie far off."""
+        """The factors of those of this round's networks that count for less."""
         return self._damping
 
     def state(self) -> dict[str, Any]:

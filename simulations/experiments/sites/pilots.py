@@ -1,7 +1,7 @@
-"""Lets the validation samples of all sites choose the rate and the weight decay of a trial.
+"""Lets the validation samples of all sites lower the rate of a trial, as for a pretrained network.
 
-A *pilot* is a short federated run with one setting. It is noisy, so the plan's own setting stays
-unless another one is clearly better. No test sample has a part in this.
+A *pilot* is a short federated run with one rate. It is noisy, so the plan's own rate stays unless
+a lower one is clearly better. No test sample has a part in this.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import math
 from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import cycle, islice
-from typing import Final, NamedTuple
+from typing import Final
 
 import numpy as np
 
@@ -34,65 +34,49 @@ from simulations.running.run import changed
 from simulations.running.workers import Workers, with_notes
 
 RATE: Final = "training.lr"
-DECAY: Final = "training.weight_decay"
 ROUNDS: Final = 10
-SITES_IN_A_ROUND: Final = 3
+SITES_IN_A_ROUND: Final = 10
 MOMENTUM: Final = 0.5
 """[choice] A pilot has up to so many rounds, in which the sites take turns, and this outer
-momentum."""
+momentum. The mean of fewer sites would lean to their classes, which favours a low rate."""
 MOST_MOVES: Final = 3
 """[choice] So many times may the rate be divided by three."""
 LEVEL: Final = 0.002
 LEAST_GAIN: Final = 0.05
-"""[choice] A setting must save this share of the error, at this level of a paired test."""
+"""[choice] A rate must save this share of the error, at this level of a paired test."""
 GAIN_OF_PRETRAINING: Final = 0.25
-"""[choice] The share of a constant's error that pretrained weights save. Random ones save less."""
-
-
-class Setting(NamedTuple):
-    """A learning rate and a weight decay, as a plan has them."""
-
-    rate: float
-    decay: float
-
-    def times(self, factors: Setting) -> Setting:
-        """Return it with both numbers multiplied, and rounded for a plan's file if they change."""
-        pairs = zip(self, factors, strict=True)
-        return Setting(*(a if b == 1 else float(f"{a * b:.2g}") for a, b in pairs))
-
-
-_UNTRAINED: Final = Setting(0.0, 0.0)
-"""Stands for the initial weights."""
+SITES_OF_PRETRAINING: Final = 3
+"""[choice] The share of a constant's error that pretrained weights save, at so many sites. Random
+ones save less."""
+_UNTRAINED: Final = 0.0
+"""The rate that stands for the initial weights."""
 
 
 def chosen_settings(trial: Trial, workers: Workers) -> dict[str, float]:
-    """Return the dotted keys that the pilots have changed, if any. Raises UserError."""
+    """Return the dotted key of the rate if the pilots have lowered it. Raises UserError.
+
+    No higher rate is tried: it wins a short pilot just by being faster.
+    """
     # The choice serves all lines, so neither the methods nor their endings may change it.
     plan = trial.plan_of(AUTO).model_copy(update={"final": FinalPlan(verdict=False)})
-    if not (plan.tailors_blend and _can_choose(trial, plan)):
+    if RATE in trial.lines.changes or not (plan.tailors_blend and _can_choose(trial, plan)):
         return {}
-    first = best = Setting(plan.training.lr, plan.training.weight_decay)
-    moves = _moves(trial)
-    errors: dict[Setting, Array] = {}
-    for _ in range(MOST_MOVES if moves else 0):
-        others = {best.times(move): move for move in moves}
-        untried = [own for own in (best, *others, _UNTRAINED) if own not in errors]
-        errors |= _piloted(trial, plan, untried, workers)
-        if RATE not in trial.lines.changes and _mean(errors[_UNTRAINED]) < _mean(errors[first]):
-            # The plan's rate does harm, as to a pretrained network, so it gets no benefit of doubt.
-            gentler = [first.times(Setting(3**-move, 1)) for move in range(1, MOST_MOVES + 1)]
-            errors |= _piloted(trial, plan, gentler, workers)
-            best = min([first, *gentler], key=lambda own: _mean(errors[own]))
-            break
-        better = [own for own in others if _is_clearly_better(errors[own], errors[best])]
-        if not better:
-            break
-        best = min(better, key=lambda own: _mean(errors[own]))
-        if others[best].rate == 1:  # only a rate may be off by more than one move
-            break
-        moves = [others[best]]
-    keys = zip((RATE, DECAY), first, best, strict=True)
-    return {key: chosen for key, before, chosen in keys if chosen != before}
+    first = best = plan.training.lr
+    # They are rounded for a plan's file.
+    gentler = [float(f"{first / 3**move:.2g}") for move in range(1, MOST_MOVES + 1)]
+    errors = _piloted(trial, plan, [first, gentler[0], _UNTRAINED], workers)
+    if _mean(errors[_UNTRAINED]) < _mean(errors[first]):
+        # The plan's rate does harm, as to a pretrained network, so it gets no benefit of doubt.
+        errors |= _piloted(trial, plan, gentler[1:], workers)
+        best = min([first, *gentler], key=lambda rate: _mean(errors[rate]))
+    else:
+        for rate in gentler:
+            if rate not in errors:
+                errors |= _piloted(trial, plan, [rate], workers)
+            if not _is_clearly_better(errors[rate], errors[best]):
+                break
+            best = rate
+    return {} if best == first else {RATE: best}
 
 
 def _can_choose(trial: Trial, plan: Plan) -> bool:
@@ -112,7 +96,7 @@ def _can_choose(trial: Trial, plan: Plan) -> bool:
 def _is_pretrained(trial: Trial, plan: Plan) -> bool:
     """Tell whether the initial weights clearly beat a constant answer at some sites."""
     initial, constant = [], []
-    for site in islice(_sites(trial, plan), SITES_IN_A_ROUND):
+    for site in islice(_sites(trial, plan), SITES_OF_PRETRAINING):
         network = site.alone.networks(None).initial()
         without_head = softened(network, site.manifest, site.groups().get(HEAD, ()), factor=0)
         initial.append(_errors(site, network))
@@ -128,19 +112,6 @@ def _sites(trial: Trial, plan: Plan) -> Iterator[BlendStage]:
         site = blend_stage_in(trial.prepare(plan, index)[0])
         assert site is not None
         yield site
-
-
-def _moves(trial: Trial) -> list[Setting]:
-    """Return the factors that may be tried on the keys that the user has left open. AdamW decays
-    by the product of both, so another rate keeps that product where it may.
-
-    No higher rate is tried: it wins a short pilot just by being faster.
-    """
-    may_decay = DECAY not in trial.lines.changes
-    moves = [Setting(1, 1 / 4), Setting(1, 4)] if may_decay else []
-    if RATE not in trial.lines.changes:
-        moves.append(Setting(1 / 3, 3 if may_decay else 1))
-    return moves
 
 
 def _mean(errors: Array) -> float:
@@ -159,20 +130,20 @@ def _is_clearly_better(errors: Array, of_best: Array, gain: float = LEAST_GAIN) 
 
 
 def _piloted(
-    trial: Trial, plan: Plan, settings: Sequence[Setting], workers: Workers
-) -> dict[Setting, Array]:
-    """Return the errors [m] that each setting has on the validation samples of all sites."""
+    trial: Trial, plan: Plan, rates: Sequence[float], workers: Workers
+) -> dict[float, Array]:
+    """Return the errors [m] that each rate has on the validation samples of all sites."""
     if not trial.suits_workers:
         workers = Workers((), in_process=True)
-    count = 1 if workers.in_process else min(2, len(settings))  # each job builds all learners
+    count = 1 if workers.in_process else min(2, len(rates))  # each job builds all learners
     jobs = {
-        f"pilots {part}": partial(with_notes, partial(_pilots, trial, plan, settings[part::count]))
+        f"pilots {part}": partial(with_notes, partial(_pilots, trial, plan, rates[part::count]))
         for part in range(count)
     }
     return {own: errors for _, (found, _) in workers.run(jobs) for own, errors in found.items()}
 
 
-def _pilots(trial: Trial, plan: Plan, settings: Sequence[Setting]) -> dict[Setting, Array]:
+def _pilots(trial: Trial, plan: Plan, rates: Sequence[float]) -> dict[float, Array]:
     # The rounds of a rolling plan never train on the validation samples.
     matching = plan.matching.model_copy(update={"t1": None})  # it may be more than these rounds
     rounds = min(ROUNDS, math.ceil(plan.rounds / 2))
@@ -182,12 +153,11 @@ def _pilots(trial: Trial, plan: Plan, settings: Sequence[Setting]) -> dict[Setti
     turns = generator(plan.seed, Purpose.PARTICIPANTS).permutation(len(sites))
     in_turn = [sites[index] for index in turns]
     found = {}
-    for setting in settings:
+    for rate in rates:
         network = sites[0].alone.networks(None).initial()
-        if setting != _UNTRAINED:
-            keys = {RATE: setting.rate, DECAY: setting.decay}
-            network = _trained(in_turn, changed(short, keys), plan)
-        found[setting] = np.concatenate([_errors(site, network) for site in sites])
+        if rate != _UNTRAINED:
+            network = _trained(in_turn, changed(short, {RATE: rate}), plan)
+        found[rate] = np.concatenate([_errors(site, network) for site in sites])
     return found
 
 
