@@ -34,8 +34,8 @@ CODES = {"module": {}, "step": {"step": step}, "both": {"step": step, "evaluate"
 @pytest.mark.filterwarnings("ignore")
 @pytest.mark.parametrize("code", CODES)
 def test_the_model_alone_is_what_the_rounds_make_of_a_site_that_meets_nobody(code):
-    plan = plan_for(2, rounds=9, network={"quantisation": 0.0}, task={})
-    assert plan.outer_momentum
+    keys = {"network": {"quantisation": 0.0}, "matching": {"outer_momentum": 0.5}}
+    plan = plan_for(2, rounds=9, task={}, **keys)
     sources = Sources(site(0), network, **CODES[code])
     in_rounds, alone, by_itself = (
         innermost(prepare(plan, 0, sources=sources)[0]) for _ in range(3)

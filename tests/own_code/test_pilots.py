@@ -1,4 +1,4 @@
-"""The validation samples of all sites choose a trial's rate and weight decay."""
+"""The validation samples of all sites lower a trial's rate."""
 
 import copy
 from pathlib import Path
@@ -14,12 +14,13 @@ from peer.plan.module_settings import module_training
 from peer.plan.tables.data import TablePlan
 from peer.runtime.python.objects import sources_of
 from simulations.experiments.sites.experiment import Experiment
-from simulations.experiments.sites.pilots import DECAY, RATE, chosen_settings
+from simulations.experiments.sites.pilots import RATE, chosen_settings
 from simulations.running import workers
 from simulations.running.workers import Workers
 from tests.own_code.made_up import clouds, loaders
 
 pytestmark = [pytest.mark.ci, pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")]
+DECAY = "training.weight_decay"
 USUAL = module_training({})
 SHORT = {"rounds": 20, "training.steps": 4}
 
@@ -78,12 +79,8 @@ def test_only_keys_that_the_user_has_left_open_are_chosen(given, changed):
     assert chosen(trial_of(loaders(line, train=200), **given)).keys() == changed
 
 
-def test_a_rate_of_the_users_stays_to_its_last_digit_while_the_decay_moves():
-    # The usual decay keeps the weights from growing as large as this module needs them.
-    trial = trial_of(loaders(line, train=200), lambda: Touchy(0.05), **{RATE: 1.234})
-    found = chosen(trial)
-    assert found.keys() == {DECAY}
-    assert found[DECAY] < USUAL["weight_decay"]
+def test_a_rate_of_the_users_stays_even_if_it_does_harm():
+    assert not chosen(trial_of(loaders(line, train=200), **{RATE: 1.234}))
 
 
 @pytest.mark.parametrize(("rounds", "spread"), [(4, 1.2), (20, 3.0)])

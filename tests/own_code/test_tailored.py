@@ -162,9 +162,10 @@ def test_a_table_keeps_its_settings_under_a_custom_model():
 def test_a_peer_tailors_only_what_the_user_has_left_open():
     sizes = Sizes(weights=80_000_000, samples=800, batch=16, has_step=False)
     training = tailored(fleet_plan(), sizes).training
-    assert (training.lr, training.steps, training.batch) == (pytest.approx(0.001), 50, 16)
+    rate = 0.001 * (12 / 50) ** 0.5
+    assert (training.lr, training.steps, training.batch) == (pytest.approx(rate), 50, 16)
     regression = fleet_plan(**{"task.kind": "regression"})
-    assert tailored(regression, sizes).training.lr == pytest.approx(0.001 / 3)
+    assert tailored(regression, sizes).training.lr == pytest.approx(rate / 3)
     given = {"training.lr": 0.5, "training.steps": 3, "training.batch": 7}
     plan = changed(Plan(n=2, training=module_training(given)), given)
     training = tailored(plan, sizes).training

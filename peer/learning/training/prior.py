@@ -24,3 +24,8 @@ def log_prior(labels: npt.NDArray[np.int64], classes: int, weights: Vector | Non
     counts = np.bincount(labels, minlength=classes) * (1.0 if weights is None else weights) + 1
     shift: Vector = np.log(counts / counts.mean()).astype(np.float32)
     return shift
+
+
+def loss_saved(prior: Vector) -> float:
+    """Return the cross-entropy in nats that a `log_prior` [classes] saves over equal shares."""
+    return float(np.mean(np.exp(prior) * prior))

@@ -54,7 +54,7 @@ from peer.learning.training.optimisation import OPTIMISERS, AdamW, Loss, MlpGrad
 from peer.learning.training.own_module import caller_for, own_step_for, warn_of_privacy
 from peer.learning.training.own_step.beside_vector import BesideVector
 from peer.learning.training.own_step.step import OwnStep
-from peer.learning.training.prior import PRIOR, log_prior
+from peer.learning.training.prior import PRIOR, log_prior, loss_saved
 from peer.learning.training.privacy import PrivateSgd, Sampling
 from peer.learning.training.schedule import (
     damping_of,
@@ -412,13 +412,14 @@ class TorchLearner:
             return Contrast(0.0, 0.0)
         samples = self._held() if held else loss_sample(self._plan, self._index, t, self.samples)
         x, y = self._feed.scored(samples)
-        inference = self._inference()
-        losses = inference.judged([model, rival], x, y, self._loss.of_samples)
-        # The prior counts as learned. Where it alone is nearly always right, any slip would
-        # otherwise be much, and a site would leave the others for its class shares.
-        untrained = inference._replace(prior=None)
-        losses += untrained.judged([self._initial], x, y, self._loss.of_samples)
-        return Contrast.of_losses(np.array([*map(np.concatenate, losses)]))
+        models = [model, rival, self._initial]
+        losses = self._inference().judged(models, x, y, self._loss.of_samples)
+        contrast = Contrast.of_losses(np.array([*map(np.concatenate, losses)]))
+        if self._prior is None:
+            return contrast
+        # Where the prior leaves little to learn, any slip would be much, and a site would leave
+        # the others for its class shares alone.
+        return contrast._replace(scale=max(contrast.scale, loss_saved(as_array(self._prior))))
 
     def _losses(self, models: list[Vector], samples: npt.NDArray[np.int64]) -> list[float]:
         if is_uncertain(self._calling):

@@ -44,8 +44,9 @@ class TrainingPlan(PlanTable):
         default=(),
         max_length=4,
         description="keys that each peer fits to its torch module and samples: lr falls for over "
-        "10,000 weights and for a regression, steps grow to an epoch or 100, batch is the "
-        "DataLoader's, and evenly spread classes get no prior",
+        "10,000 weights, for over 12 steps and for a regression, steps grow to an epoch or 100, "
+        "batch is the DataLoader's, and evenly spread classes get no prior; with any of them, "
+        "AdamW's weight_decay of 0.15 falls for over 384 samples",
     )
     momentum: float = Field(default=0.9, ge=0, lt=1, description="momentum")
     eps: float | None = Field(
