@@ -12,6 +12,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 import torch
+from torch import nn
 
 SCRIPTS = Path(__file__).parents[2] / "docs" / "research" / "repeat"
 
@@ -172,3 +173,42 @@ def test_a_table_is_compared_with_its_baselines(script, monkeypatch):
     monkeypatch.setattr(script("table_data"), "MOST_SITES", 3)
     figures = script("real_tables").measure("OJ", share=None)
     assert figures == pytest.approx({"alone": 1, "pooled": 1}, abs=0.1)
+
+
+def test_a_step_is_compared_with_a_plain_fedavg_of_it(command, script, monkeypatch):
+    devices = script("real_devices")
+    monkeypatch.setattr(devices, "FIRST_TRY", devices.FIRST_TRY._replace(rounds=8))
+    ours, plain = rows_of(command("--lines auto-step fedavg-step")).values()
+    assert 10 < float(ours[0]) < 20 and 10 < float(plain[0]) < 20  # 13 % cannot be avoided
+    assert float(ours[1]) == pytest.approx(float(ours[0]) / float(plain[0]), abs=0.01)
+
+
+def test_fedavg_with_a_prior_knows_each_sites_class_shares(script):
+    baselines, sites = script("device_baselines"), script("device_sites")
+    blank = torch.zeros(40, 1, 16)
+    samples = [sites.Samples(blank, torch.full((40,), label)) for label in (0, 1)]
+    start = script("device_modules").signal_classifier(1, 2)
+    training = baselines.Training(rounds=1, rate=0.001, decay=0.0, has_prior=True)
+    networks = baselines.fedavg(start, samples, training).networks(shares_statistics=True)
+    assert [int(network.eval()(blank[:1]).argmax()) for network in networks] == [0, 1]
+
+
+def test_pfllibs_table_has_both_dealings_of_all_samples(script, tmp_path, monkeypatch, capsys):
+    pfllib, sites = script("pfllib"), script("device_sites")
+    torch.manual_seed(0)
+    y = torch.arange(600) % 10
+    samples = sites.Samples(9 * torch.eye(10)[y].view(-1, 2, 5) + torch.randn(600, 2, 5), y)
+    for keys in pfllib.DEALINGS.values():
+        dealt = sites.joined(
+            part for site in sites.skewed(samples, 5, **keys).values() for part in site
+        )
+        assert len(dealt.x.unique(dim=0)) == len(dealt.x) == 600
+
+    monkeypatch.setattr(pfllib, "SITES", 5)
+    monkeypatch.setattr(pfllib, "all_images", lambda: samples)
+    monkeypatch.setattr(pfllib, "module", lambda: nn.Sequential(nn.Flatten(), nn.Linear(10, 10)))
+    pfllib.main(["--rounds", "6", "--out", str(tmp_path)])
+    rows = rows_of(capsys.readouterr().out)
+    assert rows["FedCP, published"] == ["99.66", "97.89"]
+    for line in "`auto`", "`local`", "*FedAvg with a prior*":
+        assert all(float(cell.split()[0]) > 60 for cell in rows[line]), rows

@@ -10,7 +10,7 @@ from statistics import median
 from typing import NamedTuple
 
 import torch
-from device_networks import Learners, Network
+from device_networks import Learners, Network, with_prior
 from device_sites import Samples, Site, joined
 from torch import nn
 
@@ -27,6 +27,7 @@ class Training(NamedTuple):
     rate: float
     decay: float
     batch: int = BATCH
+    has_prior: bool = False  # only FedAvg reads it
 
 
 class Tuning(NamedTuple):
@@ -43,8 +44,8 @@ def rates_by_round(training: Training) -> Iterator[float]:
 
 
 def steps_of_round(samples: Sequence[Samples]) -> int:
-    """Return an epoch of the median site, and at least 12 steps, much as in panmesh."""
-    return max(12, round(median(len(own.y) for own in samples) / BATCH))
+    """Return an epoch of the median site, within 12 and 100 steps, much as in panmesh."""
+    return min(max(12, round(median(len(own.y) for own in samples) / BATCH)), 100)
 
 
 def alone(start: Network, samples: Sequence[Samples], training: Training) -> Learners:
@@ -68,7 +69,8 @@ def pooled(start: Network, samples: Sequence[Samples], training: Training) -> Le
 
 def fedavg(start: Network, samples: Sequence[Samples], training: Training) -> Learners:
     """Run FedAvg with momentum at the server. A site keeps its optimiser and its statistics."""
-    learners = Learners([start] * len(samples), samples, training.decay)
+    starts = [with_prior(start, own.y) if training.has_prior else start for own in samples]
+    learners = Learners(starts, samples, training.decay)
     common = {name: weight.detach().clone() for name, weight in start.named_parameters()}
     movement = {name: torch.zeros_like(weight) for name, weight in common.items()}
     for t, rate in enumerate(rates_by_round(training), start=1):

@@ -7,11 +7,11 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
-from device_drawings import gestures, letters, music
-from device_forecasts import homes, parking, tourism
-from device_signals import rooms, speech, sports, swapped, wrists
+from device_drawings import gestures, letters, music, symbols
+from device_forecasts import homes, meters, parking, tourism
+from device_signals import rooms, speech, sports, swapped, watches, wrists
 from device_sites import Sites
-from device_texts import presidents, roles
+from device_texts import addresses, presidents, roles
 
 
 class DataSet(NamedTuple):
@@ -36,5 +36,12 @@ INDEPENDENT = {
     "rooms": DataSet(rooms, "c81f08460582"),
     "presidents": DataSet(presidents, "40319056a666"),
 }
-DATA_SETS = TUNING | INDEPENDENT
+ORDINARY = {
+    "watches": DataSet(watches, "a22aa8d2855e"),
+    "symbols": DataSet(symbols, "53810427c549"),
+    "meters": DataSet(meters, "7ce97df3a3a7"),
+    "addresses": DataSet(addresses, "ef91c9c5ae20"),
+}
+"""Sites of 500 to 10,000 samples. Nothing was tuned on them."""
+DATA_SETS = TUNING | INDEPENDENT | ORDINARY
 PLANTED = {"swapped"}  # its groups are not natural, so it counts in no mean

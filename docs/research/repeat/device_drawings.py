@@ -4,7 +4,7 @@ import re
 from pathlib import Path
 
 import numpy as np
-from device_sites import Array, Sample, Sites, split_at_random
+from device_sites import Array, Sample, Sites, skewed, split_at_random, stacked
 from device_sources import Source, fetched
 from PIL import Image, ImageDraw
 
@@ -38,8 +38,8 @@ def drawn(strokes: list[Array], smallest: float) -> Array:
 MUSIC = Source("apacha/Homus", "c812146da2dc12921f474fe6181009d5c83521ea", "HOMUS")
 
 
-def music(downloads: Path) -> Sites:
-    """Return 32 musicians, each with 152 drawings of 32 symbols, of which 38 train."""
+def _musicians(downloads: Path, count: int) -> dict[int, list[Sample]]:
+    """Return the 152 drawings of each of the first musicians."""
     folder = fetched(MUSIC, downloads)
 
     def drawing(writer: int, number: int) -> tuple[Array, str]:
@@ -47,15 +47,29 @@ def music(downloads: Path) -> Sites:
         strokes = [np.array(re.findall(r"(-?\d+),(-?\d+)", line), dtype=float) for line in lines]
         return drawn(strokes, smallest=40), symbol
 
-    writers = {writer: [drawing(writer, n) for n in range(1, 153)] for writer in range(1, 33)}
-    symbols = sorted({symbol for drawings in writers.values() for _, symbol in drawings})
-    generator = np.random.default_rng(0)
+    writers = {
+        writer: [drawing(writer, n) for n in range(1, 153)] for writer in range(1, count + 1)
+    }
+    names = sorted({symbol for drawings in writers.values() for _, symbol in drawings})
     return {
-        f"writer-{writer:02}": split_at_random(
-            [(image, symbols.index(symbol)) for image, symbol in drawings], 38, generator
-        )
+        writer: [(image, names.index(symbol)) for image, symbol in drawings]
         for writer, drawings in writers.items()
     }
+
+
+def music(downloads: Path) -> Sites:
+    """Return 32 musicians, each with 152 drawings of 32 symbols, of which 38 train."""
+    generator = np.random.default_rng(0)
+    return {
+        f"writer-{writer:02}": split_at_random(drawings, 38, generator)
+        for writer, drawings in _musicians(downloads, 32).items()
+    }
+
+
+def symbols(downloads: Path) -> Sites:
+    """Return the drawings of all 100 musicians, dealt to 12 sites with skewed classes."""
+    drawings = [drawing for own in _musicians(downloads, 100).values() for drawing in own]
+    return skewed(stacked(drawings), 12, skew="dirichlet-by-class", concentration=0.3)
 
 
 # J. Wobbrock, A. Wilson and Y. Li, the logs of the study of the $1 recognizer, UIST 2007. This is a

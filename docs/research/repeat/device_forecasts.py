@@ -24,6 +24,15 @@ def homes(downloads: Path) -> Sites:
 
     The label is the load of the next hour. Two weeks train, and after a day's gap, six weeks test.
     """
+    return _meters(downloads, NOVEMBER, training_days=14, test_days=42)
+
+
+def meters(downloads: Path) -> Sites:
+    """Return the `homes` with half a year of training samples, and three months of tests."""
+    return _meters(downloads, DAY, training_days=180, test_days=90)
+
+
+def _meters(downloads: Path, start: int, training_days: int, test_days: int) -> Sites:
     folder = fetched(HOMES, downloads)
 
     def days(building: int, first_hour: int, count: int) -> Samples:
@@ -33,9 +42,10 @@ def homes(downloads: Path) -> Sites:
         hours = range(first_hour, first_hour + count * DAY)
         return stacked([(series[:, hour - DAY : hour], float(load[hour])) for hour in hours])
 
+    after_gap = start + (training_days + 1) * DAY
     return {
         f"home{building:02}": Site(
-            days(building, NOVEMBER, 14), days(building, NOVEMBER + 15 * DAY, 42)
+            days(building, start, training_days), days(building, after_gap, test_days)
         )
         for building in BUILDINGS
     }

@@ -18,6 +18,29 @@ def loss_of(outputs: torch.Tensor, y: torch.Tensor) -> torch.Tensor:
     return nn.functional.cross_entropy(outputs, y)
 
 
+class LinearWithPrior(nn.Linear):
+    """A last layer that adds the logarithms of a site's class shares to its logits."""
+
+    prior: torch.Tensor
+
+    def __init__(self, layer: nn.Linear, y: torch.Tensor) -> None:
+        super().__init__(layer.in_features, layer.out_features)
+        self.load_state_dict(layer.state_dict())
+        counts = torch.bincount(y, minlength=layer.out_features) + 1.0
+        self.register_buffer("prior", (counts / counts.mean()).log())
+
+    def forward(self, features: torch.Tensor) -> torch.Tensor:
+        return super().forward(features) + self.prior
+
+
+def with_prior(network: Network, y: torch.Tensor) -> Network:
+    """Return a copy of a network for a site with the labels y [m]. A regression has no prior."""
+    network = copy.deepcopy(network)
+    if not y.is_floating_point():
+        network[-1] = LinearWithPrior(network[-1], y)
+    return network
+
+
 class Learners:
     """A copy of each site's network, with the site's samples and an AdamW of its own.
 
@@ -57,7 +80,7 @@ class Learners:
         state = self.weights | self._buffers
         if shares_statistics:
             for name, stacked in self._buffers.items():
-                if stacked.is_floating_point():
+                if "running" in name:
                     state[name] = self.mean(stacked).expand_as(stacked)
         networks = [copy.deepcopy(self._template) for _ in self._sizes]
         for site, network in enumerate(networks):

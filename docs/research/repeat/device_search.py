@@ -80,7 +80,9 @@ def squared_error(answers: Answers, sites: Sequence[Site]) -> float:
     return fmean(errors) if all(map(math.isfinite, errors)) else math.inf
 
 
-def chosen(baseline: str, module: MakeModule, sites: Sequence[Site]) -> Choice:
+def chosen(
+    baseline: str, module: MakeModule, sites: Sequence[Site], *, has_prior: bool = False
+) -> Choice:
     """Return the baseline's settings. They change one at a time, and no test sample is read."""
     torch.manual_seed(SEARCH_SEED)
     splits = [[held_out(site) for site in sites]]
@@ -107,7 +109,7 @@ def chosen(baseline: str, module: MakeModule, sites: Sequence[Site]) -> Choice:
             errors.append(min(squared_error(answers, own) for answers in tried))
         return fmean(errors)
 
-    best = FIRST_TRY
+    best = FIRST_TRY._replace(has_prior=has_prior)
     for setting, values in ALTERNATIVES.items():
         best = min([best, *(best._replace(**{setting: value}) for value in values)], key=error_of)
     return Choice(best) if baseline == "alone" else _with_ending(best, trained(best, 0), splits[0])

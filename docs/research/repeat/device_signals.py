@@ -120,24 +120,33 @@ WATCH_WINDOW = 40
 
 def wrists(downloads: Path) -> Sites:
     """Return 32 watches, whose samples [3, 40] are 2 s of acceleration in one of six activities."""
+    return _watches(downloads, range(1600, 1632), range(80, 1200, 200))
+
+
+def watches(downloads: Path) -> Sites:
+    """Return 16 of the `wrists`, which train on windows that overlap by three quarters."""
+    return _watches(downloads, range(1600, 1616), range(0, 1200, 10))
+
+
+def _watches(downloads: Path, persons: range, training_starts: range) -> Sites:
     folder = fetched(WRISTS, downloads)
 
-    def windows(table: pd.DataFrame, numbers: range) -> Samples:
+    def windows(table: pd.DataFrame, starts: range) -> Samples:
         samples: list[Sample] = []
         for activity, rows in table.groupby(1):  # one person did not jog
             readings = rows[[2, 3, 4]].to_numpy().T / 10
             samples += [
-                (readings[:, n * WATCH_WINDOW : (n + 1) * WATCH_WINDOW], EXERCISES.index(activity))
-                for n in numbers
+                (readings[:, start : start + WATCH_WINDOW], EXERCISES.index(activity))
+                for start in starts
             ]
         return stacked(samples)
 
     sites = {}
-    for person in range(1600, 1632):
+    for person in persons:
         table = pd.read_csv(folder / f"data_{person}_accel_watch.txt", header=None, comment=";")
-        # An activity is one recording of 60 windows. Its first half trains, and its second tests.
+        # An activity has 2,400 readings. Its first half trains, and its second tests.
         sites[f"watch{person}"] = Site(
-            windows(table, range(2, 30, 5)), windows(table, range(35, 60))
+            windows(table, training_starts), windows(table, range(1400, 2400, WATCH_WINDOW))
         )
     return sites
 

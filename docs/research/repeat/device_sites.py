@@ -9,6 +9,9 @@ import numpy as np
 import torch
 from numpy.typing import NDArray
 
+import panmesh
+from peer.data.dataset.skews import allot_training
+
 Array = NDArray[Any]
 Sample = tuple[Array, float]
 
@@ -69,6 +72,24 @@ def dealt(sites: Sites, count: int, seed: int) -> Sites:
         f"site{number:03}": Site(everything.at(hand[:training]), everything.at(hand[training:]))
         for number, hand in enumerate(hands, start=1)
     }
+
+
+def skewed(samples: Samples, count: int, **partition: Any) -> Sites:
+    """Return `count` sites, to which the keys of a plan's [partition] deal all `samples`. Three
+    quarters of a site's samples train, as in PFLlib."""
+    plan = panmesh.Plan.model_validate({"n": count, "partition": partition})
+    labels = samples.y.numpy()
+    counts = allot_training(plan.partition.skew, np.bincount(labels), plan, count).counts
+    generator = np.random.default_rng(0)
+    site_of_row = np.empty(len(labels), dtype=int)
+    for label, by_site in enumerate(counts.T):
+        site_of_row[labels == label] = generator.permutation(np.arange(count).repeat(by_site))
+    sites = {}
+    for site in range(count):
+        rows = torch.from_numpy(generator.permutation(np.flatnonzero(site_of_row == site)))
+        training = len(rows) * 3 // 4
+        sites[f"site{site:02}"] = Site(samples.at(rows[:training]), samples.at(rows[training:]))
+    return sites
 
 
 def fingerprint(sites: Sites) -> str:

@@ -32,6 +32,21 @@ ROWS = [
     Row("*alone*", "alone"),
     Row("*pooled*", "pooled", is_favoured=True),
 ]
+PLAIN_FEDAVG = Row("*plain FedAvg of that step*", "fedavg-step")
+
+
+class Comparison(NamedTuple):
+    """The `rows` of a table, whose errors are divided by those of the `anchor`."""
+
+    rows: Sequence[Row]
+    anchor: Row
+    anchor_name: str
+
+
+METHODS_COMPARED = Comparison(ROWS, ANCHOR, "tuned FedAvg")
+STEPS_COMPARED = Comparison(
+    [Row("`auto` with a step of the user's", "auto-step"), PLAIN_FEDAVG], PLAIN_FEDAVG, "FedAvg"
+)
 
 
 class Results:
@@ -79,20 +94,26 @@ def cell_of(results: Results, data: str, row: Row, seeds: Sequence[int]) -> Cell
     return Cell(min(fmean(run[ending] for run in runs.values()) for ending in endings), [*runs])
 
 
-def table(results: Results, names: Sequence[str], seeds: Sequence[int]) -> str:
+def table(
+    results: Results,
+    names: Sequence[str],
+    seeds: Sequence[int],
+    comparison: Comparison = METHODS_COMPARED,
+) -> str:
     """Return the table of these data sets, with the lines that have run; "" if none has."""
-    cells = {row: {data: cell_of(results, data, row, seeds) for data in names} for row in ROWS}
+    rows, anchor_row, anchor_name = comparison
+    cells = {row: {data: cell_of(results, data, row, seeds) for data in names} for row in rows}
     natural = [data for data in names if data not in PLANTED]
     lines = []
     for row, own in cells.items():
         if any(own.values()):
-            pairs = [(own[data], cells[ANCHOR][data]) for data in natural]
+            pairs = [(own[data], cells[anchor_row][data]) for data in natural]
             ratios = [cell.error / anchor.error for cell, anchor in pairs if cell and anchor]
             errors = [_shown(own[data], seeds) for data in names]
             lines.append([row.title, *errors, *_summary(ratios, len(natural))])
     if not lines:
         return ""
-    head = ["method", *names, "to tuned FedAvg", "at worst"]
+    head = ["method", *names, f"to {anchor_name}", "at worst"]
     head_line, *body = ("| " + " | ".join(line) + " |" for line in [head, *lines])
     return "\n".join([head_line, "|---" * len(head) + "|", *body])
 

@@ -6,7 +6,7 @@ Finished runs are kept in --out and are not run again, so take a new folder for 
 
 import argparse
 import warnings
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from itertools import product
 from pathlib import Path
@@ -14,13 +14,14 @@ from statistics import fmean
 from typing import Any
 
 import torch
-from device_baselines import BASELINES
-from device_data import DATA_SETS, INDEPENDENT, TUNING
+from device_baselines import BASELINES, answers_of
+from device_data import DATA_SETS, INDEPENDENT, ORDINARY, TUNING
 from device_matching import matched, precision_and_recall, with_groups
 from device_modules import module_for
-from device_search import Choice, answers_by_ending, chosen
+from device_search import FIRST_TRY, Choice, answers_by_ending, chosen
 from device_sites import Sites, dealt, fingerprint
-from device_table import CHOSEN, Results, run_name, table
+from device_steps import adam_step, plain_fedavg, shuffled
+from device_table import CHOSEN, METHODS_COMPARED, STEPS_COMPARED, Results, run_name, table
 from torch.utils.data import DataLoader, TensorDataset
 
 import panmesh
@@ -35,9 +36,12 @@ METHODS = {
 """The method of each of panmesh's lines."""
 PLAN: dict[str, Any] = {"final.blend": True}
 """On these data it gives the results of the defaults, and spares the bare runs."""
-LINES = [*METHODS, *BASELINES]
-USUAL_LINES = [line for line in LINES if line != "pooled"]
-USUAL_DATA = [data for data in DATA_SETS if data not in ("wrists", "gestures", "parking")]
+STEP_LINES = ["auto-step", "fedavg-step"]
+"""A user's own step under `auto`, and under a plain FedAvg."""
+LINES = [*METHODS, *BASELINES, *STEP_LINES]
+USUAL_LINES = [line for line in LINES if line not in ("pooled", *STEP_LINES)]
+ONLY_BY_NAME = ("wrists", "gestures", "parking", *ORDINARY)
+USUAL_DATA = [data for data in DATA_SETS if data not in ONLY_BY_NAME]
 
 
 def error_of(predictions: Iterable[torch.Tensor], sites: Sites) -> float:
@@ -68,7 +72,26 @@ def simulated(line: str, sites: Sites, seed: int) -> Any:
 
 
 def method_errors(line: str, sites: Sites, seed: int) -> dict[str, float]:
-    models = simulated(line, sites, seed).models
+    return model_errors(simulated(line, sites, seed).models, sites)
+
+
+def step_errors(line: str, sites: Sites, seed: int) -> dict[str, float]:
+    module, rounds = module_for(sites), FIRST_TRY.rounds
+    if line == "fedavg-step":
+        torch.manual_seed(seed)
+        network = plain_fedavg(module(), [site.train for site in sites.values()], adam_step, rounds)
+        return {CHOSEN: error_of(answers_of([network] * len(sites), [*sites.values()]), sites)}
+    loaders = {
+        name: (shuffled(site.train), DataLoader(TensorDataset(*site.test), batch_size=256))
+        for name, site in sites.items()
+    }
+    result = panmesh.simulate_sites(
+        loaders, model=module, train=adam_step, methods="auto", seeds=seed, rounds=rounds
+    )
+    return model_errors(result.models, sites)
+
+
+def model_errors(models: Mapping[str, Any], sites: Sites) -> dict[str, float]:
     said = [torch.as_tensor(models[name].predict(site.test.x)) for name, site in sites.items()]
     return {CHOSEN: error_of(said, sites)}
 
@@ -79,8 +102,8 @@ def baseline_errors(baseline: str, sites: Sites, choice: Choice, seed: int) -> d
     return errors | {CHOSEN: errors[choice.ending]}
 
 
-def searched(baseline: str, sites: Sites) -> dict[str, Any]:
-    return chosen(baseline, module_for(sites), [*sites.values()])._asdict()
+def searched(baseline: str, sites: Sites, has_prior: bool) -> dict[str, Any]:
+    return chosen(baseline, module_for(sites), [*sites.values()], has_prior=has_prior)._asdict()
 
 
 def groups_in(sites: Sites, seed: int) -> tuple[tuple[int, ...], ...]:
@@ -100,10 +123,11 @@ def measure(data: str, options: argparse.Namespace, results: Results) -> None:
     kept_or_made = partial(results.kept_or_made, data, fingerprint=fingerprint(sites))
     for line in options.lines:
         if line in BASELINES:
-            choice = kept_or_made(f"{line}-settings", make=partial(searched, line, sites))
+            search = partial(searched, line, sites, has_prior=data in ORDINARY)
+            choice = kept_or_made(f"{line}-settings", make=search)
             run = partial(baseline_errors, line, sites, Choice.from_json(choice))
         else:
-            run = partial(method_errors, line, sites)
+            run = partial(step_errors if line in STEP_LINES else method_errors, line, sites)
         for seed in options.seeds:
             errors = kept_or_made(run_name(line, seed), make=partial(run, seed))
             print(f"{data}, {line}, seed {seed}: {errors[CHOSEN]:.2f}", flush=True)
@@ -192,10 +216,12 @@ def main(arguments: list[str] | None = None) -> None:
     if not options.table:
         for data in options.data:
             measure(data, options, results)
-    for title, data_sets in ("Tuning sets", TUNING), ("Independent sets", INDEPENDENT):
+    titled = {"Tuning sets": TUNING, "Independent sets": INDEPENDENT, "Ordinary sizes": ORDINARY}
+    for title, data_sets in titled.items():
         names = [data for data in data_sets if data in options.data]
-        if text := table(results, names, options.seeds):
-            print(f"\n{title}\n\n{text}")
+        for comparison in METHODS_COMPARED, STEPS_COMPARED:
+            if text := table(results, names, options.seeds, comparison):
+                print(f"\n{title}\n\n{text}")
 
 
 if __name__ == "__main__":
