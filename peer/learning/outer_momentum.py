@@ -1,7 +1,8 @@
-"""Who gets the outer momentum of `auto`: panmesh's own training does, and a user's step does not.
+"""Who gets the outer momentum of `auto`: the federation's network, if panmesh's own step trains it.
 
-panmesh chooses its rate with that momentum in mind. The user has chosen theirs without it, and it
-would act like twice that rate: a gain for a timid step, and harm to one that is well tuned.
+A mean of many sites' changes is shorter and less noisy than each of them, which the momentum makes
+up for. Elsewhere it acts like twice the rate: a gain if that is timid, and harm if it fits.
+A momentum that the plan states always stays.
 """
 
 from __future__ import annotations
@@ -12,9 +13,23 @@ from peer.plan.methods import AUTO
 
 
 def with_momentum_of(plan: Plan, learner: object) -> Plan:
-    """Return a plan whose `outer_momentum` is this learner's. One that the plan states stays."""
-    is_default_of_auto = plan.method == AUTO and plan.matching.outer_momentum is None
-    if not (is_default_of_auto and has_own_step(learner)):
+    """Return a plan whose `outer_momentum` is this learner's. A user's step has none, since its
+    rate was chosen without it."""
+    return _without_default(plan) if has_own_step(learner) else plan
+
+
+def with_momentum_alone(plan: Plan, learner: object) -> Plan:
+    """Return a plan whose `outer_momentum` is that of this learner's model alone.
+
+    A rate that panmesh fits needs none. Any other may be timid, so the model alone gets the help
+    that the federation has, which would else count as a gain.
+    """
+    is_fitted = "lr" in plan.training.tailor
+    return _without_default(plan) if is_fitted else with_momentum_of(plan, learner)
+
+
+def _without_default(plan: Plan) -> Plan:
+    if plan.method != AUTO or plan.matching.outer_momentum is not None:
         return plan
     matching = plan.matching.model_copy(update={"outer_momentum": 0.0})
     return plan.model_copy(update={"matching": matching})

@@ -16,6 +16,7 @@ from peer.learning.ending.network import Network
 from peer.learning.learner import innermost
 from peer.matching.base import Choice, MatcherSettings
 from peer.matching.registry import create_matcher
+from peer.plan.module_settings import module_training
 from peer.rounds.local_work import LocalWork
 from tests.own_code.opaque.programs import (
     federation,
@@ -52,6 +53,19 @@ def test_the_model_alone_is_what_the_rounds_make_of_a_site_that_meets_nobody(cod
     plain, _ = trained_alone(by_itself, first, range(1, 10), plan_alone(plan))
     without = np.linalg.norm(work.state.model - plain)
     assert np.linalg.norm(work.state.model - model) < (0.2 if code == "module" else 0.002) * without
+
+
+@pytest.mark.filterwarnings("ignore")
+@pytest.mark.parametrize("is_fitted", [True, False])
+def test_the_model_alone_gets_momentum_only_with_a_rate_that_may_be_timid(is_fitted):
+    training = module_training({} if is_fitted else {"training.lr": 0.02})
+    plan = plan_for(2, rounds=9, task={}, training=training)
+    alone, loop = (innermost(prepare(plan, 0, sources=Sources(site(0), network))[0]) for _ in "12")
+    expected = loop.initial()
+    for t in range(1, 5):
+        expected = loop.fit(expected, t)
+    model, _ = trained_alone(alone, Network(alone.initial(), {}), range(1, 5), plan)
+    assert np.array_equal(model, expected) == is_fitted
 
 
 @pytest.mark.filterwarnings("ignore")

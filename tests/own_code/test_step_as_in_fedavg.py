@@ -9,9 +9,15 @@ from peer.learning.build import prepare
 from peer.learning.ending.alone import trained_alone
 from peer.learning.ending.network import Network
 from peer.learning.learner import innermost
+from peer.plan import Plan
 from simulations.populations.reference import ReferencePopulation
+from simulations.populations.stacked import StackedPopulation
+from simulations.running.maker import ComputeOptions, PopulationMaker
 from tests.own_code.opaque.programs import hits, network, plan_for, site, step
 from tests.peer.matching.auto.small_fleet import Fleet
+from tests.promises import habits, task
+from tests.promises.columns import KINDS, Column
+from tests.promises.runs import NO_MODEL_ALONE
 
 pytestmark = [pytest.mark.ci, pytest.mark.filterwarnings("ignore")]
 CODES = {"step": {"step": step}, "both": {"step": step, "evaluate": hits}}
@@ -36,6 +42,34 @@ def test_a_circle_of_everybody_is_fedavg_unless_the_plan_states_a_momentum(code,
         peers.step(evaluate=False)
         common = np.mean([learner.fit(common, t) for learner in plain], axis=0)
     assert np.allclose(peers.models[0], common, atol=1e-5) == (momentum is None)
+
+
+@pytest.mark.parametrize("kind", [name for name, kind in KINDS.items() if kind.has_own_step])
+def test_no_kind_of_step_gets_a_momentum_by_default(kind, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+    def outputs(**matching):
+        torch.manual_seed(0)
+        program = Column(kind, has_validation=False).program(habits.Plain(), task.alike_sites())
+        return program.simulate("auto", 6, final=NO_MODEL_ALONE, matching=matching)[0].outputs
+
+    by_default = outputs()
+    assert torch.allclose(by_default, outputs(outer_momentum=0.0), atol=1e-5)
+    assert not torch.allclose(by_default, outputs(outer_momentum=0.5), atol=1e-2)
+
+
+def test_nor_does_the_engine_give_a_step_one():
+    def models(**matching):
+        keys = {"n": 3, "method": "auto", "data": "digits", "final": NO_MODEL_ALONE}
+        with PopulationMaker(ComputeOptions(sources=Sources(step=step)), workers=0) as maker:
+            peers = maker.make(Plan.model_validate({**keys, "matching": matching}))
+            assert isinstance(peers, StackedPopulation)
+            for _ in range(3):
+                peers.step(evaluate=False)
+            return peers.models.copy()
+
+    np.testing.assert_array_equal(models(), models(outer_momentum=0.0))
+    assert not np.allclose(models(), models(outer_momentum=0.5), atol=1e-2)
 
 
 @pytest.mark.parametrize("code", CODES)

@@ -1,9 +1,9 @@
 """Trains a network without the other sites. Every model alone and every tuned form is made here.
 
-A model alone is a federation of one: it has the rounds, the outer momentum and the server optimiser
-of the federated network. In the blend of a user's module they are those of `auto`, so that a site
-has one model alone under every method. The method `local` has none of these, since it is the user's
-own loop.
+A model alone is a federation of one: it has the rounds and the server optimiser of the federated
+network, and its outer momentum where that can help. In the blend of a user's module they are those
+of `auto`, so that a site has one model alone under every method. The method `local` has none of
+these, since it is the user's own loop.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from peer.base.norms import model_norm
 from peer.errors import StepError
 from peer.learning.ending.network import LAST_CHANGE, Network, only_momentum, without_momentum
 from peer.learning.learner import Learner, Manifest, Vector, after_mean
-from peer.learning.outer_momentum import with_momentum_of
+from peer.learning.outer_momentum import with_momentum_alone
 from peer.learning.relaxation import relaxation
 from peer.plan import Plan
 from peer.plan.methods import AUTO
@@ -53,7 +53,7 @@ def trained_alone(learner: Learner, network: Network, rounds: Iterable[int], pla
     """
     if plan.tailors_blend:
         plan = plan.model_copy(update={"method": AUTO})
-    plan = with_momentum_of(plan, learner)
+    plan = with_momentum_alone(plan, learner)
     network = Network(network.vector, only_momentum(network.local))
     for t in rounds:
         start = network.vector
