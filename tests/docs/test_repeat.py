@@ -178,8 +178,9 @@ def test_a_table_is_compared_with_its_baselines(script, monkeypatch):
 def test_a_step_is_compared_with_a_plain_fedavg_of_it(command, script, monkeypatch):
     devices = script("real_devices")
     monkeypatch.setattr(devices, "FIRST_TRY", devices.FIRST_TRY._replace(rounds=8))
-    ours, plain = rows_of(command("--lines auto-step fedavg-step")).values()
+    ours, plain, tuned = rows_of(command("--lines auto-step fedavg-step")).values()
     assert 10 < float(ours[0]) < 20 and 10 < float(plain[0]) < 20  # 13 % cannot be avoided
+    assert 10 < float(tuned[0]) <= float(plain[0])
     assert float(ours[1]) == pytest.approx(float(ours[0]) / float(plain[0]), abs=0.01)
 
 

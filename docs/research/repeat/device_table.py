@@ -45,7 +45,13 @@ class Comparison(NamedTuple):
 
 METHODS_COMPARED = Comparison(ROWS, ANCHOR, "tuned FedAvg")
 STEPS_COMPARED = Comparison(
-    [Row("`auto` with a step of the user's", "auto-step"), PLAIN_FEDAVG], PLAIN_FEDAVG, "FedAvg"
+    [
+        Row("`auto` with a step of the user's", "auto-step"),
+        PLAIN_FEDAVG,
+        Row("*the same, with a last local epoch if that helps*", "fedavg-step", is_favoured=True),
+    ],
+    PLAIN_FEDAVG,
+    "FedAvg",
 )
 
 

@@ -5,6 +5,7 @@ Finished runs are kept in --out and are not run again, so take a new folder for 
 """
 
 import argparse
+import copy
 import warnings
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
@@ -80,7 +81,11 @@ def step_errors(line: str, sites: Sites, seed: int) -> dict[str, float]:
     if line == "fedavg-step":
         torch.manual_seed(seed)
         network = plain_fedavg(module(), [site.train for site in sites.values()], adam_step, rounds)
-        return {CHOSEN: error_of(answers_of([network] * len(sites), [*sites.values()]), sites)}
+        networks = [copy.deepcopy(network) for _ in sites]
+        plain = error_of(answers_of(networks, [*sites.values()]), sites)
+        for own, site in zip(networks, sites.values(), strict=True):
+            adam_step(own.train(), shuffled(site.train), rounds + 1)
+        return {CHOSEN: plain, "tuned": error_of(answers_of(networks, [*sites.values()]), sites)}
     loaders = {
         name: (shuffled(site.train), DataLoader(TensorDataset(*site.test), batch_size=256))
         for name, site in sites.items()
