@@ -7,6 +7,7 @@ import pytest
 import torch
 from torch import nn
 
+import panmesh
 from peer.learning.learner import innermost
 from peer.learning.relaxation import RELAXATION, relaxation
 from peer.learning.training.tailoring import Sizes, tailored, tensor_share
@@ -41,6 +42,13 @@ def test_a_large_site_takes_the_users_value_exactly(key):
     plan = changed(Plan(n=2, training=module_training(given)), given)
     assert getattr(tailored(plan, sizes_of(5000)).training, key) == 0.0123
     assert bool(tensor_share(plan, sizes_of(5000))) == (key != "lr")
+
+
+def test_a_given_decay_that_equals_the_default_is_not_lowered_in_silence():
+    sites = {name: (*clouds(40), *clouds(20)) for name in "ab"}
+    plan = {"training.weight_decay": 0.15}
+    with pytest.warns(panmesh.PanmeshWarning, match="lowered at large sites; 0.1501 is taken"):
+        panmesh.simulate_sites(sites, model=plain, methods="local", rounds=1, plan=plan)
 
 
 def test_a_large_site_begins_nearer_to_the_mean():

@@ -235,7 +235,7 @@ def _tell_of_skipping(source: TrainingBatches, trained: Indices) -> None:
     what = "batches with gaps" if has_gaps else "a copy of its loader"
     warn_once(
         f"the training step gets {what}, since samples are held out or dealt to others; it gets "
-        "the loader itself where each site has a test loader, and under a gate a validation loader"
+        "the loader itself where each site has a validation loader and a test loader"
     )
 
 

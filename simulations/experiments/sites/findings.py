@@ -176,7 +176,7 @@ class Findings:
             advice[0] += " Name it first in " + flag("methods") + " for its verdicts and its plan."
         means = {name: self.results.first_mean(name) for name in (ALONE, best)}
         if best != ALONE and self.results.headline.worst(means.values()) == means[best]:
-            advice.append(f"But {best} does not beat local, so the model alone may be weak.")
+            advice.append(f"But {best} does not beat local, so its gain may be overrated.")
         if "from_sums" in self.figures[best]["verdicts"] and not self.plan.by_sums:
             advice.append(
                 "Its plan has models from sums. "

@@ -19,7 +19,14 @@ from peer.learning.training.tasks import task_for
 from peer.plan import MatchingPlan, PartitionPlan, Plan, TrainingPlan
 from peer.plan.catalog import CUSTOM, OWN
 from peer.plan.methods import AUTO, TABLE_TRAINING
-from peer.plan.module_settings import BATCH, ROUNDS, STEPS, module_training, module_weighting
+from peer.plan.module_settings import (
+    BATCH,
+    ROUNDS,
+    STEPS,
+    WEIGHT_DECAY,
+    module_training,
+    module_weighting,
+)
 from peer.plan.tables.data import Encoding, TablePlan
 from peer.wording import flag
 from simulations.experiments.sites.samples import SampleData, SiteData
@@ -135,6 +142,11 @@ def _keys_of_sites(names: Sequence[str]) -> dict[str, Any]:
 
 def _with_module_training(plan: Plan, changes: Mapping[str, Any]) -> Plan:
     training = TrainingPlan.model_validate(module_training(changes))
+    if changes.get("training.weight_decay") == WEIGHT_DECAY:  # no plan can tell who wrote it
+        warn_once(
+            f"training.weight_decay = {WEIGHT_DECAY} is the default, which is lowered at large "
+            f"sites; {WEIGHT_DECAY}01 is taken as it is"
+        )
     weighting = module_weighting(changes, by_sums=plan.by_sums)
     return changed(
         plan.model_copy(update={"training": training}), {"matching.weighting": weighting}
