@@ -47,7 +47,7 @@ def test_a_large_site_takes_the_users_value_exactly(key):
 def test_a_given_decay_that_equals_the_default_is_not_lowered_in_silence():
     sites = {name: (*clouds(40), *clouds(20)) for name in "ab"}
     plan = {"training.weight_decay": 0.15}
-    with pytest.warns(panmesh.PanmeshWarning, match="lowered at large sites; 0.1501 is taken"):
+    with pytest.warns(panmesh.PanmeshWarning, match="over 384 samples gets less; .* write 0.1501"):
         panmesh.simulate_sites(sites, model=plain, methods="local", rounds=1, plan=plan)
 
 
