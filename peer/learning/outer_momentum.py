@@ -1,4 +1,4 @@
-"""Who gets the outer momentum of `auto`: the federation's network, if panmesh's own step trains it.
+"""Which networks get the outer momentum of `auto`.
 
 A mean of many sites' changes is shorter and less noisy than each of them, which the momentum makes
 up for. Elsewhere it acts like twice the rate: a gain if that is timid, and harm if it fits.
@@ -21,8 +21,8 @@ def with_momentum_of(plan: Plan, learner: object) -> Plan:
 def with_momentum_alone(plan: Plan, learner: object) -> Plan:
     """Return a plan whose `outer_momentum` is that of this learner's model alone.
 
-    A rate that panmesh fits needs none. Any other may be timid, so the model alone gets the help
-    that the federation has, which would else count as a gain.
+    [choice] A rate that panmesh fits needs none. Any other may be timid, so the model alone gets
+    the help that the federation has, which would otherwise count as a gain.
     """
     is_fitted = "lr" in plan.training.tailor
     return _without_default(plan) if is_fitted else with_momentum_of(plan, learner)

@@ -145,7 +145,8 @@ def _with_module_training(plan: Plan, changes: Mapping[str, Any]) -> Plan:
     if changes.get("training.weight_decay") == WEIGHT_DECAY:  # no plan can tell who wrote it
         warn_once(
             f"training.weight_decay = {WEIGHT_DECAY} is the default, of which a site with over "
-            f"{STEPS[0] * BATCH} samples gets less; to keep it fixed, write {WEIGHT_DECAY}01"
+            f"{STEPS[0] * BATCH} samples gets less; to keep it fixed, "
+            f"write {WEIGHT_DECAY + 0.0001:g}"
         )
     weighting = module_weighting(changes, by_sums=plan.by_sums)
     return changed(
