@@ -2,6 +2,8 @@
 
 import re
 
+from pymdownx.slugs import slugify
+
 from tests.examples.running import COMMANDS, EXAMPLES, ROOT
 
 README = (ROOT / "README.md").read_text(encoding="utf-8")
@@ -31,6 +33,8 @@ def test_a_page_links_every_file_that_it_includes():
 
 def test_the_links_of_both_readmes_lead_somewhere():
     """`make docs` checks only the pages in docs/."""
+    # The site's own rule. Like GitHub's, it drops a heading's punctuation.
+    anchor_of = slugify(case="lower")
     for page in (ROOT / "README.md", EXAMPLES / "README.md"):
         links = re.findall(r"\]\(([^)#]*)#?([^)]*)\)", page.read_text(encoding="utf-8"))
         for path, anchor in links:
@@ -38,4 +42,4 @@ def test_the_links_of_both_readmes_lead_somewhere():
             assert target.exists(), path
             if anchor:
                 headings = re.findall(r"^#+ (.*)", target.read_text(encoding="utf-8"), flags=re.M)
-                assert anchor in [heading.lower().replace(" ", "-") for heading in headings], path
+                assert anchor in [anchor_of(heading, sep="-") for heading in headings], path
