@@ -1,6 +1,6 @@
 # Everything a checkout needs, given Python 3.11 or later, make and git.
 #   make demo     8 peers in 2 hidden clusters find each other, live, on this machine
-#   make check    ruff, mypy, the order of imports, the reference
+#   make check    ruff, mypy for each system, the order of imports, the reference
 #   make docs     the documentation as a site, in site/
 #   make dist     wheel and source archive
 #   make dev      only install what tests and checks need
@@ -9,7 +9,8 @@
 # The three tiers of tests:
 #   make test     the quick ones, in three minutes
 #   make ci       the others that every commit must pass; one downloads a pretrained model
-#   make release  the rest, and 500 new stories; it takes hours, and needs a Docker engine
+#   make release  the rest, and 500 new stories; it takes hours, and needs a Docker engine. It
+#                 begins with make windows
 #
 # Tests that need more than the checkout:
 #   make docker   examples and the demo in containers, from no image to the results
@@ -17,6 +18,8 @@
 #                 pyproject.toml allowed on the day of lock.txt
 #   make newest   the wheel with today's newest versions, on the newest Python: micromamba's, or
 #                 NEWEST_PYTHON=/path/to/python3
+#   make windows  the README, a mixed fleet and some quick tests, with Windows' Python under Wine;
+#                 it needs Debian 12 and micromamba, and installs into .venv/wine
 #   make kubernetes     a batch and an open federation on the cluster that kubectl reaches; LOAD or
 #                 IMAGE says how it gets the image, as in docs/guides/kubernetes.md
 #
@@ -40,6 +43,7 @@ LOCKED := --constraint lock.txt --build-constraint lock.txt
 FAST_PIP := 'pip>=25.3,<26.2'
 RUNTIME := $(VENV)/.runtime
 DEV := $(VENV)/.dev
+WINE := $(VENV)/wine
 # One thread a process: the tests start many processes, and threads that compete slow all of them.
 export OMP_NUM_THREADS ?= 1
 # Without bytecode, each of those processes would compile panmesh again.
@@ -51,7 +55,7 @@ PYTEST := $(BIN)/python -m pytest
 NO_NEEDS := not docker and not install
 LOCKED_ON = $(shell sed -n 's/^. Locked on //p' lock.txt)
 
-.PHONY: demo check docs dist dev clean test ci release docker installs newest kubernetes record lock
+.PHONY: demo check docs dist dev clean test ci release docker installs newest kubernetes windows record lock
 .DEFAULT_GOAL := demo
 
 demo: $(RUNTIME)
@@ -66,7 +70,7 @@ ci: $(DEV)
 	$(PYTEST) $(PARALLEL) --warm-starts -m 'ci and $(NO_NEEDS)'
 
 STORIES ?= 500
-release: $(DEV)
+release: $(DEV) windows
 	$(PYTEST) -m 'release'
 	$(BIN)/python -m tests.support.simulator --new $(STORIES)
 
@@ -84,6 +88,12 @@ newest: $(DEV)
 kubernetes: $(DEV)
 	$(PYTEST) --capture no --exitfirst tests/docker/on_kubernetes.py
 
+$(WINE)/wine: .ci/wine
+	.ci/wine $(WINE)
+
+windows: $(DEV) $(WINE)/wine
+	$(PYTEST) --verbose --durations 0 tests/windows/under_wine.py
+
 # Pytest ends with 5 if no test is left to record.
 record: $(DEV)
 	$(PYTEST) --warm-starts -m 'not release' --unrecorded=only \
@@ -96,6 +106,8 @@ check: $(DEV)
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
+	$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32
+	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin
 	$(BIN)/lint-imports
 	$(BIN)/python docs/reference/generate.py --check
 

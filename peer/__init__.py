@@ -13,12 +13,10 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 from peer.base.name_clash import explain_name_clashes
-from peer.base.platforms import refuse_windows
 from peer.compat import serve_former_paths
 from peer.runtime.assembly import offer_parts
 from peer.text.terminal import guard_log_records
 
-refuse_windows()
 serve_former_paths()
 explain_name_clashes()
 offer_parts()

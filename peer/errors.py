@@ -7,10 +7,10 @@ the network and is counted, logged once a peer and dropped.
 
 from __future__ import annotations
 
-import shlex
 import sys
 from pathlib import Path
 
+from peer.system import shell
 from peer.text.characters import harmless
 from peer.wording import options_in
 
@@ -137,7 +137,7 @@ def install(extra: str) -> str:
 
 def pip_install(*arguments: str) -> str:
     """Return the shell command by which this interpreter's pip installs `arguments`."""
-    return shlex.join([sys.executable, "-m", "pip", "install", *_constraints(), *arguments])
+    return shell.command_line([sys.executable, "-m", "pip", "install", *_constraints(), *arguments])
 
 
 def _constraints() -> list[str]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import gc
 import inspect
 import logging
@@ -42,6 +43,9 @@ for variable in [name for name in os.environ if name.lower().endswith("_proxy")]
 os.environ["PYTHONPATH"] = with_startup(os.environ.get("PYTHONPATH", ""))
 
 CLOCK = installed()
+
+if sys.platform == "win32":  # as `event_loop.run` has it
+    asyncio.set_event_loop_policy(asyncio.WindowsSelectorEventLoopPolicy())
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # A shell has its background jobs ignore Ctrl-C, and whatever they start: tests send it.

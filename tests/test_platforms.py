@@ -1,10 +1,11 @@
-"""macOS and Windows, imitated in processes that lack what those systems lack."""
+"""macOS and Windows, imitated by taking away what they lack. tests/windows has Windows' Python."""
 
 from __future__ import annotations
 
 import json
 import os
 import resource
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -12,9 +13,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from peer.base.memory import free_for_processes
 from peer.errors import UserError
 from peer.runtime.health.file_limit import allow_open_files
+from peer.system import abilities
+from peer.system.memory import free_for_processes
 from simulations.engine.children import ROOT
 from simulations.scenarios.real import containers, namespaces
 
@@ -22,7 +24,7 @@ MACOS = """
 import collections, os, sys
 import psutil
 
-for name in [name for name in dir(os) if name.startswith("sched_")] + ["memfd_create"]:
+for name in [name for name in dir(os) if name.startswith("sched_")]:
     vars(os).pop(name, None)
 os.cpu_count = lambda: 2
 
@@ -40,7 +42,26 @@ def no_proc(event, arguments):  # psutil reads /proc/PID, as it must on Linux
 
 sys.addaudithook(no_proc)
 """
-WSL = "error: panmesh needs Linux or macOS; on Windows, run it in WSL (wsl --install)\n"
+WITHOUT_FORKS = """
+import os, sys
+from peer.system import abilities
+
+abilities.can_fork = lambda: False
+os.sched_getaffinity = lambda _: {0, 1}
+del os.fork
+if "--multiprocessing-fork" in sys.orig_argv:
+    open(f"spawned-{os.getpid()}", "w").close()
+"""
+UNGUARDED = """
+import panmesh
+from net import Net, loaders
+from simulations.experiments.sites.python import call
+
+call._gains_by_workers = lambda *_: True  # so few rounds would not
+print("the script begins", flush=True)
+sites = {"north": loaders(0), "south": loaders(1), "east": loaders(2), "west": loaders(3)}
+print(panmesh.simulate_sites(sites, model=Net, methods=["auto", "fedavg"], rounds=2))
+"""
 
 
 def python(folder: Path, system: str, *words: str) -> subprocess.CompletedProcess[str]:
@@ -93,28 +114,15 @@ def test_memory_is_measured_on_macos(tmp_path: Path) -> None:
 def test_a_node_finds_its_addresses_on_macos(tmp_path: Path) -> None:
     program = (
         "from bootstrap.tickets import directory\n"
-        "print(len(directory._passing_addresses()), directory.Addresses().advertised()[0].port)"
+        "print(len(directory.passing_addresses()), directory.Addresses().advertised()[0].port)"
     )
     assert on_macos(tmp_path, "-c", program) == "0 7700\n"
 
 
 def test_without_cgroups_the_memory_of_the_machine_counts(monkeypatch, tmp_path):
-    monkeypatch.setattr("peer.base.memory._OWN_CGROUPS", tmp_path / "absent")
+    monkeypatch.setattr("peer.system.memory._OWN_CGROUPS", tmp_path / "absent")
     monkeypatch.setattr("psutil.virtual_memory", lambda: SimpleNamespace(available=10**15))
     assert free_for_processes() == 10**15
-
-
-@pytest.mark.quick
-def test_no_other_module_calls_what_only_linux_has() -> None:
-    words = ("sched_", "/proc/", "/dev/shm", "memory_full_info", "cpu_affinity", "fdatasync")
-    files = [f for top in ("peer", "bootstrap", "simulations") for f in (ROOT / top).rglob("*.py")]
-    using = [file for file in files if any(map(file.read_text().__contains__, words))]
-    # Each of the three has a test above of what it does on macOS.
-    assert using == [
-        ROOT / "peer/base/memory.py",
-        ROOT / "bootstrap/tickets/directory.py",
-        ROOT / "simulations/engine/machine.py",
-    ]
 
 
 def test_open_files_are_raised_where_no_infinite_limit_is_granted(
@@ -144,22 +152,33 @@ def test_macos_has_no_namespaces_and_no_ids_of_containers(
 
 
 @pytest.mark.parametrize(
-    "words",
+    ("words", "what"),
     [
-        ("-c", "import panmesh"),
-        ("-m", "peer"),
-        ("-c", "from peer.cli.main import main; main()"),
-        ("-c", "from bootstrap.cli import main; main()"),
-        ("-c", "from simulations.cli.main import main; main()"),
+        (["bench"], "the benchmarks need"),
+        (["sweep", "PLAN", "--grid", "plan.seed=0,1", "--ray", "local"], "--ray needs"),
     ],
 )
-def test_windows_gets_one_line(tmp_path: Path, words: tuple[str, str]) -> None:
-    done = python(tmp_path, "import sys; sys.modules.update(fcntl=None, resource=None)", *words)
-    assert (done.returncode, done.stdout, done.stderr) == (2, "", WSL)
+def test_what_windows_lacks_gets_one_line(words, what, monkeypatch, tmp_path):
+    from simulations.cli.main import app
+
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "PLAN").write_text("[plan]\nn = 4\nrounds = 1\n")
+    monkeypatch.setattr(abilities, "sys", SimpleNamespace(platform="win32"))
+    with pytest.raises(UserError, match=f"^{what} Linux or macOS$"):
+        app(words)
+    with pytest.raises(UserError, match=r"^--backend docker needs Linux or macOS$"):
+        containers.check_possible()
+    with pytest.raises(UserError, match="on Linux"):
+        namespaces.check_possible(2)
 
 
-def test_a_program_on_windows_can_go_on_without_panmesh(tmp_path: Path) -> None:
-    program = "try:\n import panmesh\nexcept ImportError as error:\n print('error:', error)\n1 / 0"
-    done = python(tmp_path, "import sys; sys.platform = 'win32'", "-c", program)
-    assert (done.returncode, done.stdout) == (1, WSL)
-    assert "ZeroDivisionError" in done.stderr
+@pytest.mark.ci
+def test_the_readmes_module_runs_with_spawned_workers_from_an_unguarded_script(tmp_path):
+    shutil.copy(ROOT / "examples" / "net.py", tmp_path)
+    (tmp_path / "script.py").write_text(UNGUARDED)
+    done = python(tmp_path, WITHOUT_FORKS, "script.py")
+    assert done.returncode == 0, done.stderr
+    assert done.stdout.count("the script begins") == 1
+    assert "fedavg" in done.stdout
+    assert "cannot be sent to workers" not in done.stderr
+    assert len([*tmp_path.glob("spawned-*")]) == 2

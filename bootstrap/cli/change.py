@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 import textwrap
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -22,6 +21,7 @@ from peer.plan.omissions import kept_out, let_in
 from peer.plan.safety import GROUPS_REVEAL
 from peer.plan.tables.data import Encoding
 from peer.storage.run_directory import PLAN
+from peer.system import shell
 from peer.text.terminal import print
 
 if TYPE_CHECKING:
@@ -129,7 +129,7 @@ def _tell_of_new_features(plan: Plan, lost: Sequence[str], labels: Sequence[str]
         print(f"The former label {shown(former)} becomes a feature, which predictions then need.")
     if further := [name for name in (*lost, *former) if name_key(name) not in no_features]:
         names = ",".join(name.replace(",", "\\,") for name in (*plan.table.omit, *further))
-        print(f"hint: to omit {shown(further)}, run this again with --omit {shlex.quote(names)}")
+        print(f"hint: to omit {shown(further)}, run this again with --omit {shell.quoted(names)}")
 
 
 def _of_rollout(rollout: Rollout | None, plan: Plan) -> Iterator[str]:

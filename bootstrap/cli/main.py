@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import sys
 from collections.abc import Callable, Sequence
 from enum import StrEnum
 from functools import partial
@@ -56,7 +57,8 @@ class LogForm(StrEnum):
 
 def main() -> None:
     """Run the command line."""
-    run_command(app)
+    # Left to read them itself, typer would expand * and %NAME% in every value on Windows.
+    run_command(lambda: app(sys.argv[1:]))
 
 
 def _option(spelling: str, text: str, **options: Any) -> Any:

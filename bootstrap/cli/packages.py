@@ -122,7 +122,11 @@ def _install(requirements: Requirements, python: Path, *, scratch_in: Path | Non
             command.append(f"{source}[{extras}]" if extras else str(source))
         variables = os.environ | {"TMPDIR": scratch}
         with subprocess.Popen(
-            command, cwd=requirements.folder, env=variables, stdout=subprocess.PIPE, text=True
+            command,
+            cwd=requirements.folder,
+            env=variables,
+            stdout=subprocess.PIPE,
+            encoding="utf-8",
         ) as pip:
             assert pip.stdout is not None
             for line in pip.stdout:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import time
 from contextlib import suppress
@@ -21,6 +20,8 @@ from peer.errors import UserError
 from peer.plan import Plan
 from peer.storage.health_file import is_deserted, is_overdue
 from peer.storage.run_directory import ADMISSION, HEALTH
+from peer.system import event_loop
+from peer.system.files import read_whole
 
 if TYPE_CHECKING:
     from bootstrap.tickets.directory import FederationDirectory
@@ -40,9 +41,9 @@ def status(state: State = None, as_json: AsJson = False) -> None:
     from peer.views.status_text import print_status
 
     if state is not None and not FederationDirectory.is_at(state) and (state / REGISTRY).exists():
-        log = asyncio.run(look_without_tickets(state))
+        log = event_loop.run(look_without_tickets(state))
     else:
-        log = asyncio.run(look_at(FederationDirectory.find(state)))
+        log = event_loop.run(look_at(FederationDirectory.find(state)))
     if not print_status(log, as_json=as_json):
         raise typer.Exit(1)
 
@@ -96,7 +97,7 @@ async def look_without_tickets(state: Path) -> FederationLog:
 
 def _has_fresh_health(state: Path) -> bool:
     with suppress(OSError, KeyError, TypeError, ValueError):
-        return not is_overdue(json.loads((state / HEALTH).read_bytes()), time.time())
+        return not is_overdue(json.loads(read_whole(state / HEALTH)), time.time())
     return False
 
 

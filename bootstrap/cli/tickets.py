@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shlex
 import sys
 import time
 from pathlib import Path
@@ -22,6 +21,7 @@ from peer.plan.periods import OPEN, seconds_of
 from peer.plan.safety import GROUPS_REVEAL
 from peer.runtime.start.plan_check import warn_of_choice
 from peer.storage.run_directory import PLAN
+from peer.system import shell
 from peer.text.terminal import print
 
 if TYPE_CHECKING:
@@ -170,7 +170,7 @@ def init(
         directory, toml, addresses(Addresses(), listen, advertise), content
     )
     tell_of_founding(made)
-    print(f"serve it: bootstrap --state {shlex.quote(str(directory))}")
+    print(f"serve it: bootstrap --state {shell.quoted(str(directory))}")
 
 
 def _first_plan(directory: Path, file: Path | None, wishes: Wishes) -> str:
@@ -293,7 +293,7 @@ def invite(
         admitted = "one device" if uses == 1 else f"{uses} devices"
         caution = (
             "Whoever has it can join, by the host's name or by peer --name.\n"
-            f"bootstrap revoke {shlex.quote(name.strip())} withdraws it; its devices stay members."
+            f"bootstrap revoke {shell.quoted(name.strip())} withdraws it; its devices stay members."
         )
     by_model = {CUSTOM: "--data FILE --model MODULE:FUNCTION", FLOWER: "--flower DIR"}
     plan = directory.plan()
@@ -348,7 +348,7 @@ def _warn_of_open_ticket(directory: FederationDirectory, peer: str) -> None:
         if is_open and peer in fleet.holders:
             print(
                 "With an empty state it can use its ticket again; "
-                f"bootstrap revoke {shlex.quote(fleet.name)} withdraws that ticket."
+                f"bootstrap revoke {shell.quoted(fleet.name)} withdraws that ticket."
             )
 
 

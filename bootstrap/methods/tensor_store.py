@@ -20,6 +20,7 @@ from safetensors.numpy import load, save
 from peer.base.files.atomic import remove_unfinished, write_atomically
 from peer.errors import StateError
 from peer.learning.learner import Vector
+from peer.system.files import remove
 
 _HEADER = 4096
 """Bytes that a file of one tensor may have beside its values."""
@@ -63,7 +64,7 @@ class TensorFiles:
         """Remove all other tensors, and what was not finished writing. Raises OSError."""
         for path in self._directory.glob("*.safetensors"):
             if path.stem not in digests:
-                path.unlink(missing_ok=True)
+                remove(path)
         remove_unfinished(self._directory)
 
     def _file(self, digest: str) -> Path:

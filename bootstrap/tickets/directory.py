@@ -6,7 +6,7 @@ import logging
 import shutil
 import socket
 from dataclasses import dataclass
-from ipaddress import IPv6Address, ip_address
+from ipaddress import ip_address
 from itertools import count
 from pathlib import Path
 from typing import Final, Self
@@ -19,7 +19,7 @@ from bootstrap.registry.device_log import keeping_absences
 from bootstrap.registry.last_start import log_changes
 from bootstrap.registry.results import front_in, plan_in
 from bootstrap.tickets.invitations import Invitations, Saved
-from peer.base.files.atomic import OWNER_ONLY, make_private, sync_directory, write_atomically
+from peer.base.files.atomic import OWNER_ONLY, make_private, write_atomically
 from peer.base.files.user_files import parse_toml, text_of
 from peer.base.names import shown
 from peer.errors import StateError, UserError
@@ -34,6 +34,8 @@ from peer.plan.mistakes import describe
 from peer.plan.omissions import kept_out, let_in
 from peer.runtime.start.plan_check import check_plan
 from peer.storage.run_directory import EARLIER, INVITATIONS, NODE_KEY, PLAN, START
+from peer.system.files import move, sync_directory
+from peer.system.linux.network import passing_addresses
 
 log = logging.getLogger(__name__)
 
@@ -41,8 +43,6 @@ NODE: Final = "node.toml"
 _LOST: Final = "before-restore"
 _VIRTUAL: Final = ("docker", "br-", "veth", "virbr", "cni", "flannel")
 """How the interfaces begin that lead only to containers."""
-_PASSING: Final = 0x01 | 0x20 | 0x08
-"""IFA_F_TEMPORARY, IFA_F_DEPRECATED and IFA_F_DADFAILED of linux/if_addr.h."""
 
 
 class Addresses(BaseModel):
@@ -77,23 +77,12 @@ class Addresses(BaseModel):
         return HostPort("127.0.0.1" if host in WILDCARDS else host, port)
 
 
-def _passing_addresses() -> set[IPv6Address]:
-    """Return the addresses that Linux will drop before a ticket expires: those that are temporary
-    (RFC 8981), deprecated, or also another machine's."""
-    try:
-        lines = Path("/proc/net/if_inet6").read_text("ascii", "replace").splitlines()
-    except OSError:
-        return set()
-    flags = {IPv6Address(int(own[0], 16)): int(own[4], 16) for own in map(str.split, lines)}
-    return {address for address, own in flags.items() if own & _PASSING}
-
-
 def _own_hosts(*, ipv6: bool) -> list[str]:
     """Return an address of each family of each interface that is up; else that of loopback."""
     families = (socket.AF_INET, socket.AF_INET6)[: 1 + ipv6]
     up = {name for name, status in psutil.net_if_stats().items() if status.isup}
     found: dict[tuple[str, int], str] = {}
-    passing = _passing_addresses()
+    passing = passing_addresses()
     for name, entries in psutil.net_if_addrs().items():
         for entry in entries if name in up and not name.startswith(_VIRTUAL) else ():
             own = ip_address(entry.address.partition("%")[0]) if entry.family in families else None
@@ -250,7 +239,7 @@ class FederationDirectory:
         target = next(earlier / name for name in names if not (earlier / name).exists())
         try:
             make_private(earlier)
-            run.rename(target)
+            move(run, target)
             sync_directory(self.path)
         except OSError as error:
             raise StateError(f"cannot move {run} to {target}: {error.strerror}") from None

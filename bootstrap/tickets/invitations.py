@@ -7,7 +7,6 @@ holds no secret: of a ticket it has only the id of the key that follows from it.
 from __future__ import annotations
 
 import difflib
-import fcntl
 import hashlib
 import secrets
 import time
@@ -42,6 +41,7 @@ from peer.network.wire.devices import DeviceReport, DeviceState
 from peer.network.wire.fields import Index, PeerId
 from peer.plan import Plan
 from peer.storage.run_directory import INVITATIONS
+from peer.system import locks
 
 MAX_NAME: Final = 40
 FIRST_WORD: Final = 20.0
@@ -307,7 +307,7 @@ class Invitations:
     @contextmanager
     def _locked(self) -> Iterator[Saved]:
         with storing(self.path), open_lock(self.path.with_suffix(".lock")) as lock:
-            fcntl.flock(lock, fcntl.LOCK_EX)
+            locks.lock(lock.fileno())
             yield self.read()
 
     def _put(self, saved: Saved, invitation: Invitation) -> None:

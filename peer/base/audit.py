@@ -26,6 +26,8 @@ from peer.base.files.atomic import OWNER_ONLY, storing, write_atomically
 from peer.base.files.formats import AUDIT
 from peer.base.files.full_disk import is_disk_full, note_failed_write, watching_disk
 from peer.errors import StateError
+from peer.system.files import read_whole
+from peer.system.private import open_to_write
 
 FILE = "audit.jsonl"
 RESERVE = "audit.reserve"
@@ -175,9 +177,19 @@ class Audit:
         entries = folded(entries) if self._room < 0 or len(entries) > KEPT else entries
         text = f"{json.dumps(AUDIT.fields)}\n{''.join(map(_line, entries))}"
         with storing(self._path):
-            write_atomically(self._path, text, mode=OWNER_ONLY)
-            self._close()
-            self._file, self._room = os.open(self._path, os.O_WRONLY | os.O_APPEND), GROWTH
+            was_open = self._file >= 0
+            self._close()  # on Windows, an open file cannot be replaced
+            try:
+                write_atomically(self._path, text, mode=OWNER_ONLY)
+            except OSError:
+                if was_open:
+                    self._open()
+                raise
+            self._open()
+        self._room = GROWTH
+
+    def _open(self) -> None:
+        self._file = open_to_write(self._path, os.O_APPEND, OWNER_ONLY)
 
 
 def record(to: str, kind: str, size: int) -> Callable[[], None]:
@@ -207,7 +219,7 @@ def read_audit(state: Path) -> tuple[list[Entry], int]:
     last, which a crash may have torn. Raises StateError."""
     path = state / FILE
     try:
-        first, *lines = path.read_bytes().split(b"\n")
+        first, *lines = read_whole(path).split(b"\n")
     except FileNotFoundError:
         return [], 0
     except OSError as error:

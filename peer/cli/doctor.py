@@ -5,7 +5,6 @@ It changes nothing: a ticket stays unused, and a running peer is not disturbed.
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import os
 import shutil
@@ -48,6 +47,7 @@ from peer.settings import PeerSettings
 from peer.storage.checkpoint import CHECKPOINTS, newest_checkpoint, shelved_for
 from peer.storage.kept_models import MOST_KEPT, kept_models
 from peer.storage.state import stored_spent
+from peer.system import event_loop
 from peer.text.terminal import print
 
 LEAST_FREE: Final = 50 * 10**6
@@ -58,7 +58,7 @@ _LOADERS: Final = "they are loaders, which only your own step and measure read"
 def doctor(settings: PeerSettings) -> bool:
     """Print a line per check, and a hint for each that needs one; return whether none failed."""
     settings = with_kept_limits(settings)
-    network, preview = asyncio.run(check_network(settings))
+    network, preview = event_loop.run(check_network(settings))
     settings = with_last_data(settings, None)
     guard = Guard(settings, is_trial=True)
     with Home().in_use():

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import sys
+
 from peer.cli.commands.agree import agree
 from peer.cli.commands.audit import audit
 from peer.cli.commands.cache import cache
@@ -41,7 +43,8 @@ for _name, _app in {"config": config_app, "federation": federation_app, "keys": 
 
 def main() -> None:
     """Run the command line."""
-    run_command(app)
+    # Left to read them itself, typer would expand * and %NAME% in every value on Windows.
+    run_command(lambda: app(sys.argv[1:]))
 
 
 make_callable(__name__)

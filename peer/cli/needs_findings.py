@@ -6,13 +6,13 @@ import shutil
 
 import psutil
 
-from peer.base.memory import free_memory
 from peer.metrics.formatting import duration, human_bytes
 from peer.plan import Plan
 from peer.runtime.health.diagnosis import Finding, Level
 from peer.runtime.start.needs import Needs, Timed, needs_of
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import CHECKPOINTS
+from peer.system.memory import free_memory
 
 _SMALLER = "freeze more of the model, or train a LoRA adapter"
 

@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import codecs
 import errno
-import io
-import json
 import logging
 import os
 import signal
@@ -25,7 +22,9 @@ from peer.errors import StateError, UserError
 from peer.runtime.health.file_limit import allow_open_files
 from peer.settings.variables import unread
 from peer.storage.run_directory import panmesh_version
-from peer.text.terminal import print
+from peer.system import event_loop
+from peer.system.signals import on_request_to_end, signals_in_loop
+from peer.text.terminal import print, spell_out_the_unencodable
 
 log = logging.getLogger(__name__)
 
@@ -93,20 +92,12 @@ def _allow_any_text() -> None:
     if is_command() and sys.getfilesystemencoding() == "ascii" and os.getenv("PYTHONUTF8") != "1":
         os.environ["PYTHONUTF8"] = "1"
         os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])  # noqa: S606
-    codecs.register_error("escape-as-json", _as_json)
-    if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.encoding.lower() != "utf-8":
-        sys.stdout.reconfigure(errors="escape-as-json")
-
-
-def _as_json(error: UnicodeError) -> tuple[str, int]:
-    """Write what an output cannot encode as \\u00e9, so that JSON stays JSON."""
-    assert isinstance(error, UnicodeEncodeError)
-    return json.dumps(error.object[error.start : error.end])[1:-1], error.end
+    spell_out_the_unencodable()
 
 
 def end_by_exception() -> None:
     """Let SIGTERM end this process as Ctrl-C does: what it has started and made is then removed."""
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))
+    on_request_to_end(lambda: sys.exit(128 + signal.SIGTERM))
 
 
 def _fail(message: str, hint: str = "") -> NoReturn:
@@ -136,6 +127,8 @@ def state_kept(state: Path | None) -> str:
 def end_on_signal(work: Coroutine[Any, Any, object], *, peers: int = 1, kept: str = "") -> None:
     """Run `work`; SIGTERM and SIGINT cancel it, a second one ends the process at once.
 
+    On Windows, Ctrl+Break counts as SIGTERM.
+
     After SIGTERM the process exits with 0, after Ctrl-C with 130, both as soon as `work` has
     cleaned up, `CLEAN_UP` seconds later at most: a training step that still runs in its thread is
     not waited for. `peers`: how many this process runs. Raises UserError where it may not open
@@ -162,13 +155,11 @@ def end_on_signal(work: Coroutine[Any, Any, object], *, peers: int = 1, kept: st
             overdue.start()
             task.cancel()
 
-        loop = asyncio.get_running_loop()
-        for number in (signal.SIGTERM, signal.SIGINT):
-            loop.add_signal_handler(number, stop, number)
-        await work
+        with signals_in_loop(stop):
+            await work
 
     try:
-        asyncio.run(supervise())
+        event_loop.run(supervise())
     except asyncio.CancelledError:
         if not received:
             raise

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import re
-import shlex
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -20,6 +19,7 @@ from peer.cli.parsing import FlagGroup, Flags, flag
 from peer.errors import UserError
 from peer.plan.mistakes import describe
 from peer.plan.tables.data import TablePlan
+from peer.system import shell
 from peer.text.characters import harmless
 from peer.text.terminal import print
 from peer.wording import Option, for_command
@@ -192,7 +192,7 @@ def _as_flag(named: Option) -> str:
         value = text
         with suppress(UserError):  # a hint may show the form of a rule
             value = text if text == NONE_STORED else parsed(named.name, text).written(as_flag=True)
-        flags.append(f"--{named.name} {shlex.quote(value)}")
+        flags.append(f"--{named.name} {shell.quoted(value)}")
     return " " * follows + " ".join(flags)
 
 

@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 import ctypes
-import mmap
-import sys
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
 from typing import Any
 
 import torch
 import xxhash
 from torch import Tensor, nn
 from torch.utils._python_dispatch import TorchDispatchMode
+
+from peer.system.linux.pages import drop_pages
 
 
 def fingerprint(tensor: Tensor) -> str:
@@ -42,17 +41,9 @@ def drop_values(tensors: Iterable[Tensor]) -> None:
 
     Until then their values are arbitrary. Unlike with a new storage, all views of them stay valid.
     """
-    if not sys.platform.startswith("linux"):
-        return
-    with suppress(OSError, AttributeError):
-        advise = ctypes.CDLL(None).madvise
-        for own in tensors:
-            if own.is_cpu and own.is_contiguous():
-                first = own.data_ptr() + -own.data_ptr() % mmap.PAGESIZE
-                pages = (own.data_ptr() + own.nbytes - first) // mmap.PAGESIZE
-                if pages > 0:
-                    size = ctypes.c_size_t(pages * mmap.PAGESIZE)
-                    advise(ctypes.c_void_p(first), size, mmap.MADV_DONTNEED)
+    for tensor in tensors:
+        if tensor.is_cpu and tensor.is_contiguous():
+            drop_pages(tensor.data_ptr(), tensor.nbytes)
 
 
 class _Writes(TorchDispatchMode):  # type: ignore[no-untyped-call]

@@ -31,6 +31,7 @@ from peer.storage.checkpoint import Checkpoint, completed, follow_layout, usable
 from peer.storage.model_files import read_model_file
 from peer.storage.run_directory import replica_states
 from peer.storage.state import MODEL_CARD
+from peer.system.files import read_whole
 from peer.wording import either, flag
 
 _OPENERS = {".pt2": "torch.export.load", ".onnx": "an ONNX runtime"}
@@ -63,7 +64,7 @@ def model_in(
             "peer export writes them to a .npz or .safetensors file, as does export_model",
         )
     try:
-        card = read_card((state / MODEL_CARD).read_bytes(), state / MODEL_CARD)
+        card = read_card(read_whole(state / MODEL_CARD), state / MODEL_CARD)
     except OSError as error:
         raise UserError(
             f"cannot read {state / MODEL_CARD}: {error.strerror}",

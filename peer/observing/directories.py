@@ -37,6 +37,7 @@ from peer.storage.run_directory import (
     replica_states,
 )
 from peer.storage.runs.rows import RowReader
+from peer.system.files import read_whole
 
 logger = logging.getLogger(__name__)
 
@@ -142,8 +143,8 @@ class _Directory:
 
     def _life(self) -> _Life | None:
         try:
-            health = json.loads((self.path / HEALTH).read_text(encoding="utf-8"))
-            identity = json.loads((self.path / IDENTITY).read_text(encoding="utf-8"))
+            health = json.loads(read_whole(self.path / HEALTH))
+            identity = json.loads(read_whole(self.path / IDENTITY))
             # A device that refuses its first plan has not stored its index.
             index = int(health["index"] if identity.get("index") is None else identity["index"])
             presence, since = self._presence(health)

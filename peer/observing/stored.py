@@ -14,6 +14,7 @@ from peer.observing.federation_log import FederationLog
 from peer.observing.presence import Presence
 from peer.plan import Plan
 from peer.storage.run_directory import ADMISSION, HEALTH, LEFT
+from peer.system.files import read_whole
 
 if TYPE_CHECKING:
     from peer.network.security.member_list import MemberList
@@ -52,7 +53,7 @@ def own_reports_in(state: Path) -> Sequence[DeviceReport]:
     While the node does not answer, nobody else may know of its round, its fit and its stop.
     """
     with suppress(OSError, ValueError, KeyError, TypeError, AttributeError):
-        health = json.loads((state / HEALTH).read_text(encoding="utf-8"))
+        health = json.loads(read_whole(state / HEALTH))
         has_stopped = health.get("stopped")
         report = DeviceReport(
             index=health["index"],

@@ -16,7 +16,6 @@ from peer.aggregation.mean import average, bounded, with_own_statistics
 from peer.base.blocks import blocks
 from peer.base.contrast import Contrast
 from peer.base.files.shelf import is_idle_on_disk, is_set_aside, release, set_aside
-from peer.base.memory import give_back_memory
 from peer.errors import UserError
 from peer.learning.learner import (
     Learner,
@@ -54,6 +53,7 @@ from peer.rounds.program import (
     resume,
 )
 from peer.storage.checkpoint import PeerState
+from peer.system.linux.pages import give_back_memory
 
 _MARK: Final = 16
 """Bytes of the checksum of w_0, with which `PeerState.packed` begins."""

@@ -34,6 +34,7 @@ from peer.runtime.node import LearnerFactory, Peer
 from peer.runtime.python.hosted import Hosted, hosted_for
 from peer.runtime.python.progress import device_news
 from peer.settings import PeerSettings
+from peer.system import event_loop
 from peer.wording import flag
 
 INTERRUPTIBLE = 0.2
@@ -263,7 +264,7 @@ class _Hosting:
     def _run(self) -> None:
         try:
             with ThreadPoolExecutor(1, thread_name_prefix="train") as worker:
-                asyncio.run(self._main(worker))
+                event_loop.run(self._main(worker))
         except BaseException as error:  # handed to the caller's thread
             self._failure = error
         finally:

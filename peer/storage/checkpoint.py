@@ -20,13 +20,13 @@ from typing import Any, NamedTuple, Protocol, runtime_checkable
 
 import numpy as np
 from pydantic import BaseModel, ConfigDict
-from safetensors import SafetensorError, safe_open
+from safetensors import SafetensorError
 
 from peer.base.code_probe import Probes
 from peer.base.files.atomic import Part, storing, write_atomically
 from peer.base.files.formats import STATE
 from peer.base.files.shelf import SHELF, Array, Place, arrays_at, files_of, place_of
-from peer.base.files.tensor_file import raw, tensor_file
+from peer.base.files.tensor_file import opened_tensors, raw, tensor_file
 from peer.data.dataset.schema import Schema
 from peer.errors import StateError
 from peer.learning.learner import Learner, LocalState, Manifest, Vector, digest, local_state
@@ -264,7 +264,7 @@ def header_of(path: Path) -> Header | None:
     """Return the header of a checkpoint's file, without checking the tensors. None if it is absent
     or cannot be read. Raises NewerReleaseError."""
     try:
-        with safe_open(path, framework="numpy") as file:
+        with opened_tensors(path) as file:
             metadata = file.metadata() or {}
         STATE.check(metadata, path)
         meta = _Meta.model_validate_json(metadata["meta"])
@@ -301,10 +301,7 @@ def stored_tensors(file: Path, plan: str = "") -> LocalState:
     """Return the last of `keep_tensors`; nothing if it is absent, damaged or of another plan."""
     if not file.exists():
         return {}
-    with (
-        suppress(OSError, SafetensorError, TypeError, ValueError),
-        safe_open(file, framework="numpy") as opened,
-    ):
+    with suppress(OSError, SafetensorError, TypeError, ValueError), opened_tensors(file) as opened:
         metadata = opened.metadata() or {}
         STATE.check(metadata, file)
         tensors = {name: opened.get_tensor(name) for name in opened.keys()}  # noqa: SIM118
@@ -338,7 +335,7 @@ def _identity_of(path: Path) -> tuple[int, int] | None:
 
 def _whole_checkpoint(path: Path) -> Checkpoint | None:
     try:
-        with safe_open(path, framework="numpy") as file:
+        with opened_tensors(path) as file:
             metadata = file.metadata() or {}
             tensors = {name: file.get_tensor(name) for name in file.keys()}  # noqa: SIM118
         meta = _Meta.model_validate_json(metadata["meta"])

@@ -13,7 +13,6 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
-from peer.base.files.atomic import sync_directory
 from peer.base.logs import warn_once
 from peer.errors import StateError, UserError
 from peer.plan import Plan
@@ -41,6 +40,7 @@ from peer.storage.state import (
     SIDES,
     StateDirectory,
 )
+from peer.system.files import remove, sync_directory
 
 FORMER = "former"
 """The folder with the models of a device's earlier memberships."""
@@ -205,7 +205,7 @@ def retire_model(state: StateDirectory, *, began_apart: bool = False) -> None:
             if pattern == run.PLAN:
                 sync_directory(path)
             for file in list(path.glob(pattern)):
-                file.unlink()
+                remove(file)
         sync_directory(path)
     except OSError as error:
         raise StateError(
@@ -250,7 +250,7 @@ def end_membership(state: StateDirectory, name: str, *, keeps_key: bool = False)
         for pattern in (*_OF_MODEL, PEERS, *of_member):
             sync_directory(path)
             for file in list(path.glob(pattern)):
-                file.unlink()
+                remove(file)
     except OSError as error:
         raise StateError(
             f"cannot move the last models to {former}: {error.strerror}",

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import fcntl
 import math
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
+
+from peer.system import locks
 
 SHORTEST_PAUSE: Final = 2.0
 LONGEST_PAUSE: Final = 60.0
@@ -54,7 +55,7 @@ def is_deserted(state: Path) -> bool:
     """
     try:
         with (state / "lock").open("rb") as lock:
-            fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            locks.lock(lock.fileno(), shared=True, wait=False)
     except OSError:
         return False
     return True

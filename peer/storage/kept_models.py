@@ -7,13 +7,13 @@ command alone writes the pin. A lock on `kept` lets no model be removed while it
 
 from __future__ import annotations
 
-import fcntl
 import logging
 import shutil
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from peer.base.files.atomic import opened_directory, sync_directory, write_atomically
+from peer.base.files.atomic import write_atomically
 from peer.base.files.checksummed import Checksummed
 from peer.errors import StateError, UserError
 from peer.metrics.headline import headline_of
@@ -26,6 +26,8 @@ from peer.storage.remembered import REMEMBERED
 from peer.storage.runs.rows import RowReader
 from peer.storage.state import CARD_COPY, MODEL_CARD, NOTES, SIDES
 from peer.storage.sums import HELD
+from peer.system.files import move, remove, sync_directory
+from peer.system.locks import locked_directory
 
 log = logging.getLogger(__name__)
 
@@ -83,9 +85,9 @@ def keep_model(state: Path, source: Path) -> None:
 
 
 def _remove_old(state: Path) -> None:
-    with opened_directory(state / KEPT) as directory:
+    with ExitStack() as held:
         try:
-            _lock(directory, fcntl.LOCK_NB)
+            held.enter_context(locked_directory(state / KEPT, wait=False))
             pinned = _pinned_folder(state)
         except BlockingIOError:
             return  # a model is being pinned, and the next renewal makes up for this
@@ -98,18 +100,9 @@ def _remove_old(state: Path) -> None:
         for folder in folders[:-MOST_KEPT]:
             if folder not in (pinned, *before_change[-1:]):
                 # A half removed model must not have a number.
-                folder.rename(folder.with_name(f".{folder.name}.old"))
+                move(folder, folder.with_name(f".{folder.name}.old"))
     for folder in list((state / KEPT).glob(".*.old")):
         shutil.rmtree(folder, ignore_errors=True)
-
-
-def _lock(directory: int, flags: int = 0) -> None:
-    try:
-        fcntl.flock(directory, fcntl.LOCK_EX | flags)
-    except BlockingIOError:
-        raise
-    except OSError:
-        pass  # a file system that locks no directories
 
 
 def _pinned_folder(state: Path) -> Path | None:
@@ -150,8 +143,7 @@ def pin_model(state: Path, number: int) -> None:
     absent = UserError(f"{state} keeps no model {number}", "peer rollback lists those that it has")
     if folder not in kept_models(state):
         raise absent
-    with opened_directory(state / KEPT) as directory:
-        _lock(directory)
+    with locked_directory(state / KEPT):
         if (checkpoint := usable_checkpoint(folder)) is None:
             raise absent
         # The logs are links to the device's, and a report must not tell of later rounds.
@@ -166,7 +158,7 @@ def pin_model(state: Path, number: int) -> None:
 
 def lift_pin(state: Path) -> None:
     """Let the newest model be used again. Raises OSError."""
-    (state / PIN).unlink(missing_ok=True)
+    remove(state / PIN)
     sync_directory(state)
 
 

@@ -6,7 +6,7 @@ import shutil
 from pathlib import Path
 from typing import Final
 
-from peer.base.files.atomic import storing, sync_directory
+from peer.base.files.atomic import storing
 from peer.base.files.checksummed import Checksummed
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.splits import Sides
@@ -16,6 +16,7 @@ from peer.storage.checkpoint import Checkpoint
 from peer.storage.remembered import Remembered
 from peer.storage.runs.writer import RunWriter
 from peer.storage.state import StateDirectory
+from peer.system.files import move, remove, sync_directory
 
 ALONE: Final = "alone"
 STAND_IN: Final = "stand-in"
@@ -64,7 +65,7 @@ def keep_model_alone(
             directory.save(checkpoint)
         RunWriter(unfinished, plan).close()
         Remembered.of(state).keep(unfinished)
-        unfinished.rename(folder / str(int(older[-1].name) + 1 if older else 1))
+        move(unfinished, folder / str(int(older[-1].name) + 1 if older else 1))
         sync_directory(folder)
     except OSError as error:
         raise StateError(f"cannot write to {folder}: {error.strerror}") from None
@@ -80,7 +81,7 @@ def end_stand_in_at(state: Path, t: int | None) -> None:
     file = state / STAND_IN / _END
     with storing(file):
         if t is None:
-            file.unlink(missing_ok=True)
+            remove(file)
         else:
             file.parent.mkdir(0o700, exist_ok=True)
             _StandInEnd(round=t).write(file)

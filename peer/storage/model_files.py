@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Final
 
 import numpy as np
-from safetensors import safe_open
 
+from peer.base.files.tensor_file import opened_tensors
 from peer.learning.learner import ATTRIBUTES, LocalState
 
 ATTRIBUTES_MARK: Final = "attributes"
@@ -30,7 +30,7 @@ def read_model_file(path: Path) -> tuple[LocalState, dict[str, str]]:
 
     Raises OSError, SafetensorError, TypeError or ValueError for another file.
     """
-    with safe_open(path, framework="numpy") as file:
+    with opened_tensors(path) as file:
         metadata = file.metadata() or {}
         tensors = {name: file.get_tensor(name) for name in file.keys()}  # noqa: SIM118
     if ATTRIBUTES_MARK in metadata:

@@ -9,9 +9,10 @@ from collections.abc import Iterable, Mapping
 from itertools import count
 from pathlib import Path
 
-from peer.base.files.atomic import copy_atomically, link_or_copy, sync_directory
+from peer.base.files.atomic import copy_atomically, link_or_copy
 from peer.base.files.formats import STATE
 from peer.errors import StateError
+from peer.system.files import move, read_whole, sync_directory
 
 log = logging.getLogger(__name__)
 
@@ -30,7 +31,7 @@ def keep_original(first: Path) -> None:
     """
     directory = first.parent
     try:
-        if not first.exists() or json.loads(first.read_bytes()).get(STATE.key) == STATE.version:
+        if not first.exists() or json.loads(read_whole(first)).get(STATE.key) == STATE.version:
             return
         names = (ORIGINAL if n == 1 else f"{ORIGINAL}-{n}" for n in count(1))
         target = next(directory / name for name in names if not (directory / name).exists())
@@ -79,7 +80,7 @@ def copy_whole(
                 copy(file, path)
         for folder in (*filter(Path.is_dir, unfinished.rglob("*")), unfinished):
             sync_directory(folder)
-        unfinished.rename(target)
+        move(unfinished, target)
     except OSError:
         shutil.rmtree(unfinished, ignore_errors=True)
         raise

@@ -46,6 +46,7 @@ from peer.storage.runs.rows import read_metrics, read_topology
 from peer.storage.runs.writer import KEPT_ROUNDS, RunWriter
 from peer.storage.sparing import Sparing
 from peer.storage.state import MODEL_CARD, StateDirectory
+from peer.system.files import remove
 
 log = logging.getLogger(__name__)
 
@@ -201,7 +202,7 @@ class Recorder:
             self._state.keep_usable(None)
         elif checkpoint.t >= self.plan.rounds and summary.exists():  # its rounds were raised since
             self._state.keep_usable(checkpoint)
-            summary.unlink()
+            remove(summary)
         # A crash may have come just after a renewal, and earlier releases kept no models.
         keep_for_rollback(self._state.path, has_finished=checkpoint.t >= self.plan.last)
         last = rows.get(checkpoint.t)

@@ -12,6 +12,7 @@ from peer.base.files.atomic import storing
 from peer.base.files.checksummed import Checksummed
 from peer.base.flower_app import FlowerApp
 from peer.errors import StateError
+from peer.system.files import remove
 from peer.wording import flag
 
 REMEMBERED = "data.json"
@@ -48,6 +49,6 @@ class Remembered(Checksummed):
         """Store it; without data or code, remove the file. Raises StateError."""
         with storing(state / REMEMBERED):
             if not any((self.data, self.model, self.task, self.train, self.evaluate, self.flower)):
-                (state / REMEMBERED).unlink(missing_ok=True)
+                remove(state / REMEMBERED)
             else:
                 self.write(state / REMEMBERED)

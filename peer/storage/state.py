@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Annotated, Self
 
 from pydantic import Field, TypeAdapter, ValidationError
 from pydantic_core import from_json
-from safetensors import SafetensorError, safe_open
+from safetensors import SafetensorError
 
 from peer.base.condition import Condition
 from peer.base.files.atomic import (
@@ -38,7 +38,7 @@ from peer.base.files.checksummed import Checksummed
 from peer.base.files.formats import STATE
 from peer.base.files.secrets import close_to_group
 from peer.base.files.shelf import SHELF, Shelf
-from peer.base.files.tensor_file import tensor_file
+from peer.base.files.tensor_file import opened_tensors, tensor_file
 from peer.base.logs import warn_once
 from peer.data.dataset.card import ModelCard, card_fields, read_card
 from peer.data.dataset.splits import Sides
@@ -60,6 +60,7 @@ from peer.storage.owner.spare import read_record, write_record
 from peer.storage.run_directory import EARLIER, MODELS
 from peer.storage.runs.rows import holds_rows
 from peer.storage.sparing import with_all_vectors, with_common_models
+from peer.system.files import read_whole, remove
 
 if TYPE_CHECKING:
     from peer.network.security.identity import IdentityKey
@@ -222,7 +223,7 @@ class StateDirectory:
             self._write(USABLE, checkpoint.encoded(self.path))
             self._usable = weakref.ref(checkpoint)
         elif self.has_usable:
-            (self.path / USABLE).unlink()
+            remove(self.path / USABLE)
 
     def newest(self) -> Checkpoint | None:
         """Return the newest whole checkpoint; None where there has never been one."""
@@ -267,7 +268,7 @@ class StateDirectory:
         path = self.path / CARD_COPY
         with storing(path):
             if card.encoding is None and card.statistics is None and card.data_version is None:
-                path.unlink(missing_ok=True)
+                remove(path)
             else:
                 _CardCopy(card=card).write(path)
         self.write_json(MODEL_CARD, card_fields(card))
@@ -290,7 +291,7 @@ class StateDirectory:
             return None
         with (
             suppress(OSError, SafetensorError, TypeError, ValueError),
-            safe_open(path, framework="numpy") as file,
+            opened_tensors(path) as file,
         ):
             metadata = file.metadata() or {}
             STATE.check(metadata, path)
@@ -315,7 +316,7 @@ class StateDirectory:
     def remembered(self) -> list[PeerRecord]:
         """Return the peers of the last `remember`; a damaged list is as good as none."""
         try:
-            found = from_json((self.path / PEERS).read_bytes())
+            found = from_json(read_whole(self.path / PEERS))
             if isinstance(found, dict):  # before version 3, the file was the list itself
                 STATE.check(found, self.path / PEERS)
                 found = found.get("peers")
@@ -338,7 +339,7 @@ def predates_0_5(state: Path) -> bool:
     if (state / ORIGIN).exists():
         return True
     try:
-        fields = json.loads((state / IDENTITY).read_bytes())
+        fields = json.loads(read_whole(state / IDENTITY))
     except (OSError, ValueError):  # whoever needs the identity says what is wrong with it
         return False
     if not isinstance(fields, dict):
@@ -355,7 +356,7 @@ def stored_spent(state: Path, spare: Path | None = None) -> tuple[Spent, ...]:
 
 def stored_sides(state: Path) -> Sides | None:
     """Return the split of a state, which need not be held, binding or not; None unless whole."""
-    with suppress(OSError, SafetensorError), safe_open(state / SIDES, framework="numpy") as file:
+    with suppress(OSError, SafetensorError), opened_tensors(state / SIDES) as file:
         tensors = {name: file.get_tensor(name) for name in Sides._fields}
         if (file.metadata() or {}).get("sha256") == checksum("", tensors):
             return Sides(**tensors)
@@ -373,7 +374,7 @@ def stored_card(state: Path) -> ModelCard | None:
     except StateError as error:
         log.warning("%s", error)
     try:
-        return read_card((state / MODEL_CARD).read_bytes(), state / MODEL_CARD)
+        return read_card(read_whole(state / MODEL_CARD), state / MODEL_CARD)
     except (OSError, ValidationError):
         return None
 

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import builtins
+import codecs
+import io
+import json
 import logging
 import sys
 from typing import Any, TextIO
@@ -10,6 +13,8 @@ from typing import Any, TextIO
 from peer.text.characters import UNSAFE, harmless
 
 _PACKAGES = ("peer", "bootstrap", "simulations")
+_SPELLINGS = {"±": "+/-", "…": "...", "–": "-", "·": "-", "■": "#", "●": "*", "≤": "<=", "≥": ">="}
+"""For the signs in our own messages and tables."""
 
 
 def print(
@@ -26,12 +31,36 @@ def print(
 
 def print_json(text: str) -> None:
     """Print JSON with escapes for its unsafe characters, so that a program reads the same names."""
+    if not _is_utf_8(sys.stdout):
+        text = "".join(sign if sign.isascii() else _escaped(sign) for sign in text)
     print(UNSAFE.sub(lambda found: f"\\u{ord(found[0]):04x}", text))
 
 
 def print_data(text: str) -> None:
     """Write lines that a program may read: exactly into a pipe, and harmless into a terminal."""
     sys.stdout.write(harmless(text) if sys.stdout.isatty() else text)
+
+
+def spell_out_the_unencodable() -> None:
+    """Let an output that is not UTF-8 take any text: our signs in ASCII, and others as \\u00e9."""
+    codecs.register_error("spell-out", _spelled_out)
+    for stream in (sys.stdout, sys.stderr):
+        if isinstance(stream, io.TextIOWrapper) and not _is_utf_8(stream):
+            stream.reconfigure(errors="spell-out")
+
+
+def _is_utf_8(stream: TextIO) -> bool:
+    return (stream.encoding or "utf-8").lower() == "utf-8"
+
+
+def _spelled_out(error: UnicodeError) -> tuple[str, int]:
+    assert isinstance(error, UnicodeEncodeError)
+    signs = error.object[error.start : error.end]
+    return "".join(_SPELLINGS.get(sign) or _escaped(sign) for sign in signs), error.end
+
+
+def _escaped(sign: str) -> str:
+    return json.dumps(sign)[1:-1]
 
 
 def guard_log_records() -> None:

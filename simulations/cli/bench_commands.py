@@ -14,6 +14,7 @@ import typer
 
 from peer.errors import UserError
 from peer.storage.run_directory import write_json
+from peer.system.abilities import is_unix
 from peer.text.terminal import print
 from simulations.cli.options import ComputeDevice, OnDevice, Precision, RayFlags, app, plan_argument
 from simulations.experiments.bench.harness import Row, announce
@@ -148,6 +149,7 @@ def bench(
 
     It also times how peers are matched and clustered. Other benchmarks are chosen by a flag.
     """
+    _check_system()
     from simulations.experiments.bench import end_to_end, operations, peer_needs, table_speed
     from simulations.experiments.bench.ray_scaling import run_scaling, scaling_table
     from simulations.experiments.bench.relay_speed import relay_table, run_relay
@@ -193,6 +195,11 @@ def bench(
             models, SIZES if sizes is None else sizes, precisions,
             repeats=repeats, workers=workers, device=device, table=table, rules=rules,
         )  # fmt: skip
+
+
+def _check_system() -> None:
+    if not is_unix():
+        raise UserError("the benchmarks need Linux or macOS", "on Windows, run them in WSL")
 
 
 def _asked_modes(modes: Mapping[str, object]) -> list[str]:

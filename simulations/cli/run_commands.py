@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import sys
 from enum import StrEnum
 from pathlib import Path
@@ -12,6 +11,7 @@ import typer
 
 from peer.cli.parsing import WebToken
 from peer.errors import FederationError, UserError
+from peer.system.abilities import has_desktop
 from peer.text.terminal import print
 from peer.views.tracking.targets import Target
 from simulations.cli.options import (
@@ -231,5 +231,4 @@ def view(
 
 def _has_screen() -> bool:
     """Tell whether a picture can be shown to somebody: a terminal, and a desktop behind it."""
-    desktop = sys.platform in ("darwin", "win32") or "DISPLAY" in os.environ
-    return sys.stdout.isatty() and desktop
+    return sys.stdout.isatty() and has_desktop()

@@ -6,10 +6,7 @@
 from __future__ import annotations
 
 import os
-import signal
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
 from importlib.machinery import PathFinder
 from pathlib import Path
 
@@ -21,24 +18,9 @@ ONE_THREAD = dict.fromkeys(("OMP_NUM_THREADS", "MKL_NUM_THREADS", "OPENBLAS_NUM_
 tenfold."""
 
 
-def python(module: str) -> list[str]:
-    """Return the command that runs a module. Start it with `environment()`."""
-    return [sys.executable, "-P", "-m", module]
-
-
 def environment() -> dict[str, str]:
     """Return the variables of a child: this process's, with its search path."""
     return os.environ | {"PYTHONPATH": os.pathsep.join(search_path())}
-
-
-@contextmanager
-def deaf_to_ctrl_c() -> Iterator[None]:
-    """Let Ctrl-C pass by the children that the block starts, even while they import."""
-    mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
-    try:
-        yield
-    finally:
-        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
 
 def search_path() -> list[str]:

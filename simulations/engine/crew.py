@@ -13,16 +13,24 @@ import traceback
 import weakref
 from collections.abc import Sequence
 from multiprocessing import Pipe
-from multiprocessing.connection import Connection
 from typing import Any
 
 import torch
 
 from peer.base.user_code import import_module
 from peer.errors import FederationError, UserError
+from peer.system.children import (
+    Connection,
+    connection_of,
+    descriptor_of,
+    handle_of,
+    python_command,
+    start,
+)
+from peer.system.memory import memory_of_process
+from peer.system.signals import deaf_to_ctrl_c
 from simulations.engine import children
 from simulations.engine.job import Job
-from simulations.engine.machine import memory_of_process
 from simulations.engine.shares import Arena
 from simulations.engine.worker import Worker
 
@@ -81,12 +89,13 @@ class Processes(Crew):
         self._end = weakref.finalize(self, _end, self._connections, self._processes)
         for job in jobs:
             ours, theirs = Pipe()
-            command = children.python("simulations.engine.crew")
-            with children.deaf_to_ctrl_c():  # Ctrl-C is the parent's: it ends the pipe
-                process = subprocess.Popen(
-                    [*command, str(theirs.fileno()), str(memory)],
+            command = python_command("simulations.engine.crew")
+            handles = theirs.fileno(), handle_of(memory)
+            with deaf_to_ctrl_c():  # Ctrl-C is the parent's: it ends the pipe
+                process = start(
+                    [*command, *map(str, handles)],
                     env=environment,
-                    pass_fds=(theirs.fileno(), memory),
+                    handles=handles,
                     stdin=subprocess.DEVNULL,
                 )
                 self._processes.append(process)
@@ -155,9 +164,10 @@ def _mebibytes(pid: int) -> float:
 
 
 def main() -> None:
-    """Serve the parent whose pipe and memory were inherited as the descriptors of argv."""
+    """Serve the parent whose pipe and memory were inherited as the handles of argv."""
     torch.set_num_threads(1)
-    connection, memory = Connection(int(sys.argv[1])), int(sys.argv[2])
+    connection = connection_of(int(sys.argv[1]))
+    memory = descriptor_of(int(sys.argv[2]))
     try:
         job: Job = connection.recv()
         for module in job.modules:

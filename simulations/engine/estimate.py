@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from peer.base.memory import free_memory
 from peer.errors import UserError
 from peer.learning.training.schedule import samples_per_round
 from peer.plan import Plan
+from peer.system.memory import free_memory
 
 PRODUCTS_PER_SECOND = 2e10
 """[choice] Multiplications and additions a second of one core, by which times are estimated."""

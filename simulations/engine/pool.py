@@ -31,12 +31,12 @@ from peer.metrics.rows import METRICS
 from peer.plan import Plan
 from peer.rounds.finisher import Step
 from peer.rounds.rules import OWN_WEIGHT
+from peer.system.limits import cores
 from simulations.engine.common_samples import common_tests
 from simulations.engine.crew import Crew, Here, Processes
 from simulations.engine.description import describe
 from simulations.engine.estimate import check_memory
 from simulations.engine.job import Job, Lent, Mixture, Pairs
-from simulations.engine.machine import cores
 from simulations.engine.matrices.matrices import WORKED_ON
 from simulations.engine.shares import Arena, Array, Holding, Shares, lay_out, memory_of
 

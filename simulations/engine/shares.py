@@ -11,7 +11,6 @@ from __future__ import annotations
 import math
 import mmap
 import os
-import tempfile
 import weakref
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -34,6 +33,7 @@ from peer.data.dataset.partition import (
 )
 from peer.errors import StreamedDataError
 from peer.plan import Plan
+from peer.system.children import shared_memory
 from peer.wording import flag
 
 Array = npt.NDArray[Any]
@@ -58,7 +58,7 @@ class Arena:
         """Make a new arena, or map the one that was inherited as `descriptor`."""
         size = memory_of(layout)
         self.layout = dict(layout)
-        self.descriptor = _anonymous(size) if descriptor is None else descriptor
+        self.descriptor = shared_memory(size) if descriptor is None else descriptor
         if descriptor is None:
             # An open descriptor keeps the memory. The mapping has its own, for arrays that live on.
             weakref.finalize(self, os.close, self.descriptor)
@@ -88,17 +88,6 @@ def memory_of(layout: Mapping[str, Field]) -> int:
 
 def _bytes(shape: tuple[int, ...], dtype: str) -> int:
     return int(np.prod(shape, dtype=np.int64)) * np.dtype(dtype).itemsize
-
-
-def _anonymous(size: int) -> int:
-    """Return a descriptor of `size` bytes of memory without a name."""
-    if hasattr(os, "memfd_create"):
-        descriptor = os.memfd_create("panmesh")
-    else:
-        with tempfile.TemporaryFile() as file:
-            descriptor = os.dup(file.fileno())
-    os.ftruncate(descriptor, size)
-    return descriptor
 
 
 @dataclass(frozen=True)

@@ -21,9 +21,9 @@ from peer.metrics.formatting import human_bytes, ratio
 from peer.metrics.headline import common_headline, headline_in, scores_in
 from peer.plan.methods import ALONE
 from peer.storage.run_directory import SUMMARY, read_json
+from peer.system.limits import cores
 from peer.text.console import Console
 from simulations.engine.common_samples import has_own_tests
-from simulations.engine.machine import cores
 from simulations.experiments.grid import Grid, combinations
 from simulations.reports.tables import ALL_SAMPLES, samples_column, terminal_table, write_rows
 from simulations.running.fingerprints import fingerprint

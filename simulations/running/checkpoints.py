@@ -27,6 +27,7 @@ from peer.base.progress import tell
 from peer.errors import UserError
 from peer.storage.checkpoint import keep_tensors, stored_tensors
 from peer.storage.run_directory import METRICS, TOPOLOGY, panmesh_version
+from peer.system.files import move
 from simulations.populations.lockstep import Population
 
 FOLDER = "checkpoint"
@@ -116,7 +117,7 @@ class Checkpoints:
     def _confirm(self) -> None:
         older = [*self._folder.glob(f"*{_SUFFIX}")]
         confirmed = self._folder / f"{self._digest()}{_SUFFIX}"
-        (self._folder / _UNCONFIRMED).replace(confirmed)
+        move(self._folder / _UNCONFIRMED, confirmed)
         self._is_unconfirmed = False
         for file in set(older) - {confirmed}:
             file.unlink()

@@ -36,9 +36,12 @@ from peer.runtime.start.flower_handover import HANDOVER, hand_over
 from peer.storage.run_directory import METRICS, PLAN, SUMMARY, find_runs, read_json
 from peer.storage.runs.merging import merge
 from peer.storage.runs.rows import RowReader, read_metrics
+from peer.system.abilities import can_fork, has_linux_kernel
+from peer.system.children import KILL, give_way, python_command, signal_group, start
+from peer.system.fork_server import Fork, ForkServer
+from peer.system.limits import cores
+from peer.system.memory import memory_of_process
 from simulations.engine import children
-from simulations.engine.machine import cores, give_way, memory_of_process
-from simulations.running.fork_server import Fork, ForkServer
 from simulations.running.plans import check_sources
 
 POLL_SECONDS, POLL_SECONDS_A_PEER = 0.2, 0.004
@@ -111,7 +114,7 @@ class ProcessInputs:
                 deal(data, plan, index, own=False)
         held = held_by_peer(plan, sources) if kind.reads_samples else 0
         peers = plan.n if peers is None else peers
-        check_processes(plan, peers, held, forked=forked and sys.platform == "linux")
+        check_processes(plan, peers, held, forked=forked and can_fork())
 
 
 if TYPE_CHECKING:
@@ -119,7 +122,7 @@ if TYPE_CHECKING:
 
 NO_INPUTS = ProcessInputs()
 """Nothing beside the plan."""
-UNSEEN = "127.0.0.2" if sys.platform == "linux" else "[::1]"
+UNSEEN = "127.0.0.2" if has_linux_kernel() else "[::1]"
 """Where a device on loopback listens that is to be as if behind NAT: others see it at 127.0.0.1,
 and so cannot dial it."""
 
@@ -154,7 +157,7 @@ class ManagedProcess:
     memory: Memory = field(default_factory=Memory)
     forks: ForkServer | None = None
     inherits: tuple[int, ...] = ()
-    """Further descriptors that stay open in it. A fork would not have them."""
+    """The handles of files that stay open in it. A fork would not have them."""
 
     @property
     def log(self) -> Path:
@@ -180,38 +183,36 @@ class ManagedProcess:
         told = [read_json(file) for file in files if file.exists()]
         return any(own.get("untrained_peers") and own.get("finished") for own in told)
 
-    def start(self, line: int | None = None) -> None:
-        """Start or restart the process with its state. `line`: a descriptor for its standard input
-        and output; without one it has no input, and its output goes to the log."""
+    def start(self, line: tuple[int, int] | None = None) -> None:
+        """Start or restart the process with its state. `line` has the descriptors of its standard
+        input and output; without it there is no input, and the output goes to the log."""
         if self.running:
             raise FederationError(f"{self.name} is running already")
         variables = _variables()
         with self.log.open("ab") as log, Path(os.devnull).open("rb") as nothing:
-            stdin, stdout = (nothing.fileno(), log.fileno()) if line is None else (line, line)
+            stdin, stdout = line or (nothing.fileno(), log.fileno())
             streams = stdin, stdout, log.fileno()
             fork = self.forks and self.forks.fork(self.name, self.command, streams, variables)
-            self.process = fork or subprocess.Popen(
+            self.process = fork or start(
                 self.command,
                 stdin=stdin,
                 stdout=stdout,
                 stderr=log,
                 env=variables,
-                pass_fds=self.inherits,
+                handles=self.inherits,
                 # A group of its own: Ctrl-C reaches the launcher only, which then ends all.
-                process_group=0,
+                own_group=True,
             )
         self.killed = False
 
-    def send(self, number: signal.Signals) -> None:
+    def send(self, number: int) -> None:
         """Send a signal to the process and what it has started, if it lives."""
         if self.process is not None and self.process.poll() is None:
-            # For a group that has just ended, macOS answers EPERM.
-            with suppress(ProcessLookupError, PermissionError):
-                os.killpg(self.process.pid, number)
+            signal_group(self.process.pid, number)
 
     def kill(self) -> None:
         """End the process at once, as a crash does, and wait until it is gone."""
-        self.send(signal.SIGKILL)
+        self.send(KILL)
         if self.process is not None:
             self.process.wait()
         self.killed = True
@@ -313,7 +314,7 @@ class FederationProcesses:
 
     def _worker(self, name: str, module: list[str]) -> ManagedProcess:
         state = self.directory / name
-        command = [*children.python(module[0]), *module[1:], "--state", str(state)]
+        command = [*python_command(module[0]), *module[1:], "--state", str(state)]
         return ManagedProcess(name=name, command=command, directory=state, forks=self.forks)
 
     @property
@@ -457,7 +458,7 @@ class FederationProcesses:
         living = [worker for worker in (self.bootstrap, *self.peers) if worker.running]
         # All get the signal first: even dying takes long while the others hold the cores.
         for worker in living:
-            worker.send(signal.SIGKILL)
+            worker.send(KILL)
         for worker in living:
             worker.kill()
 

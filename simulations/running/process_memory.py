@@ -8,7 +8,6 @@ from __future__ import annotations
 import math
 from contextlib import suppress
 
-from peer.base.memory import free_for_processes
 from peer.base.sources import Sources
 from peer.data.dataset.lazy_rows import unread
 from peer.data.dataset.partition import Dealer
@@ -17,6 +16,7 @@ from peer.errors import UserError
 from peer.learning.from_samples import card_of, check_inputs, load_data, module_of
 from peer.plan import Plan
 from peer.plan.catalog import ESTIMATORS
+from peer.system.memory import free_for_processes
 from peer.wording import either
 from simulations.engine.estimate import gigabytes
 

@@ -33,6 +33,7 @@ from peer.learning.kinds.kind import kind_of
 from peer.learning.training.tasks import task_for
 from peer.plan import Plan
 from peer.storage.run_directory import SUMMARY
+from peer.system.abilities import is_unix
 from simulations.running.ray_node import CANNOT_TRAVEL, TRAVEL_HINT, Needs, make_run, releases
 from simulations.running.ray_project import project_folders, runtime_environment
 from simulations.running.ray_start import connected
@@ -74,6 +75,8 @@ class RayCluster:
     """
 
     def __init__(self, options: RayOptions, sources: Sources | None = None) -> None:
+        if not is_unix():
+            raise UserError("--ray needs Linux or macOS", "on Windows, run it in WSL")
         try:
             import ray
         except ImportError:

@@ -125,7 +125,7 @@ class Selection:
 def _rules_in(file: Path) -> list[_Rule]:
     from ray._private.thirdparty.pathspec.patterns import GitWildMatchPattern
 
-    lines = file.read_text(errors="replace").splitlines() if file.is_file() else []
+    lines = file.read_text("utf-8", "replace").splitlines() if file.is_file() else []
     patterns = ((line.strip(), GitWildMatchPattern(line).regex) for line in lines)
     return [_Rule(file.parent, line, pattern) for line, pattern in patterns if pattern]
 

@@ -39,7 +39,7 @@ def quiet_variables() -> Iterator[dict[str, str]]:
     lead to all that the user's home has, such as Ray's token, packages and caches.
     """
     with tempfile.TemporaryDirectory(prefix="panmesh-home-") as home:
-        Path(home, CLUSTER_FILE).write_text("{}\n")
+        Path(home, CLUSTER_FILE).write_text("{}\n", encoding="utf-8")
         for entry in Path.home().glob("*"):
             if entry.name != CLUSTER_FILE:
                 Path(home, entry.name).symlink_to(entry)

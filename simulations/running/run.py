@@ -24,9 +24,9 @@ from peer.storage.run_directory import INTERRUPTED, METRICS, MODELS, PLAN, SUMMA
 from peer.storage.runs.rows import final_rows, read_metrics, read_topology
 from peer.storage.runs.writer import RunWriter
 from peer.storage.state import IDENTITY
+from peer.system.limits import cores
 from peer.views.terminal import FederationView
 from peer.wording import flag
-from simulations.engine.machine import cores
 from simulations.populations.central import CentralPopulation
 from simulations.populations.lockstep import Population, Row
 from simulations.running.checkpoints import Checkpoints, discard_checkpoint, has_checkpoint

@@ -6,7 +6,6 @@ import importlib
 import logging
 import multiprocessing
 import os
-import signal
 import sys
 import threading
 from collections import deque
@@ -25,8 +24,11 @@ from peer.base.logs import collected_warnings, warn_once
 from peer.base.pickling import pickled, unpickled
 from peer.base.user_code import first_line, import_module
 from peer.errors import FederationError
-from simulations.engine.children import ONE_THREAD, deaf_to_ctrl_c, search_path
-from simulations.engine.machine import cores
+from peer.system.abilities import can_fork
+from peer.system.children import KILL
+from peer.system.limits import cores
+from peer.system.signals import deaf_to_ctrl_c
+from simulations.engine.children import ONE_THREAD, search_path
 
 MOST_WORKERS = 8
 """Each holds torch and a copy of the data."""
@@ -81,7 +83,7 @@ class Workers:
         self._modules = modules
         self._others = set(multiprocessing.active_children())
         # A fork server that this program has already is not ours to prepare, or to end.
-        self._forks = sys.platform == "linux" and _SERVER._forkserver_pid is None
+        self._forks = can_fork() and _SERVER._forkserver_pid is None
         if self.in_process:
             return
         # The pool starts multiprocessing's resource tracker, which undoes the mask of Ctrl-C.
@@ -115,7 +117,7 @@ class Workers:
             # Idle workers that are no forks need a second to end, in which the command can go on.
             pool.shutdown(wait=kind is not None or self._forks)
         if self._forks and _SERVER._forkserver_pid is not None:
-            os.kill(_SERVER._forkserver_pid, signal.SIGKILL)  # it may still be loading
+            os.kill(_SERVER._forkserver_pid, KILL)  # it may still be loading
             _SERVER._stop()
 
     def run(self, jobs: Mapping[str, Callable[[], Any]]) -> Iterator[tuple[str, Any]]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shutil
-import sys
 import tempfile
 import time
 from collections.abc import Callable
@@ -24,6 +23,7 @@ from peer.runtime.start.plan_check import check_plan
 from peer.storage.run_directory import MODELS, SUMMARY, write_json
 from peer.storage.runs.rows import final_rows, read_metrics
 from peer.storage.runs.writer import RunWriter
+from peer.system.abilities import has_linux_kernel
 from peer.wording import flag
 from simulations.populations.attacks import Threat
 from simulations.running.launcher import NO_INPUTS, ProcessInputs
@@ -232,7 +232,7 @@ def check_processes(
     check_plan(plan, data=inputs.sources.texts.data)
     _check_attacks(scenario)
     # Elsewhere than on Linux, containers have the memory of a virtual machine.
-    are_here = isolation is not Isolation.CONTAINERS or sys.platform == "linux"
+    are_here = isolation is not Isolation.CONTAINERS or has_linux_kernel()
     inputs.check(plan, peers=plan.n - len(scenario.absent) if are_here else 0, forked=False)
     if isolation is Isolation.CONTAINERS and inputs != NO_INPUTS:
         raise UserError(

@@ -18,6 +18,7 @@ from peer.network.security.membership_file import Card
 from peer.network.wire.address import HostPort, parse_address
 from peer.network.wire.coding import shared
 from peer.network.wire.messages import Share
+from peer.system.children import python_command
 from simulations.engine import children
 from simulations.running.launcher import UNSEEN, free_port
 from tests.support.tables import clinic
@@ -166,7 +167,7 @@ class Terminal(ExitStack):
 
     def run(self, module, *arguments, code=0, **variables):
         done = subprocess.run(
-            [*children.python(module), *map(str, arguments)], cwd=self.folder, text=True,
+            [*python_command(module), *map(str, arguments)], cwd=self.folder, text=True,
             env=children.environment() | variables, capture_output=True, timeout=100, check=False,
         )  # fmt: skip
         assert done.returncode == code, done.stdout + done.stderr
@@ -176,7 +177,7 @@ class Terminal(ExitStack):
         """Start a command whose output goes to NAME.log; `within` puts it into a namespace."""
         with (self.folder / f"{name}.log").open("a") as log:
             process = subprocess.Popen(
-                within([*children.python(module), *map(str, arguments)]), cwd=self.folder,
+                within([*python_command(module), *map(str, arguments)]), cwd=self.folder,
                 env=children.environment() | {"OMP_NUM_THREADS": "1"}, stdout=log, stderr=log,
             )  # fmt: skip
         self.callback(process.wait)

@@ -2,5 +2,5 @@
 
 `process.py` starts a process for it, which `child.py` serves. That works in a `mirror.py` of the
 user's folders, so relative paths are safe whatever writes to them. `diversion.py` leads absolute
-paths there, too, and `landlock.py` has the kernel refuse any write that gets past both.
+paths there, too, and Landlock has Linux refuse any write that gets past both.
 """

@@ -6,30 +6,28 @@ import io
 import os
 import queue
 import shutil
-import signal
 import sys
 import tempfile
 import threading
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, nullcontext, redirect_stdout, suppress
 from enum import Enum, auto
-from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import Any, NamedTuple, NoReturn
 
 from peer.base.dry.diversion import Diversion
-from peer.base.dry.landlock import write_only_in
-from peer.base.dry.mirror import Mirror
+from peer.base.dry.mirror import Mirror, outside
 from peer.base.imports import on_import
 from peer.base.logs import collected_warnings
 from peer.base.pickling import unpickled
 from peer.base.user_code import first_line
 from peer.errors import UserError
+from peer.system import children
+from peer.system.children import Connection
+from peer.system.linux.landlock import OF_PROCESSES, write_only_in
 
 _CACHE_VARIABLES = ("XDG_CACHE_HOME", "HF_HOME", "HF_HUB_CACHE", "HF_DATASETS_CACHE", "TORCH_HOME")
 _CACHES_AT_HOME = (".cache", ".keras", ".nv")
-_OF_DEVICES = (Path("/dev"), Path("/proc"))
-"""GPUs and the shared memory of loaders need these."""
 _ONLY_RELATIVE = (
     "this was a dry run, in which native code can write only to a relative path or one of a config"
 )
@@ -46,7 +44,7 @@ def real_path(path: Path) -> Path:
     """Return the real path of one in this dry run's mirror, and any other as it is."""
     if not is_dry_run() or not path.is_relative_to(root := os.environ[_DRY_RUN]):
         return path
-    return Path(path.anchor, path.relative_to(root))
+    return outside(Path(root), path)
 
 
 class Start(NamedTuple):
@@ -88,7 +86,8 @@ class Surroundings:
         self.mirror = Mirror(start.scratch / "root", start.folders)
         self.mirror.refresh()
         (temporary := start.scratch / "tmp").mkdir()
-        os.environ |= {"TMPDIR": str(temporary), _DRY_RUN: str(self.mirror.root)}
+        os.environ |= dict.fromkeys(("TMPDIR", "TEMP", "TMP"), str(temporary))
+        os.environ[_DRY_RUN] = str(self.mirror.root)
         tempfile.tempdir = str(temporary)
         sys.dont_write_bytecode = True
         os.chdir(self.mirror.of(start.folders[-1]))
@@ -96,8 +95,8 @@ class Surroundings:
         sys.path_importer_cache.clear()
 
         free = [self.folder, *_caches()]
-        write_only_in([*free, *filter(Path.is_dir, _OF_DEVICES)])
-        self.diversion = Diversion(self.mirror, [*free, Path("/proc")])
+        write_only_in(free)
+        self.diversion = Diversion(self.mirror, [*free, OF_PROCESSES])
         self.diversion.begin()
         self._hooks = ExitStack()
         self._hooks.enter_context(on_import("wandb", _disable_tracking))
@@ -168,7 +167,7 @@ def _listen(connection: Connection, requests: queue.SimpleQueue[bytes], start: S
         while True:
             requests.put(connection.recv_bytes())
     shutil.rmtree(start.scratch.parent, ignore_errors=True)
-    os.killpg(0, signal.SIGKILL)
+    children.kill(os.getpid())
 
 
 def _answer(request: Request, hosted: object, surroundings: Surroundings) -> None:
@@ -194,7 +193,6 @@ def _answer(request: Request, hosted: object, surroundings: Surroundings) -> Non
 
 
 def main() -> NoReturn:
-    """Serve the connection whose descriptor the command line has."""
-    connection = Connection(int(sys.argv.pop()))
-    os.set_inheritable(connection.fileno(), False)
+    """Serve the connection whose handle the command line has."""
+    connection = children.connection_of(int(sys.argv.pop()))
     serve(connection, connection.recv_bytes())

@@ -20,7 +20,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any
 
-from peer.base.dry.mirror import Mirror
+from peer.base.dry.mirror import Mirror, outside
 from peer.base.imports import on_import
 
 
@@ -58,7 +58,7 @@ _OF_LIBRARIES: dict[str, tuple[str, _Path]] = {
     "safetensors.numpy": ("serialize_file", (1, "filename", _Use.OVERWRITES)),
 }
 """Functions that write without Python's `open`, by their module."""
-_AT_THE_SOURCE = ("posix", "_io")
+_AT_THE_SOURCE = ("posix", "nt", "_io")
 """Python's imports go through these, and need no diversion."""
 
 
@@ -144,13 +144,16 @@ class Diversion:
             follows_link = use not in (_Use.READS_ENTRY, _Use.CHANGES_ENTRY) or named.name == ".."
             real = Path(os.path.realpath(named if follows_link else named.parent))
             real = real if follows_link else real / named.name
+            if self._mirror.is_stood_in_for(real):  # it is followed, as a link would be
+                real = outside(self._mirror.root, real)
+                path = os.fsencode(real) if isinstance(path, bytes) else str(real)
             if self._stays(real):
                 return path
             if use not in (_Use.READS, _Use.READS_ENTRY):
                 place = self._mirror.writable(real, keeps_content=use is not _Use.OVERWRITES)
             elif any(map(self._mirror.has_opened, self._nearest_folders(real))):
                 place = self._mirror.of(real)
-                if place.is_symlink() and place.readlink() == real:
+                if self._mirror.leads_to(real):
                     return path
             else:
                 return path

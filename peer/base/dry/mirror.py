@@ -1,7 +1,8 @@
 """A scratch folder that looks like the file system, and takes the writes in its place.
 
 The real path /a/b is ROOT/a/b. The user's folders are copied there as far as that is cheap, and
-everything else is a link to the real thing.
+everything else is a link to the real thing. Windows lets few users make links. An empty *stand-in*
+then shows that the entry is there, and the diversion leads Python's calls past it.
 """
 
 from __future__ import annotations
@@ -35,12 +36,25 @@ class Mirror:
         self._folders = [*folders]
         self._opened: set[Path] = set()  # real folders that are more than a link here
         self._placed: dict[Path, _Version] = {}
+        self._stand_ins: set[Path] = set()  # places
         self._copied_bytes = 0
         root.mkdir()
 
     def of(self, real: Path) -> Path:
         """Return the place of an absolute real path."""
-        return self.root / real.relative_to(real.anchor)
+        return inside(self.root, real)
+
+    def leads_to(self, real: Path) -> bool:
+        """Tell whether the place of a real path is only a link to it, or a stand-in."""
+        place = self.of(real)
+        return place in self._stand_ins or (place.is_symlink() and place.readlink() == real)
+
+    def is_stood_in_for(self, path: Path) -> bool:
+        """Tell whether a path of the mirror is a stand-in, or lies below one."""
+        return bool(self._stand_ins) and not self._stand_ins.isdisjoint((path, *path.parents))
+
+    def _is_link(self, place: Path) -> bool:
+        return place in self._stand_ins or place.is_symlink()
 
     def has_opened(self, folder: Path) -> bool:
         """Tell whether the entries of a real folder each have their own place."""
@@ -48,15 +62,18 @@ class Mirror:
 
     def as_real(self, text: str) -> str:
         """Return a text with the real paths in place of those of the mirror."""
-        root = str(self.root)
-        return text.replace(root, "") if root in text else text
+        if str(self.root) in text:
+            for anchor in {Path(folder.anchor) for folder in self._folders}:
+                text = text.replace(str(self.of(anchor)), anchor.drive)
+        return text
 
     def placed(self, config: Mapping[str, Any]) -> dict[str, Any]:
         """Return a config whose absolute paths lead here, as far as their folders are mirrored."""
         placed = dict(config)
         for key, value in config.items():
             if _folder_of(value) in self._opened:
-                placed[key] = f"{self.root}{value}"
+                drive, rest = os.path.splitdrive(value)
+                placed[key] = f"{self.of(Path(drive, os.sep))}{rest}"
         return placed
 
     def refresh(self) -> None:
@@ -65,7 +82,7 @@ class Mirror:
         for gone in [real for real in self._placed if not os.path.lexists(real)]:
             del self._placed[gone]
             self._opened.discard(gone)
-            _remove(self.of(gone))
+            self._remove(self.of(gone))
         for folder in [*self._opened]:
             self._link_entries(folder)
         files = sorted(self._open_folders(), key=lambda pair: pair[1], reverse=True)
@@ -101,8 +118,8 @@ class Mirror:
         if folder.parent != folder:
             self.open(folder.parent)
         place = self.of(folder)
-        if place.is_symlink():
-            place.unlink()
+        if self._is_link(place):
+            self._remove(place)
         with suppress(OSError):  # the code may have removed what lies above it
             place.mkdir(exist_ok=True)
         self._opened.add(folder)
@@ -112,20 +129,19 @@ class Mirror:
         """Return the place of a real path, at which no write reaches the real thing."""
         self.open(next(parent for parent in real.parents if parent.is_dir()))
         place = self.of(real)
-        if place.is_symlink() and not real.is_symlink():
+        if self._is_link(place) and not real.is_symlink():
             if real.is_dir():
                 self.open(real)
             elif real.is_file():
                 self._copy(real, _version_of(real), keeps_content=keeps_content)
-            if place.is_symlink() and real.exists():
+            if self._is_link(place) and real.exists():
                 raise PermissionError(f"a dry run cannot make a copy of {real}")
         return place
 
     def new_paths(self) -> Iterator[Path]:
         """Yield the real paths that only the mirror has, each folder before its entries."""
         for folder, folders, files in os.walk(self.root):
-            real_folder = Path(self.root.anchor, Path(folder).relative_to(self.root))
-            for real in (real_folder / name for name in (*folders, *files)):
+            for real in (outside(self.root, Path(folder, name)) for name in (*folders, *files)):
                 if real not in self._placed and not os.path.lexists(real):
                     yield real
 
@@ -133,8 +149,24 @@ class Mirror:
         for entry in _entries_of(folder):
             if (real := Path(entry.path)) not in self._placed:
                 self._placed[real] = None
-                with suppress(OSError):
-                    self.of(real).symlink_to(real)
+                self._link(real)
+
+    def _link(self, real: Path) -> None:
+        place = self.of(real)
+        with suppress(OSError):
+            place.symlink_to(real)
+        if not os.path.lexists(place):
+            with suppress(OSError):  # the code may have removed what lies above it
+                (place.mkdir if real.is_dir() else place.touch)()
+                self._stand_ins.add(place)
+
+    def _remove(self, place: Path) -> None:
+        self._stand_ins.discard(place)
+        with suppress(OSError):
+            if place.is_dir() and not place.is_symlink():
+                shutil.rmtree(place)
+            else:
+                place.unlink()
 
     def _copy(self, real: Path, version: tuple[int, int], *, keeps_content: bool = True) -> None:
         place = self.of(real)
@@ -142,16 +174,29 @@ class Mirror:
         if real.suffix != ".py":  # code is always copied, so that its __file__ lies here
             self._copied_bytes += version[1] - size_before
         self._placed[real] = version
-        _remove(place)
+        self._remove(place)
         try:
             if keeps_content:
                 shutil.copy2(real, place)
             else:
                 place.touch()
         except OSError:  # there may be no room for it
-            _remove(place)
-            with suppress(OSError):
-                place.symlink_to(real)
+            self._remove(place)
+            self._link(real)
+
+
+def inside(root: Path, real: Path) -> Path:
+    """Return the place of an absolute path below a `root`, in which each drive has a folder."""
+    return root / real.drive.upper().encode().hex() / real.relative_to(real.anchor)
+
+
+def outside(root: Path, place: Path) -> Path:
+    """Return the absolute path whose place below a `root` is given."""
+    parts = place.relative_to(root).parts
+    if not root.drive:
+        return Path(root.anchor, *parts)
+    drive, *rest = parts or (root.drive.encode().hex(),)
+    return Path(bytes.fromhex(drive).decode() + os.sep, *rest)
 
 
 def folders_in(*configs: Mapping[str, Any]) -> list[Path]:
@@ -181,7 +226,7 @@ def _is_plain_folder(entry: os.DirEntry[str]) -> bool:
     if not entry.is_dir(follow_symlinks=False):
         return False
     is_of_a_tool = entry.name.startswith((".", "__pycache__", PREFIX))
-    # The folders of the root are the system's, and /proc has files whose reading never ends.
+    # The folders of the root are the system's, and some have files whose reading never ends.
     is_of_system = len(Path(entry.path).parents) == 1
     return not (is_of_a_tool or is_of_system)
 
@@ -189,11 +234,3 @@ def _is_plain_folder(entry: os.DirEntry[str]) -> bool:
 def _version_of(file: Path) -> tuple[int, int]:
     facts = file.stat()
     return facts.st_mtime_ns, facts.st_size
-
-
-def _remove(place: Path) -> None:
-    with suppress(OSError):
-        if place.is_dir() and not place.is_symlink():
-            shutil.rmtree(place)
-        else:
-            place.unlink()

@@ -7,6 +7,8 @@ import shutil
 from pathlib import Path
 
 from peer.base.dry.child import Surroundings
+from peer.base.dry.mirror import inside, outside
+from peer.system.files import move
 
 _SET_ASIDE = "set-aside"
 
@@ -16,7 +18,7 @@ def set_aside(surroundings: Surroundings) -> None:
     mirror = surroundings.mirror
     with surroundings.diversion.paused():
         for real in [*mirror.new_paths()]:
-            kept = surroundings.folder / _SET_ASIDE / real.relative_to(real.anchor)
+            kept = inside(surroundings.folder / _SET_ASIDE, real)
             if mirror.of(real).is_dir():
                 kept.mkdir(parents=True, exist_ok=True)
             elif mirror.of(real).is_file():
@@ -29,11 +31,11 @@ def make_real(folder: Path) -> bool:
     there yet. Tell whether anything was set aside."""
     root = folder / _SET_ASIDE
     for kept in sorted(root.rglob("*")):
-        real = Path(root.anchor, kept.relative_to(root))
+        real = outside(root, kept)
         if kept.is_dir():
             real.mkdir(exist_ok=True)
         elif not os.path.lexists(real):
             unfinished = real.with_name(f".{real.name}.{os.getpid()}")  # other peers may read it
             shutil.copy2(kept, unfinished)
-            unfinished.replace(real)
+            move(unfinished, real)
     return root.exists()

@@ -4,17 +4,14 @@ from __future__ import annotations
 
 import os
 import shutil
-import signal
-import stat
 import subprocess
 import sys
 import tempfile
 import threading
 import weakref
 from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from multiprocessing import Pipe
-from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import IO, Any, Generic, TypeVar
 
@@ -25,6 +22,9 @@ from peer.base.names import printable
 from peer.base.pickling import pickled
 from peer.base.rng import GLOBAL_RNG
 from peer.errors import UserError
+from peer.system import children, forks
+from peer.system.abilities import can_fork
+from peer.system.children import Connection
 from peer.text.terminal import print_data
 
 Hosted = TypeVar("Hosted")
@@ -44,7 +44,7 @@ class DryProcess(Generic[Hosted]):
 
     It is a new Python, since GPUs and some libraries survive no fork. It is a fork if `make`
     cannot be pickled, or if it `needs_program`, that is the modules of this process as they are
-    now.
+    now. Windows has no forks, and raises UserError then.
     The process may write to its `Surroundings.folder`, which lasts as long as this object.
     """
 
@@ -158,8 +158,9 @@ def dry_runs_ended() -> Iterator[None]:
 def survives_fork(libraries: Collection[str]) -> bool:
     """Tell whether code that uses some `libraries` would work in a fork of this process."""
     torch = sys.modules.get("torch")
-    has_used_gpu = torch is not None and (torch.cuda.is_initialized() or sys.platform == "darwin")
-    return not (has_used_gpu or _WITH_THREADS.intersection(libraries, sys.modules))
+    has_used_gpu = torch is not None and torch.cuda.is_initialized()
+    has_threads = bool(_WITH_THREADS.intersection(libraries, sys.modules))
+    return can_fork() and not (has_used_gpu or has_threads)
 
 
 class _Child:
@@ -169,7 +170,7 @@ class _Child:
         self._scratch = scratch
         self._process: subprocess.Popen[bytes] | None = None
         self.connection, theirs = Pipe()
-        with theirs, (scratch / _OUTPUT).open("wb") as output:
+        with closing(theirs), (scratch / _OUTPUT).open("wb") as output:
             if isinstance(make, bytes):
                 self._process = _new_python(theirs, output)
                 self._pid = self._process.pid
@@ -200,57 +201,45 @@ class _Child:
 
     def end(self) -> None:
         """Kill it, with all that it has started."""
-        for kill in (os.killpg, os.kill):  # a new fork may have no group yet
-            with suppress(OSError):
-                kill(self._pid, signal.SIGKILL)
         if self._process is not None:
+            children.kill(self._pid)
             self._process.wait()
         else:
-            with suppress(ChildProcessError):
-                os.waitpid(self._pid, 0)
+            forks.end_fork(self._pid)
         self.connection.close()
         shutil.rmtree(self._scratch, ignore_errors=True)
 
 
 def _new_python(connection: Connection, output: IO[bytes]) -> subprocess.Popen[bytes]:
     # It begins in the folder of this very panmesh, which need not be installed.
-    return subprocess.Popen(
+    return children.start(
         [sys.executable, "-m", "peer.base.dry", str(connection.fileno())],
         cwd=_PANMESH,
         stdin=subprocess.DEVNULL,
         stdout=output,
         stderr=output,
-        pass_fds=[connection.fileno()],
-        start_new_session=True,
+        handles=[connection.fileno()],
+        own_session=True,
     )
 
 
 def _fork(connection: Connection, output: IO[bytes], make: Callable[[Surroundings], object]) -> int:
-    with GLOBAL_RNG:  # another thread's hold on it would never end in the fork
-        pid = os.fork()
+    try:
+        with GLOBAL_RNG:  # another thread's hold on it would never end in the fork
+            pid = forks.fork()
+    except OSError as error:
+        raise UserError(
+            f"a dry run cannot send your code to a new process, nor fork one: {error.strerror}",
+            "put the code into a file, and name that",
+        ) from None
     if pid:
         return pid
     try:
-        os.setsid()
-        signal.set_wakeup_fd(-1)
-        _disconnect(kept=(connection.fileno(), output.fileno()))
+        forks.detach(kept=(connection.fileno(), output.fileno()))
         sys.stdout = sys.stderr = os.fdopen(output.fileno(), "w", encoding="utf-8", closefd=False)
         serve(connection, make)
     finally:
         os._exit(1)
-
-
-def _disconnect(kept: Sequence[int]) -> None:
-    """Take from a fork its parent's sockets, locks and open logs. Files for reading stay."""
-    import fcntl
-
-    nowhere = os.open(os.devnull, os.O_RDWR)
-    for descriptor in {int(entry.name) for entry in Path("/dev/fd").iterdir()} - {*kept, nowhere}:
-        with suppress(OSError):
-            is_file = stat.S_ISREG(os.fstat(descriptor).st_mode)
-            may_write = fcntl.fcntl(descriptor, fcntl.F_GETFL) & (os.O_WRONLY | os.O_RDWR)
-            if may_write or not is_file:
-                os.dup2(nowhere, descriptor)
 
 
 def _clean_up(owner: int, running: list[_Child], folders: list[Path]) -> None:

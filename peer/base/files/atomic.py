@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import fcntl
 import os
 import stat
 from collections.abc import Iterable, Iterator
@@ -13,6 +12,9 @@ from typing import IO
 
 from peer.base.files.full_disk import note_failed_write
 from peer.errors import StateError
+from peer.system import locks, private
+from peer.system.abilities import is_root
+from peer.system.files import hard_link, move, open_to_read, remove, sync_directory, sync_file
 from peer.wording import flag
 
 Part = bytes | memoryview
@@ -32,13 +34,12 @@ def make_private(path: Path) -> None:
     is_new = not path.exists()
     path.mkdir(0o700, parents=True, exist_ok=True)
     if is_new and (owner := _owner_for(path)) is not None:
-        with suppress(OSError):  # some file systems keep no owners
-            os.chown(path, *owner, follow_symlinks=False)
+        private.give_away(path, owner)
     with suppress(OSError, RuntimeError):
         mode, place = path.stat().st_mode, path.resolve()
         is_shared = any(own.is_relative_to(place) for own in (Path.cwd(), Path.home()))
-        if mode & 0o077 and not (is_shared or mode & stat.S_ISVTX):
-            path.chmod(stat.S_IMODE(mode) & ~0o077)
+        if not (is_shared or mode & stat.S_ISVTX):
+            private.close_to_others(path)
 
 
 def mode_in(directory: Path) -> int:
@@ -46,12 +47,12 @@ def mode_in(directory: Path) -> int:
     return OWNER_ONLY if (directory / _LOCK).exists() else 0o644
 
 
-def _owner_for(path: Path) -> tuple[int, int] | None:
+def _owner_for(path: Path) -> private.Owner | None:
     """Return the user and group of another's state directory in which root is making `path`.
 
     The service that runs as that user could not read a file of root's.
     """
-    if os.geteuid():
+    if not is_root():
         return None
     marks = [path.parent / name for name in _MARKS if (path.parent / name).is_file()]
     if not marks and path.name not in _MARKS:
@@ -62,21 +63,9 @@ def _owner_for(path: Path) -> tuple[int, int] | None:
     return next(((own.st_uid, own.st_gid) for own in candidates if own.st_uid), None)
 
 
-def _create(path: Path, flags: int, mode: int, owner: tuple[int, int] | None) -> int:
-    """Return the descriptor of a file to write, which is the `owner`'s. Raises OSError."""
-    if owner is None:
-        return os.open(path, os.O_WRONLY | os.O_CREAT | flags, mode)
-    # A link must not make root give away a file from elsewhere.
-    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | flags, mode)
-    if os.fstat(descriptor).st_nlink == 1:
-        with suppress(OSError):  # some file systems keep no owners
-            os.fchown(descriptor, *owner)
-    return descriptor
-
-
 def open_lock(path: Path) -> IO[str]:
     """Open a file that is only there to be locked, and make it if need be. Raises OSError."""
-    descriptor = _create(path, os.O_APPEND, OWNER_ONLY, _owner_for(path))
+    descriptor = private.open_to_write(path, os.O_APPEND, OWNER_ONLY, _owner_for(path))
     return os.fdopen(descriptor, "a", encoding="ascii")
 
 
@@ -90,7 +79,7 @@ def hold_directory(path: Path) -> IO[str]:
         with ExitStack() as opened:
             make_private(path)
             lock = opened.enter_context(open_lock(path / _LOCK))
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            locks.lock(lock.fileno(), wait=False)
             remove_unfinished(path)
             opened.pop_all()
     except BlockingIOError:
@@ -128,17 +117,15 @@ def write_atomically(
     mode = mode or mode_in(path.parent)
     temporary = path.with_name(f".{path.name}.{os.getpid()}.new")
     try:
-        with opened_directory(path.parent) as directory:
-            # The shared lock tells `remove_unfinished` that the temporary file is not abandoned.
-            with suppress(OSError):  # a file system without locks can still be written to
-                fcntl.flock(directory, fcntl.LOCK_SH)
-            descriptor = _create(temporary, os.O_TRUNC, mode, _owner_for(path))
+        # The shared lock tells `remove_unfinished` that the temporary file is not abandoned.
+        with locks.locked_directory(path.parent, shared=True):
+            descriptor = private.open_to_write(temporary, os.O_TRUNC, mode, _owner_for(path))
             with os.fdopen(descriptor, "wb") as file:
                 for part in parts:
                     file.write(part)
                 file.flush()
-                os.fsync(file.fileno())
-            temporary.replace(path)
+                sync_file(file.fileno())
+            move(temporary, path)
     except OSError as error:
         with suppress(OSError):
             temporary.unlink(missing_ok=True)
@@ -150,16 +137,14 @@ def write_atomically(
 
 def copy_atomically(source: Path, path: Path) -> None:
     """Replace `path` by a copy of `source`, as `write_atomically` does. Raises OSError."""
-    with source.open("rb") as file:
+    with open_to_read(source) as file:
         blocks = iter(partial(file.read, _BLOCK), b"")
-        write_atomically(path, blocks, mode=source.stat().st_mode & 0o777)
+        write_atomically(path, blocks, mode=private.mode_of(source))
 
 
 def link_or_copy(source: Path, path: Path) -> None:
     """Give a file the new name `path`, too. The caller syncs the directory. Raises OSError."""
-    try:
-        os.link(source, path)
-    except OSError:  # some file systems have no hard links
+    if not hard_link(source, path):
         copy_atomically(source, path)
 
 
@@ -172,14 +157,8 @@ def link_atomically(source: Path, path: Path) -> None:
     temporary = path.with_name(f".{path.name}.link.new")
     temporary.unlink(missing_ok=True)
     link_or_copy(source, temporary)
-    temporary.replace(path)
+    move(temporary, path)
     sync_directory(path.parent)
-
-
-def sync_directory(path: Path) -> None:
-    """Put the names in a directory on the disk. Raises OSError."""
-    with opened_directory(path) as directory:
-        os.fsync(directory)
 
 
 def remove_unfinished(directory: Path) -> None:
@@ -188,22 +167,7 @@ def remove_unfinished(directory: Path) -> None:
     Commands such as `bootstrap invite` write beside a running node. While any process is writing in
     the directory, nothing is removed, and a later call clears it.
     """
-    with suppress(FileNotFoundError), opened_directory(directory) as opened:
-        try:
-            fcntl.flock(opened, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            return
-        except OSError:
-            pass  # a file system that locks no directories
+    is_absent_or_busy = suppress(FileNotFoundError, BlockingIOError)
+    with is_absent_or_busy, locks.locked_directory(directory, wait=False):
         for file in directory.glob(".*.new"):
-            file.unlink(missing_ok=True)
-
-
-@contextmanager
-def opened_directory(directory: Path) -> Iterator[int]:
-    """Yield the descriptor of a directory, to lock or to sync it. Raises OSError."""
-    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        yield descriptor
-    finally:
-        os.close(descriptor)
+            remove(file)

@@ -13,6 +13,7 @@ from pydantic_core import from_json
 from peer.base.files.atomic import OWNER_ONLY, write_atomically
 from peer.base.files.formats import STATE, Format
 from peer.errors import StateError
+from peer.system.files import read_whole
 
 _CHECKSUM = "checksum"
 
@@ -37,7 +38,7 @@ class Checksummed(BaseModel):
         Raises FileNotFoundError when it is not there, StateError when it is anything else.
         """
         try:
-            content = path.read_bytes()
+            content = read_whole(path)
         except FileNotFoundError:
             raise
         except OSError as error:

@@ -7,15 +7,14 @@ nobody inside can change the mode. [choice] On a read-only mount the mode does n
 
 from __future__ import annotations
 
-import os
-import tempfile
 from contextlib import suppress
 from pathlib import Path
-from typing import IO
 
 from peer.base.files.atomic import write_atomically
 from peer.base.files.user_files import without_mark
 from peer.errors import UserError
+from peer.system import private
+from peer.system.files import open_to_read
 from peer.wording import flag
 
 MAX_SECRET = 65_536
@@ -29,30 +28,23 @@ def read_secret_file(path: Path, limit: int) -> bytes:
     Raises UserError when it cannot be read, is longer, or others than its owner may read it.
     """
     try:
-        with path.open("rb") as file:
-            exposed = _is_exposed(file)
+        with open_to_read(path) as file:
+            exposed = private.is_exposed(path, file.fileno())
             content = file.read(limit + 1)
     except OSError as error:
         raise UserError(f"cannot read {path}: {error.strerror}") from None
     if exposed:
-        hint = f"chmod 600 {path}"
+        hint = private.command_that_closes(path)
         if not _keeps_modes(path.resolve().parent):
             hint = (
                 "its file system keeps no modes: move it, or the "
                 + flag("state")
-                + f" that holds it, to {_ELSEWHERE}, and chmod 600 it there"
+                + f" that holds it, to {_ELSEWHERE}, and make it private there"
             )
         raise UserError(f"{path} holds a secret that others can read", hint)
     if len(content) > limit:
         raise UserError(f"{path} is longer than {limit} bytes")
     return content
-
-
-def _is_exposed(file: IO[bytes]) -> bool:
-    """Return whether others than its owner may use a file, and its owner could forbid it."""
-    if not os.fstat(file.fileno()).st_mode & 0o077:
-        return False
-    return not os.fstatvfs(file.fileno()).f_flag & os.ST_RDONLY
 
 
 def check_keeps_secrets(directory: Path) -> None:
@@ -67,13 +59,10 @@ def check_keeps_secrets(directory: Path) -> None:
 
 
 def _keeps_modes(directory: Path) -> bool:
-    """Try mode 0600 on an empty file. FAT, many shares and Windows drives in WSL ignore it."""
+    """Tell whether a file can be private in a directory, or in the nearest one that exists."""
     try:
         nearest = next(path for path in (directory, *directory.parents) if path.exists())
-        with tempfile.NamedTemporaryFile(dir=nearest, prefix=".mode-") as probe:
-            with suppress(OSError):  # some of them refuse it
-                os.fchmod(probe.fileno(), 0o600)
-            return not _is_exposed(probe)
+        return private.can_be_private(nearest)
     except OSError:
         return True  # whoever writes there meets the real cause
 

@@ -21,9 +21,11 @@ import numpy as np
 import numpy.typing as npt
 import xxhash
 
-from peer.base.files.atomic import make_private, storing, sync_directory, write_atomically
+from peer.base.files.atomic import make_private, storing, write_atomically
 from peer.base.files.tensor_file import raw
 from peer.errors import StateError
+from peer.system.files import sync_directory
+from peer.system.linux.pages import forget_read_pages
 
 SHELF: Final = "shelf"
 """The name of that folder, which lies beside the checkpoints that refer to it."""
@@ -98,7 +100,8 @@ class Shelf:
         path = self.folder / _checksum(parts)
         mapping = _MAPPED.get(path)
         with storing(path):
-            if mapping is None or not path.exists():
+            # On Windows, a file that another process has mapped cannot be written anew.
+            if not path.exists() or (mapping is None and not _is_whole(path)):
                 self._tidy()
                 self._write(path, parts)
             mapping = mapping or _mapped(path)
@@ -177,7 +180,7 @@ def release() -> None:
     with _LOCK:
         mappings = [*_MAPPED.values()]
     for mapping in mappings:
-        mapping.madvise(mmap.MADV_DONTNEED)
+        forget_read_pages(mapping)
 
 
 def place_of(array: Array, folder: Path) -> Place | None:
@@ -197,9 +200,8 @@ def arrays_at(places: Mapping[str, Place], folder: Path) -> dict[str, Array]:
     """
     mappings = {}
     for file in files_of(places.values()):
-        with (folder / file).open("rb") as opened:
-            if _checksum(iter(lambda: opened.read(LARGE), b"")) != file:
-                raise ValueError(f"{folder / file} is damaged")
+        if not _is_whole(folder / file):
+            raise ValueError(f"{folder / file} is damaged")
         mappings[file] = _mapped(folder / file)
     if any(np.dtype(place.dtype).kind not in "biufc" for place in places.values()):
         raise ValueError("an array that holds no numbers")
@@ -215,6 +217,11 @@ def files_of(places: Iterable[Place]) -> set[str]:
     if not all(map(_NAME.fullmatch, names)):
         raise ValueError("a place outside of the shelf")
     return names
+
+
+def _is_whole(path: Path) -> bool:
+    with path.open("rb") as file:
+        return _checksum(iter(lambda: file.read(LARGE), b"")) == path.name
 
 
 def _checksum(parts: Iterable[bytes | memoryview]) -> str:

@@ -8,11 +8,16 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from functools import cache
+from pathlib import Path
 from typing import Any
 
 import numpy as np
 import numpy.typing as npt
+from safetensors import safe_open
+
+from peer.system.files import open_to_read
 
 Array = npt.NDArray[Any]
 
@@ -68,3 +73,14 @@ def raw(tensor: Array) -> memoryview:
     """Return the bytes of a tensor as the file has them, little-endian: its own, if they are so."""
     little = tensor.dtype.newbyteorder("<")
     return np.ascontiguousarray(tensor, dtype=little).reshape(-1).view(np.uint8).data
+
+
+@contextmanager
+def opened_tensors(path: Path) -> Iterator[Any]:
+    """Yield safetensors' reader of numpy arrays, for a file that another process may be replacing.
+
+    Raises OSError and SafetensorError.
+    """
+    # Only the first waits for a writer, and on Windows it keeps the next one away.
+    with open_to_read(path), safe_open(path, framework="numpy") as file:
+        yield file

@@ -15,6 +15,7 @@ from pydantic import AfterValidator
 
 from peer.base.files.atomic import write_atomically
 from peer.errors import UserError
+from peer.system.files import open_to_read
 
 _MARK: Final = b"\xef\xbb\xbf"
 _OTHER_MARKS: Final = {b"\xff\xfe": "UTF-16", b"\xfe\xff": "UTF-16"}
@@ -129,7 +130,7 @@ def text_of(path: Path, kind: str, *, limit: int = MAX_BYTES) -> str:
     UserError when it cannot be read, or is longer.
     """
     try:
-        with path.open("rb") as file:
+        with open_to_read(path) as file:
             is_too_long = os.fstat(file.fileno()).st_size > limit
             content = b"" if is_too_long else file.read(limit + 1)  # a pipe tells no size
     except OSError as error:

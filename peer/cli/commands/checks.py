@@ -17,6 +17,7 @@ from peer.cli.setting_options import State, setting_flags, settings_of
 from peer.errors import UserError
 from peer.storage.health_file import LATENESS, is_deserted, is_overdue
 from peer.storage.run_directory import HEALTH, replica_states
+from peer.system.files import read_whole
 from peer.text.terminal import print, print_json
 
 _INSPECT = "write peer inspect FILE --label COLUMN, or peer inspect --state DIR"
@@ -58,7 +59,7 @@ def health(
 def _health(state: Path, *, ready: bool, finished: bool) -> tuple[bool, str]:
     """Return whether a state directory's peer is alive (`ready`, or `finished`), and a line."""
     try:
-        report = json.loads((state / HEALTH).read_text(encoding="utf-8"))
+        report = json.loads(read_whole(state / HEALTH))
         age = time.time() - float(report["time"])
         last, found = report["status"]["finished"], bool(report["ready"])
         done = bool(report["status"].get("done"))

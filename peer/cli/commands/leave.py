@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import textwrap
 from collections.abc import Iterator
 from typing import Annotated
@@ -12,6 +11,7 @@ import typer
 from peer.cli.setting_options import State, settings_of
 from peer.errors import DeniedError, UnreachableError, UserError
 from peer.plan import Plan
+from peer.system import event_loop
 from peer.text.characters import harmless
 from peer.text.terminal import print
 
@@ -53,7 +53,7 @@ def leave(
         raise UserError(f"no answer, so {name} is still a member", "--yes confirms") from None
     mark_left(path)
     try:
-        asyncio.run(tell_node(path, admission))
+        event_loop.run(tell_node(path, admission))
     except (UnreachableError, DeniedError) as error:
         raise UserError(
             f"{name} has left and sends nothing more, but its node was not told: {error}",

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import signal
 import sys
 from pathlib import Path
 from typing import Annotated
@@ -14,6 +13,7 @@ from peer.base.files.user_files import user_path, write_output
 from peer.cli import table_options as table
 from peer.cli.setting_options import State, settings_of
 from peer.errors import UserError
+from peer.system.signals import on_request_to_end
 from peer.text.terminal import print, print_data
 
 _NOT_WRITTEN = (".xlsx", ".xls", ".ods", ".parquet", ".feather", ".jsonl", ".sav", ".dta")
@@ -237,7 +237,7 @@ def serve(
 
     follower = Follower(path, loaded, follows=follow)
     with ModelServer(follower.model, listen, follower.current, allow_host or ()) as server:
-        signal.signal(signal.SIGTERM, lambda *_: server.shutdown())
+        on_request_to_end(server.shutdown)
         if not server.is_local:
             print(
                 "warning: whoever reaches this address can use the model, and nothing is encrypted",

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-import shlex
 import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, TextIO
@@ -19,6 +17,7 @@ from peer.errors import StateError, UserError
 from peer.plan import Plan
 from peer.settings import PeerSettings
 from peer.storage.run_directory import ADMISSION, INVITATIONS, PLAN, replica_states
+from peer.system import event_loop, shell
 from peer.text.terminal import print
 
 if TYPE_CHECKING:
@@ -102,7 +101,7 @@ def status(context: typer.Context, *, source: SourceFlags, as_json: AsJson = Fal
             print("\nAdd --local for this device's own record, with the words of its errors.")
         elif len(paths) == 1 and _is_member(paths[0]):
             print("\nThis is one device's own record. To ask the node and the others, run:")
-            print(f"peer status --state {shlex.quote(str(paths[0]))} --ask")
+            print(f"peer status --state {shell.quoted(str(paths[0]))} --ask")
     for state in paths or ([] if _named_places(settings, source) else [settings.state]):
         _tell_of_pin(state, sys.stderr if as_json else sys.stdout)
         is_healthy &= not _waits_for_consent(state, says_so=not as_json)
@@ -116,7 +115,7 @@ def _look(settings: PeerSettings, source: Flags, record: FederationLog | None) -
     from peer.observing.presence import Presence
 
     try:
-        found = asyncio.run(look_once(_observer(settings, source, brief=True)))
+        found = event_loop.run(look_once(_observer(settings, source, brief=True)))
     except UserError as error:
         if record is None:
             raise

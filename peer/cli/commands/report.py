@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -15,6 +14,7 @@ from peer.cli.commands.model import OnDevice
 from peer.cli.setting_options import State, settings_of
 from peer.errors import UserError
 from peer.storage.run_directory import ADMISSION, PLAN, replica_states
+from peer.system import event_loop
 from peer.text.terminal import print
 
 if TYPE_CHECKING:
@@ -84,6 +84,6 @@ def _ask_federation(state: Path) -> FederationLog | None:
     if not (state / ADMISSION).exists() or is_revoked(state):
         return None
     try:
-        return asyncio.run(look_once(FederationObserver.of_state(state, brief=True)))
+        return event_loop.run(look_once(FederationObserver.of_state(state, brief=True)))
     except UserError:  # the page then says that the verdict over all sites is not known
         return None

@@ -7,7 +7,6 @@ batch where it is large.
 from __future__ import annotations
 
 import math
-import os
 import shutil
 import tempfile
 import threading
@@ -26,6 +25,7 @@ from peer.base.files.cache import cache_folder
 from peer.base.progress import counted
 from peer.errors import UserError
 from peer.metrics.formatting import human_bytes
+from peer.system.files import read_at
 from peer.wording import option
 
 Array = npt.NDArray[Any]
@@ -278,7 +278,7 @@ class Spool(RowSource):
     def each(self, rows: Indices, turns: int, draw: int) -> Iterator[Array]:  # noqa: ARG002
         """See `RowSource`."""
         for row in rows.tolist():
-            stored = os.pread(self._file.fileno(), self._bytes, row * self._bytes)
+            stored = read_at(self._file, self._bytes, row * self._bytes)
             yield turned(np.frombuffer(stored, self.dtype).reshape(self.shape), turns)
 
     def _no_room(self, count: int) -> UserError:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import re
-import shlex
 
 import numpy as np
 
@@ -16,6 +15,7 @@ from peer.data.encoding.moments import LARGE, SMALL
 from peer.data.sources.spec import shown_spec
 from peer.plan import Plan
 from peer.plan.catalog import DATA_SETS
+from peer.system import shell
 from peer.wording import either, flag, option
 
 log = logging.getLogger(__name__)
@@ -39,7 +39,7 @@ def advise(dataset: Dataset, spec: str, plan: Plan, *, dealt: bool) -> None:
         if plan.has_noise:
             warn_once(f"{found}: scale them by numbers that do not come from them")
         elif "standardise=" not in spec:
-            remedy = either(flag("data", shlex.quote(advised)), python=option("standardise", True))
+            remedy = either(flag("data", shell.quoted(advised)), python=option("standardise", True))
             warn_once(f"{found}: " + remedy + " is recommended")
     if dataset.features and dataset.schema.encoding and not dealt:
         log.info(

@@ -8,7 +8,6 @@ from functools import cached_property
 
 import numpy as np
 
-from peer.base.memory import free_memory
 from peer.data.dataset.classes import MAX_CLASSES, one_class
 from peer.data.dataset.dataset import Array, Dataset, Labels, Samples, SampleSites, is_text
 from peer.data.dataset.lazy_rows import as_rows, unread
@@ -36,6 +35,7 @@ from peer.metrics.formatting import human_bytes
 from peer.plan import Plan
 from peer.plan.catalog import DATA_SETS
 from peer.plan.tables.data import MAX_COLUMNS, Encoding, Targets
+from peer.system.memory import free_memory
 from peer.wording import option
 
 _NARROW = 63

@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 
 from peer.base.user_code import first_line
 from peer.errors import UserError, install
+from peer.system.files import move
 
 PARTS = 1 << 16
 """Bytes taken at a time: a connection that breaks off loses at most so many."""
@@ -157,4 +158,4 @@ class _Download:
                             self._progress(self._remote.name, file.tell(), self._remote.size)
                     if file.tell() < self._remote.size:
                         raise ConnectionError(f"it ended after {file.tell()} bytes")
-        self._part.replace(output)
+        move(self._part, Path(output))

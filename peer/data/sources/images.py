@@ -102,7 +102,7 @@ def read_images(request: Request) -> Samples:
     if len(request.parts) > 1 and not Path(request.argument).is_dir():
         folders = [Path(part).absolute() for part in request.parts]
         common = os.path.commonpath([folder.parent for folder in folders])
-        sites = {str(folder.relative_to(common)): (folder,) for folder in folders}
+        sites = {folder.relative_to(common).as_posix(): (folder,) for folder in folders}
         return read_image_sites(sites, request)
     return _samples([_listing([Path(request.argument)])], request)
 

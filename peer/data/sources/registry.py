@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from importlib import import_module
@@ -83,7 +84,8 @@ def parse_spec(spec: str, classes: ClassPlan) -> tuple[Reader, Request]:
     if "\0" in spec:
         raise UserError(f"a NUL character is in {shown_spec(spec)!r}", "no file has such a name")
     text, name, options = split_spec(spec)
-    is_path = "/" in name or (":" not in text and "." in name)
+    has_folder = "/" in name or os.sep in name or Path(text).is_absolute()  # as C:\data is
+    is_path = has_folder or (":" not in text and "." in name)
     is_path = is_path or (name not in SOURCES and bool(text) and any(parquet_parts(Path(text))))
     if name not in SOURCES and is_path and not text.partition(":")[2].isidentifier():
         name = "npz" if text.endswith(".npz") else "table"

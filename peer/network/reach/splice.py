@@ -7,18 +7,16 @@ receiver has not taken yet. On Linux that buffer is a pipe, so the kernel copies
 from __future__ import annotations
 
 import asyncio
-import fcntl
 import os
 import socket
-import sys
 import threading
-import weakref
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
 from peer.base import traffic
 from peer.network.security.limits import TokenBucket
+from peer.system.linux.network import Pipe
 
 BLOCK: Final = 1 << 19
 _thread = threading.local()
@@ -42,38 +40,11 @@ class Block:
         return bytes(self._bytes[sent:size])
 
 
-class Pipe:
-    """A `Block` in the kernel. Raises OSError where a socket cannot be spliced to a pipe."""
-
-    def __init__(self) -> None:
-        self._out, self._in = os.pipe()
-        for end in (self._out, self._in):
-            weakref.finalize(self, os.close, end)
-        fcntl.fcntl(self._in, fcntl.F_SETPIPE_SZ, 2 * BLOCK)
-        one, other = socket.socketpair()
-        with one, other:  # some sandboxes lack the call
-            one.send(b"?")
-            self.empty(other, self.fill(other))
-
-    def fill(self, source: socket.socket) -> int:
-        """See `Block.fill`."""
-        return os.splice(source.fileno(), self._in, BLOCK, flags=os.SPLICE_F_NONBLOCK)
-
-    def empty(self, sink: socket.socket, size: int) -> bytes:
-        """See `Block.empty`."""
-        with suppress(OSError):
-            size -= os.splice(self._out, sink.fileno(), size, flags=os.SPLICE_F_NONBLOCK)
-        rest = b""
-        while len(rest) < size:
-            rest += os.read(self._out, size - len(rest))
-        return rest
-
-
 def _buffer() -> Block | Pipe:
     """Return this thread's buffer. A forked process must not share its parent's pipe."""
     if getattr(_thread, "process", None) != os.getpid():
         try:
-            _thread.buffer = Pipe() if sys.platform == "linux" else Block()
+            _thread.buffer = Pipe(BLOCK)
         except OSError:
             _thread.buffer = Block()
         _thread.process = os.getpid()

@@ -23,6 +23,8 @@ from peer.network.wire.contents import kind_of
 from peer.network.wire.counters import Counters, Fault
 from peer.network.wire.fields import Buffer, Reason
 from peer.network.wire.messages import Message, Request
+from peer.system import event_loop
+from peer.system.abilities import retransmits_for_long
 
 if TYPE_CHECKING:
     from peer.network.security.membership_file import Credentials
@@ -99,8 +101,14 @@ class Endpoint:
         return bool(self.arrivals.slow(asyncio.get_running_loop().time()))
 
     async def __aenter__(self) -> Self:
+        if not event_loop.can_watch_sockets():
+            raise UserError(
+                "the usual event loop of Windows cannot watch ZeroMQ's sockets",
+                "use panmesh.run, or asyncio.Runner(loop_factory=asyncio.SelectorEventLoop)",
+            )
         self.context = self._shared_context or zmq.asyncio.Context()
-        self.context.set(zmq.MAX_SOCKETS, MAX_SOCKETS)
+        most_sockets = min(MAX_SOCKETS, int(self.context.get(zmq.SOCKET_LIMIT)))
+        self.context.set(zmq.MAX_SOCKETS, most_sockets)
         self._resolver = ThreadPoolExecutor(2, thread_name_prefix="resolve")
         self._tasks = await asyncio.TaskGroup().__aenter__()
         return self
@@ -175,8 +183,8 @@ class Endpoint:
         created.set(zmq.TCP_KEEPALIVE_IDLE, 15)
         created.set(zmq.TCP_KEEPALIVE_INTVL, 5)
         created.set(zmq.TCP_KEEPALIVE_CNT, 3)
-        # Milliseconds for which sent bytes may go unacknowledged.
-        created.set(zmq.TCP_MAXRT, 30_000)
+        if retransmits_for_long():
+            created.set(zmq.TCP_MAXRT, 30_000)  # milliseconds that bytes may go unacknowledged
         return created
 
     def adopt(self, socket: zmq.Socket[Any]) -> None:

@@ -2,13 +2,8 @@
 
 from __future__ import annotations
 
-import ctypes
-import sys
-from contextlib import suppress
+from peer.system.linux import pages
 
-_M_TRIM_THRESHOLD = -1
-_M_MMAP_THRESHOLD = -3
-_M_ARENA_MAX = -8
 MAPPED = 128 * 1024
 """Bytes from which an allocation gets pages of its own, which go back when it is freed."""
 KEPT = 32 * 1024 * 1024
@@ -28,8 +23,8 @@ def return_freed_memory() -> None:
     """
     global _is_ours  # noqa: PLW0603 - as the allocator, it is the process's
     _is_ours = True
-    _set(_M_ARENA_MAX, 1)
-    _set(_M_MMAP_THRESHOLD, MAPPED)
+    pages.use_one_arena()
+    pages.map_from(MAPPED)
 
 
 def reuse_memory(model_bytes: int) -> None:
@@ -39,11 +34,5 @@ def reuse_memory(model_bytes: int) -> None:
     New pages for each batch and each copy of a small model cost more than its training does.
     """
     if _is_ours:
-        _set(_M_MMAP_THRESHOLD, KEPT if model_bytes <= SMALL else SMALL)
-        _set(_M_TRIM_THRESHOLD, KEPT)
-
-
-def _set(option: int, value: int) -> None:
-    if sys.platform.startswith("linux"):
-        with suppress(OSError, AttributeError):
-            ctypes.CDLL(None).mallopt(option, value)
+        pages.map_from(KEPT if model_bytes <= SMALL else SMALL)
+        pages.keep_at_most(KEPT)

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import logging
-import resource
-from contextlib import suppress
 from typing import Final
 
 from peer.errors import UserError
+from peer.system.limits import file_limit, raise_file_limit
 
 log = logging.getLogger(__name__)
 
@@ -17,8 +16,6 @@ MORE_OF_A_REPLICA: Final = 16
 OF_ANOTHER: Final = 6
 """For every other peer: two connections to it, which are two files each, and two from it."""
 MOST_CONNECTED: Final = 512
-_OPEN_MAX: Final = 10_240
-"""What macOS grants, where it calls the hard limit infinite and refuses to set that."""
 _HINT: Final = "ulimit -n 4096, LimitNOFILE= of a service, --ulimit of a container"
 
 
@@ -28,13 +25,9 @@ def allow_open_files(replicas: int = 1) -> None:
 
     Raises UserError if that is too few for the peers of this process.
     """
-    now, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    for wanted in (most, max(now, _OPEN_MAX)):
-        with suppress(ValueError, OSError):
-            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, most))
-            break
+    raise_file_limit()
     needed = FEWEST + MORE_OF_A_REPLICA * (replicas - 1)
-    if (allowed := _allowed()) is not None and allowed < needed:
+    if (allowed := file_limit()) is not None and allowed < needed:
         raise UserError(
             f"this process may open {allowed} files, and needs {needed}: every connection is one",
             f"raise the limit: {_HINT}",
@@ -45,7 +38,7 @@ def warn_of_few_files(n: int, hosted: int = 1) -> None:
     """Log when the `hosted` peers of this process, among n, can need too many open files."""
     connections = hosted * OF_ANOTHER * min(n - 1, MOST_CONNECTED)
     needed = FEWEST + MORE_OF_A_REPLICA * (hosted - 1) + connections
-    if (allowed := _allowed()) is not None and allowed < needed:
+    if (allowed := file_limit()) is not None and allowed < needed:
         log.warning(
             "this process may open %d files, and %s among %d can need %d; raise the limit: %s",
             allowed,
@@ -54,9 +47,3 @@ def warn_of_few_files(n: int, hosted: int = 1) -> None:
             needed,
             _HINT,
         )
-
-
-def _allowed() -> int | None:
-    """Return how many files this process may open, None without a limit."""
-    allowed, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    return None if allowed == resource.RLIM_INFINITY else allowed

@@ -29,6 +29,7 @@ from peer.storage.checkpoint import Checkpoint
 from peer.storage.health_file import HealthSchedule
 from peer.storage.run_directory import HEALTH, read_json
 from peer.storage.state import StateDirectory
+from peer.system.limits import open_files
 
 HEALTH_INTERVAL = 2.0
 RESTING_INTERVAL = 6.0
@@ -178,6 +179,6 @@ class HealthFile:
             "pause": self._schedule.pause,
             **facts,
             "tasks": len(asyncio.all_tasks()),
-            "open_files": self._process.num_fds(),
+            "open_files": open_files(self._process),
             "memory": self._process.memory_info().rss,
         }

@@ -10,7 +10,6 @@ from collections.abc import Callable
 from typing import Final, NamedTuple, TypeVar, cast
 
 from peer.base.files.shelf import LARGE
-from peer.base.memory import peak_memory
 from peer.learning.blend.access import final_stage_in
 from peer.learning.learner import STEP, Learner, Vector, innermost, local_state, tensors_of
 from peer.network.wire.changes import Packed
@@ -20,6 +19,7 @@ from peer.rounds import rules
 from peer.runtime.health.allocator import reuse_memory
 from peer.runtime.owner.daily_bytes import DAY
 from peer.storage.kept_models import MOST_KEPT
+from peer.system.memory import peak_memory
 
 BESIDE_TRAINING: Final = 4.5
 """[choice] The vectors that a device holds beyond what a first training has held."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from pathlib import Path
 from typing import Final
 
@@ -10,6 +9,7 @@ from peer.base.files.checksummed import Checksummed
 from peer.base.names import MAX_SHOWN
 from peer.data.dataset.use import GROUP_SEARCH, Use
 from peer.storage.owner.spare import read_record, write_record
+from peer.system import shell
 
 CONSENT: Final = "consent.json"
 
@@ -47,4 +47,4 @@ class Consent(Checksummed):
     def command(self, state: Path) -> str:
         """Return the command by which the owner agrees to what is asked."""
         assert self.asked is not None
-        return f"peer agree {self.asked.code} --state {shlex.quote(str(state.absolute()))}"
+        return f"peer agree {self.asked.code} --state {shell.quoted(str(state.absolute()))}"

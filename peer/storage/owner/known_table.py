@@ -6,7 +6,6 @@ of it leaves the device.
 
 from __future__ import annotations
 
-import shlex
 from hashlib import sha256
 from pathlib import Path
 from typing import Final
@@ -16,6 +15,7 @@ from pydantic import BaseModel, ConfigDict
 from peer.base.files.checksummed import Checksummed
 from peer.errors import StateError, UserError
 from peer.storage.owner.spare import read_record, write_record
+from peer.system import shell
 
 KNOWN_TABLE: Final = "table.json"
 
@@ -92,7 +92,7 @@ class KnownTable(Checksummed):
 
     def command(self, state: Path) -> str:
         """Return the command by which the owner confirms the smaller table."""
-        return f"peer agree {self.code} --state {shlex.quote(str(state.absolute()))}"
+        return f"peer agree {self.code} --state {shell.quoted(str(state.absolute()))}"
 
 
 def confirm_smaller(state: Path, code: str | None = None) -> bool:

@@ -15,6 +15,7 @@ from peer.errors import UserError
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.plan.mistakes import describe
 from peer.storage.run_directory import METRICS, TOPOLOGY
+from peer.system.files import open_to_read, read_whole
 
 _MARK = f'"{RUN.key}":{RUN.version}'
 """The first field of a row in a file."""
@@ -45,7 +46,7 @@ class RowReader(Generic[RowT]):
     def poll(self) -> list[RowT]:
         """Return the rows since the last call; none while the file does not exist."""
         try:
-            with self.path.open("rb") as file:
+            with open_to_read(self.path) as file:
                 if self._inode != (inode := os.fstat(file.fileno()).st_ino):
                     self._offset, self._inode = 0, inode
                 file.seek(self._offset)
@@ -102,7 +103,7 @@ def cut_torn_line(path: Path) -> None:
 
 def _read(path: Path, kind: type[RowT]) -> list[RowT]:
     try:
-        block = path.read_bytes()
+        block = read_whole(path)
     except OSError as error:
         raise UserError(f"cannot read {path}: {error}") from None
     rows: dict[tuple[int, int], RowT] = {}

@@ -31,6 +31,7 @@ from peer.storage.run_directory import (
 )
 from peer.storage.runs.rows import cut_torn_line, holds_rows, line_of, read_metrics, read_topology
 from peer.storage.runs.summary import RunTally, write_summary
+from peer.system.private import open_to_write
 
 if TYPE_CHECKING:  # not otherwise: a bootstrap node needs no numpy
     from peer.learning.learner import LocalState
@@ -68,9 +69,9 @@ class RunWriter:
 
     def _open(self) -> None:
         for path in (self.path / METRICS, self.path / TOPOLOGY):
-            os.close(os.open(path, os.O_CREAT | os.O_WRONLY, mode_in(self.path)))
-        self._metrics = (self.path / METRICS).open("a", encoding="utf-8")
-        self._topology = (self.path / TOPOLOGY).open("a", encoding="utf-8")
+            os.close(open_to_write(path, os.O_APPEND, mode_in(self.path)))
+        self._metrics = (self.path / METRICS).open("a", encoding="utf-8", newline="\n")
+        self._topology = (self.path / TOPOLOGY).open("a", encoding="utf-8", newline="\n")
 
     def _cut(self, t: int) -> None:
         """Drop the rows that are `KEPT_ROUNDS` older than round t, but for the last verdict's."""

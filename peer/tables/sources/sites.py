@@ -52,7 +52,7 @@ def file_names(paths: Sequence[str]) -> list[str]:
     common = os.path.commonpath([path.parent for path in whole])
     for names in (
         [path.stem for path in whole],
-        [str(path.relative_to(common).with_suffix("")) for path in whole],
+        [path.relative_to(common).with_suffix("").as_posix() for path in whole],
     ):
         if len(set(names)) == len(names):
             return names

@@ -46,6 +46,9 @@ log = logging.getLogger(__name__)
 MOST_ROWS = 10_000
 """[choice] Held-out samples that are scored. More would change no figure that is shown."""
 
+_FOLDER = re.compile(r"^(\w+:){0,2}[/\\][^:]*[/\\]")
+"""The source, the drive and the folders with which a note begins."""
+
 
 def site_report(
     state: Path,
@@ -80,9 +83,7 @@ def site_report(
             warn_once.cache_clear()
             with collected_warnings() as notes:
                 found = find_held_out(folder, model, data)
-            notes = [
-                re.sub(r"^(\w+:)?/[^:]*/", "", note) for note in notes
-            ]  # a file's name will do
+            notes = [_FOLDER.sub("", note) for note in notes]  # a file's name will do
             sections = _sections_of(model, found, plan)
             page |= {"notes": notes, "found": found, **_of_model(sections)}
             page |= sections.of_training(folder)

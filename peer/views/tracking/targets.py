@@ -97,7 +97,7 @@ class Target(NamedTuple):
         return _SINKS[self.kind](self.place, run, plan, group, key)
 
 
-_MLFLOW = re.compile(r"(https?://[^\s/]+(/\S*)?|sqlite:///\S+)")
+_MLFLOW = re.compile(r"(https?://[^\s/]+(/\S*)?|sqlite:///\S.*)")
 
 
 def parameters(plan: Plan) -> dict[str, Any]:

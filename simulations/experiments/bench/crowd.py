@@ -18,6 +18,7 @@ import psutil
 from peer.errors import UserError
 from peer.metrics.rows import MetricRow
 from peer.plan import Plan
+from peer.system.limits import open_files
 from simulations.experiments.bench.harness import Row, announce, busy_core, markdown_table
 from simulations.running.launcher import NO_INPUTS, FederationProcesses
 from simulations.running.maker import ComputeOptions, PopulationMaker
@@ -163,8 +164,8 @@ class Watch:
         self._next_sample = time.monotonic() + SAMPLE_SECONDS
         with suppress(psutil.Error):  # a peer has just ended
             living = [psutil.Process(own.pid) for own in self._peers if own.running]
-            fullest = max(living, key=psutil.Process.num_fds, default=None)
-            if fullest and (files := fullest.num_fds()) > self._most_files:
+            fullest = max(living, key=open_files, default=None)
+            if fullest and (files := open_files(fullest)) > self._most_files:
                 name = "net_connections" if psutil.version_info >= (6,) else "connections"
                 connected = sum(bool(own.raddr) for own in getattr(fullest, name)("tcp"))
                 self._most_files, self.connections = files, max(self.connections, connected)

@@ -10,12 +10,12 @@ from __future__ import annotations
 
 import itertools
 import math
-import os
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+import psutil
 import torch
 from torch import nn
 from torch.utils.data import DataLoader, TensorDataset
@@ -179,7 +179,7 @@ def measure(
             "shares": {key: seconds / whole for key, seconds in best.items()},
             "memory_mb": memory,
             "gpu_memory_mb": gpu_memory,
-            "load": os.getloadavg()[0],
+            "load": psutil.getloadavg()[0],
         }
 
 

@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from typing import Any
 
 from peer.errors import FederationError
+from peer.system import children
 from peer.text.terminal import print
 
 Row = dict[str, Any]
@@ -33,7 +34,9 @@ def timed_command(what: str, command: list[str], **options: Any) -> float:
     """Return the wall seconds of a command, which is started with the `options` of
     `subprocess.run`. Raises FederationError, which says that `what` failed."""
     start = time.perf_counter()
-    done = subprocess.run(command, capture_output=True, text=True, check=False, **options)
+    done = subprocess.run(
+        command, capture_output=True, encoding="utf-8", errors="replace", check=False, **options
+    )
     if done.returncode:
         raise FederationError(f"{what} failed:\n{done.stderr[-2000:]}")
     return time.perf_counter() - start
@@ -43,7 +46,7 @@ def timed_command(what: str, command: list[str], **options: Any) -> float:
 def busy_core() -> Iterator[None]:
     """Let another program keep one core busy during the block."""
     spin = f"import os\nwhile os.getppid() == {os.getpid()}: sum(range(10**6))"
-    with subprocess.Popen([sys.executable, "-I", "-S", "-c", spin], process_group=0) as other:
+    with children.start([sys.executable, "-I", "-S", "-c", spin], own_group=True) as other:
         try:
             yield
         finally:

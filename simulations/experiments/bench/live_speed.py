@@ -7,6 +7,7 @@ from pathlib import Path
 
 from peer.storage.run_directory import SUMMARY, read_json
 from peer.storage.runs.rows import read_metrics
+from peer.system.children import python_command
 from simulations.engine import children
 from simulations.experiments.bench.harness import Row, announce, markdown_table, timed_command
 
@@ -37,7 +38,7 @@ def run_live(plan: str, *, repeats: int) -> Row:
 def _run(plan: str, flags: list[str]) -> Row:
     with tempfile.TemporaryDirectory() as folder:
         out = Path(folder) / "run"
-        command = [*children.python("simulations"), "run", plan, *flags, "--out", str(out)]
+        command = [*python_command("simulations"), "run", plan, *flags, "--out", str(out)]
         seconds = timed_command(f"simulate run {plan}", command, env=children.environment())
         summary, rows = read_json(out / SUMMARY), read_metrics(out)
     last = max(row.t for row in rows)

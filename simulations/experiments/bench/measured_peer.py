@@ -15,12 +15,12 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from peer.base.logs import configure_logging
-from peer.base.memory import peak_memory
 from peer.cli.process import end_on_signal, run_command
 from peer.runtime.health.allocator import return_freed_memory
 from peer.runtime.node import Peer
 from peer.settings import PeerSettings
 from peer.storage.run_directory import write_json
+from peer.system.memory import peak_memory
 from peer.views.terminal import RoundLog
 
 if TYPE_CHECKING:

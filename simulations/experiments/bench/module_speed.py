@@ -17,7 +17,7 @@ from torch import Tensor, nn
 from torch.utils.data import DataLoader, TensorDataset
 
 from peer.plan import Plan
-from simulations.engine.machine import cores
+from peer.system.limits import cores
 from simulations.experiments.bench.harness import Row, announce, timed
 from simulations.experiments.sites.python.call import simulate_sites
 

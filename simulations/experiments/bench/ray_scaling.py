@@ -17,7 +17,7 @@ from pathlib import Path
 from unittest.mock import patch
 
 from peer.plan import Plan
-from simulations.engine import machine
+from peer.system.limits import cores
 from simulations.experiments.bench.harness import Row, announce, markdown_table, timed
 from simulations.running.maker import ComputeOptions, PopulationMaker
 from simulations.running.ray_cluster import RayCluster, RayOptions
@@ -119,7 +119,7 @@ def _nodes_here() -> Iterator[str]:
     with quiet_variables() as variables, patch.dict(os.environ, variables):
         cluster = Cluster(initialize_head=True, head_node_args=given)
         try:
-            for _ in range(machine.cores() - 1):
+            for _ in range(cores() - 1):
                 cluster.add_node(**given)
             cluster.wait_for_nodes()
             yield cluster.address

@@ -29,6 +29,7 @@ from peer.network.wire.coding import shared
 from peer.network.wire.messages import Share
 from peer.plan import Plan
 from peer.storage.admission import Admission, key_in
+from peer.system import event_loop
 from simulations.experiments.bench.harness import Row, markdown_table
 from simulations.running.launcher import UNSEEN, free_port
 
@@ -57,7 +58,7 @@ def run_relay(*, megabytes: int = 8, pulls: int = 16, repeats: int = 5) -> list[
             for process in processes:
                 process.start()
             port = ports.get(timeout=PATIENCE)
-            seconds = asyncio.run(_receive(directory, port, megabytes, pulls, repeats))
+            seconds = event_loop.run(_receive(directory, port, megabytes, pulls, repeats))
         finally:
             for process in processes:
                 process.kill()
@@ -80,7 +81,7 @@ def relay_table(rows: Sequence[Row]) -> str:
 
 
 def _run(work: Any, *arguments: Any) -> None:
-    asyncio.run(work(*arguments))
+    event_loop.run(work(*arguments))
 
 
 async def _relay(directory: FederationDirectory) -> None:

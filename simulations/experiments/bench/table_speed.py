@@ -13,8 +13,9 @@ from pathlib import Path
 import numpy as np
 import psutil
 
-from peer.base.memory import peak_memory
 from peer.errors import UserError, pip_install
+from peer.system.children import python_command
+from peer.system.memory import peak_memory
 from peer.text.terminal import print
 from simulations.engine import children
 from simulations.experiments.bench.harness import Row, announce, markdown_table, timed
@@ -76,7 +77,7 @@ def _write(path: Path, rows: int, columns: int) -> None:
 
 
 def _in_process(reader: str, path: Path) -> list[float]:
-    command = [*children.python(__name__), reader, str(path)]
+    command = [*python_command(__name__), reader, str(path)]
     return list(json.loads(subprocess.check_output(command, env=children.environment())))
 
 

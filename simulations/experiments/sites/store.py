@@ -12,6 +12,7 @@ import safetensors.numpy
 
 from peer.learning.blend.alone.reuse import KEPT
 from peer.learning.learner import LocalState
+from peer.system.files import move
 
 
 def stored_in(
@@ -31,5 +32,5 @@ def stored_in(
     with suppress(OSError):  # a full disk costs only time
         draft = folder / f"draft-{os.getpid()}"
         draft.write_bytes(content)
-        draft.replace(path)
+        move(draft, path)
     return made

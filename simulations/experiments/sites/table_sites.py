@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from collections import Counter
 from collections.abc import Sequence
 from typing import Any
@@ -17,6 +16,7 @@ from peer.data.dataset.labels import Classes
 from peer.data.loading.local_data import LocalData
 from peer.errors import UserError
 from peer.plan import Plan
+from peer.system import shell
 from peer.tables.loading.table_data import TableData
 from peer.tables.sources.sites import Site
 from peer.wording import flag
@@ -82,7 +82,7 @@ def _class_keys(sites: Sequence[Site], plan: Plan) -> dict[str, Any]:
             warn_once(
                 f"the positive class of F1 and sensitivity is {printable(usual)!r}, which "
                 "most rows have; "
-                + flag("positive", printable(rare), written=shlex.quote(printable(rare)))
+                + flag("positive", printable(rare), written=shell.quoted(printable(rare)))
                 + " makes it the rare one"
             )
     return keys

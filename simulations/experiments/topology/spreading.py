@@ -15,7 +15,7 @@ import psutil
 
 from peer.base.progress import tell
 from peer.matching.registry import own_methods
-from simulations.engine.machine import cores
+from peer.system.limits import cores
 from simulations.running.own_parts import fingerprints, modules_by_path, own_parts
 from simulations.running.run_tasks import RunTask, Show
 from simulations.running.runner import Finished, run_jobs

@@ -9,7 +9,6 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
-import sys
 from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -20,6 +19,7 @@ from typing import Self
 import psutil
 
 from peer.errors import FederationError, UserError
+from peer.system.abilities import has_linux_kernel, is_unix, user_and_group
 from simulations.running.launcher import ManagedProcess
 
 IMAGE = "panmesh"
@@ -47,13 +47,13 @@ class Container(ManagedProcess):
 
         None on macOS: there the engine has a virtual machine, and its ids mean other processes.
         """
-        if sys.platform == "linux" and not self.first_process:
+        if has_linux_kernel() and not self.first_process:
             form = "{{.State.Pid}}"
             with suppress(FederationError):
                 self.first_process = int(_docker("inspect", "--format", form, self.container))
         return self.first_process or None
 
-    def start(self, line: int | None = None) -> None:
+    def start(self, line: tuple[int, int] | None = None) -> None:
         """Start the container, or start it again with the same state, on the same networks."""
         self.first_process = 0
         super().start(line)
@@ -94,7 +94,7 @@ class Containers:
             "create", "--interactive", "--name", name, "--label", self._label,
             "--network", self._home,
             # The state belongs to whoever runs this, and so must those who write it.
-            "--user", f"{os.getuid()}:{os.getgid()}",
+            "--user", ":".join(map(str, user_and_group() or ())),
             "--read-only", "--tmpfs", SCRATCH, "--workdir", SCRATCH, "--env", f"HOME={SCRATCH}",
             "--cap-drop", "ALL", "--security-opt", "no-new-privileges",
             *(part for volume in volumes for part in ("--volume", volume)),
@@ -148,6 +148,8 @@ class Containers:
 
 def check_possible() -> None:
     """Raise UserError unless containers of the image can be made here."""
+    if not is_unix():
+        raise UserError("--backend docker needs Linux or macOS", "use --backend processes")
     if shutil.which("docker") is None:
         raise UserError(
             "--backend docker needs the command docker", "--backend processes needs nothing"
@@ -202,10 +204,11 @@ def _docker(*arguments: str) -> str:
             command,
             stdin=subprocess.DEVNULL,
             capture_output=True,
-            text=True,
+            encoding="utf-8",
+            errors="replace",
             timeout=CALL_SECONDS,
             check=False,
-            process_group=0,  # Ctrl-C is for us, who remove what was made
+            start_new_session=True,  # Ctrl-C is for us, who remove what was made
         )
     except subprocess.TimeoutExpired:
         raise FederationError(f"docker {arguments[0]}: no answer in {CALL_SECONDS:.0f} s") from None

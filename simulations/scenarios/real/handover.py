@@ -13,7 +13,6 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from peer.base.memory import free_for_processes
 from peer.base.pickling import pickled, unpickled
 from peer.base.sources import Sources, Texts, is_object
 from peer.base.user_code import first_line, user_code_errors
@@ -21,11 +20,13 @@ from peer.errors import UserError
 from peer.matching.registry import adopt_methods, own_methods
 from peer.metrics.rows import METRICS, OwnMetric
 from peer.plan import Plan
+from peer.system.children import descriptor_of
+from peer.system.memory import free_for_processes
 from peer.wording import flag
 from simulations.running.launcher import ARGUMENTS, ProcessInputs
 
 FLAG = "--handover"
-"""Names the descriptor in a child's command."""
+"""Names its handle in a child's command."""
 _ARGUMENTS = dict(zip(Texts._fields, ARGUMENTS, strict=True))
 
 
@@ -89,13 +90,13 @@ def offered(plan: Plan, inputs: ProcessInputs) -> Iterator[Descriptors]:
         yield Descriptors(peers=offer(whole), node=offer(Handover(whole.methods)))
 
 
-def take(descriptor: int) -> Sources | None:
+def take(handle: int) -> Sources | None:
     """In a child, register the methods and metrics that its parent has `offered`, and return the
     sources. Raises UserError."""
     hint = "put that code into a module which a new process can import"
     # All children share the descriptor's position, which a mapping does not use.
     with (
-        mmap.mmap(descriptor, 0, access=mmap.ACCESS_READ) as content,
+        mmap.mmap(descriptor_of(handle), 0, access=mmap.ACCESS_READ) as content,
         user_code_errors("a peer's process cannot load this program's objects", hint),
     ):
         handover: Handover = unpickled(content)

@@ -15,9 +15,7 @@ import math
 import os
 import re
 import shutil
-import signal
 import subprocess
-import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from itertools import islice
@@ -26,6 +24,8 @@ from typing import Any, Self
 import psutil
 
 from peer.errors import UserError
+from peer.system.abilities import has_linux_kernel, is_root
+from peer.system.children import KILL
 from simulations.scenarios.spec.devices import Nat
 
 TOOLS = ("ip", "tc", "nft")
@@ -153,7 +153,7 @@ class Namespaces:
 
 def check_possible(n: int) -> None:
     """Raise UserError unless n namespaces can be made here."""
-    if sys.platform != "linux" or os.geteuid() != 0:
+    if not (has_linux_kernel() and is_root()):
         raise UserError(
             "--netns makes network namespaces, which takes root on Linux",
             "leave it out: the same links are then emulated, without root",
@@ -179,7 +179,7 @@ def _remove(owner: int) -> None:
         if name.startswith(f"panmesh-{owner}-"):
             for process in _run(["ip", "netns", "pids", name]).split():
                 with suppress(ProcessLookupError):
-                    os.kill(int(process), signal.SIGKILL)
+                    os.kill(int(process), KILL)
             _run(["ip", "netns", "delete", name])
 
 
@@ -191,7 +191,7 @@ def _names() -> list[str]:
 
 def _run(command: Sequence[str], *, given: str = "") -> str:
     """Run a command of the system and return what it prints. Raises UserError that quotes it."""
-    done = subprocess.run(command, input=given, capture_output=True, text=True, check=False)
+    done = subprocess.run(command, input=given, capture_output=True, encoding="utf-8", check=False)
     if done.returncode:
         complaint = (done.stderr.strip().splitlines() or [f"it ended with {done.returncode}"])[-1]
         raise UserError(f"cannot make namespaces: {' '.join(command)}: {complaint}")

@@ -24,12 +24,14 @@ from simulations.scenarios.real.user_space_links import Aspect
 from simulations.scenarios.spec.scenario import checked
 
 
-def _take_output() -> int:
-    """Return a descriptor of the standard output. What the user's code prints goes to the log from
-    now on, since the script runner could not read it."""
-    output = os.dup(sys.stdout.fileno())
+def _take_line() -> tuple[int, int]:
+    """Return descriptors of the standard input and output. From now on the user's code reads
+    nothing, and what it prints goes to the log, since the script runner could not read it."""
+    line = os.dup(sys.stdin.fileno()), os.dup(sys.stdout.fileno())
+    with Path(os.devnull).open("rb") as nothing:
+        os.dup2(nothing.fileno(), sys.stdin.fileno())
     os.dup2(sys.stderr.fileno(), sys.stdout.fileno())
-    return output
+    return line
 
 
 def main() -> None:
@@ -56,14 +58,14 @@ def main() -> None:
     parser.add_argument("--evaluate-every", type=int, default=1)
     parser.add_argument(handover.FLAG, dest="handover", type=int)
     flags = vars(parser.parse_args())
-    output = _take_output()
+    streams = _take_line()
     evaluate_every = flags.pop("evaluate_every")
-    descriptor = flags.pop("handover")
+    handle = flags.pop("handover")
     scenario_file = flags.pop("scenario")
     emulated = flags.pop("emulate")
     for module in flags.pop("modules"):
         import_module(module, "--import")
-    sources = None if descriptor is None else handover.take(descriptor)
+    sources = None if handle is None else handover.take(handle)
     configure_logging()
     return_freed_memory()
     # The other flags are those of any peer, and have the names of its settings.
@@ -74,7 +76,7 @@ def main() -> None:
     aspects = frozenset(Aspect(name) for name in emulated.split(",") if name)
     # A program's graphs may make a larger file than `load` accepts from a user.
     scenario = checked(tomllib.loads(scenario_file.read_text(encoding="utf-8")))
-    end_on_signal(act(scenario, settings, aspects, output=output, evaluate_every=evaluate_every))
+    end_on_signal(act(scenario, settings, aspects, streams=streams, evaluate_every=evaluate_every))
 
 
 if __name__ == "__main__":

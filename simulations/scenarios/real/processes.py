@@ -26,7 +26,7 @@ from peer.base.logs import warn_once
 from peer.errors import UserError
 from peer.metrics.rows import MetricRow, TopologyRow, precision_and_recall
 from peer.storage.run_directory import PLAN
-from simulations.engine import children
+from peer.system.children import handle_of, line_to_child, python_command
 from simulations.running.launcher import (
     NO_INPUTS,
     UNSEEN,
@@ -167,9 +167,9 @@ class RealFederation(FederationProcesses):
 
     def _hand_over(self, handed: handover.Descriptors) -> None:
         if handed.node is not None:
-            flags = self.bootstrap.command[len(children.python("bootstrap")) :]
+            flags = self.bootstrap.command[len(python_command("bootstrap")) :]
             module = "simulations.scenarios.real.bootstrap_process"
-            self.bootstrap.command = [*children.python(module), *flags]
+            self.bootstrap.command = [*python_command(module), *flags]
             _let_inherit(self.bootstrap, handed.node)
         if handed.peers is not None:
             for worker in self.peers:
@@ -371,9 +371,8 @@ class RealFederation(FederationProcesses):
             return
         self._await_end(worker)
         self._hang_up(role)  # the end of a process that ended by itself may not have been heard yet
-        here, there = socket.socketpair()
-        with there:
-            worker.start(line=there.fileno())
+        with line_to_child() as (here, streams):
+            worker.start(line=streams)
         here.setblocking(False)
         role.line, role.said = here, b""
         self._selector.register(here, selectors.EVENT_READ, i)
@@ -471,8 +470,9 @@ class RealFederation(FederationProcesses):
 
 
 def _let_inherit(worker: ManagedProcess, descriptor: int) -> None:
-    worker.command += [handover.FLAG, str(descriptor)]
-    worker.inherits = (descriptor,)
+    handle = handle_of(descriptor)
+    worker.command += [handover.FLAG, str(handle)]
+    worker.inherits = (handle,)
 
 
 def left_to_emulation(

@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
-import sys
+import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import Future
-from contextlib import closing, suppress
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -38,13 +38,17 @@ from simulations.scenarios.spec.devices import forged, poison_of
 from simulations.scenarios.spec.links import Conditions
 from simulations.scenarios.spec.scenario import MAX_BYTES, Scenario
 
+_READ_BYTES = 1 << 16
+
 
 class ControlLine:
-    """The peer's connection to the script runner: its standard input, and the descriptor `output`.
-    `go` is the last answer."""
+    """The peer's connection to the script runner: the descriptors `streams`, of its input and its
+    output. `go` is the last answer."""
 
-    def __init__(self, links: EmulatedLinks, conditions: Conditions, output: int) -> None:
-        self._output = output
+    def __init__(
+        self, links: EmulatedLinks, conditions: Conditions, streams: tuple[int, int]
+    ) -> None:
+        self._input, self._output = streams
         self.go: Go | None = None
         self._links = links
         self._conditions = conditions
@@ -53,17 +57,23 @@ class ControlLine:
     async def listen(self) -> None:
         """Follow the script runner; when it is gone the process ends as after SIGTERM."""
         reader = asyncio.StreamReader(limit=2 * MAX_BYTES)  # a line may repeat the whole script
-        input_, _ = await asyncio.get_running_loop().connect_read_pipe(
-            lambda: asyncio.StreamReaderProtocol(reader), sys.stdin
-        )
-        with closing(input_):
-            while text := await reader.readline():
-                word = Word.model_validate_json(text)
-                if word.network is not None:
-                    self._enter(word.network)
-                if word.go is not None:
-                    self._answer.set_result(word.go)
+        # Not every system's event loop can watch a pipe.
+        loop = asyncio.get_running_loop()
+        threading.Thread(target=self._feed, args=(reader, loop), daemon=True).start()
+        while text := await reader.readline():
+            word = Word.model_validate_json(text)
+            if word.network is not None:
+                self._enter(word.network)
+            if word.go is not None:
+                self._answer.set_result(word.go)
         signal.raise_signal(signal.SIGTERM)
+
+    def _feed(self, reader: asyncio.StreamReader, loop: asyncio.AbstractEventLoop) -> None:
+        with suppress(RuntimeError):  # the loop has ended
+            with suppress(OSError):
+                while content := os.read(self._input, _READ_BYTES):
+                    loop.call_soon_threadsafe(reader.feed_data, content)
+            loop.call_soon_threadsafe(reader.feed_eof)
 
     def begin(self, begin: Begin) -> Go:
         """Tell the script runner which round begins; return its `Go`. Called off the event loop."""
@@ -168,19 +178,19 @@ async def act(
     settings: PeerSettings,
     aspects: frozenset[Aspect],
     *,
-    output: int,
+    streams: tuple[int, int],
     evaluate_every: int,
 ) -> None:
     """Run the peer `settings.index` of a scenario to its last round.
 
-    `output` is the descriptor on which the script runner listens. Whatever the user's code raises
+    `streams` are the descriptors of the line to the script runner. Whatever the user's code raises
     becomes a UserError that names its line.
     """
     plan, index = scenario.plan, settings.index
     assert index is not None
     conditions = scenario.conditions()
     links = EmulatedLinks(index, conditions, aspects)
-    line = ControlLine(links, conditions, output)
+    line = ControlLine(links, conditions, streams)
     gauge = PeerGauge(scenario, index, settings.sources, settings.state, evaluate_every)
 
     def forge(t: int, before: Vector, after: Vector) -> Vector:

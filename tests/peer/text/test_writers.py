@@ -39,7 +39,11 @@ EXCEPTIONS = {
     "peer/views/web/status.py": {"nicegui.ui.html"},  # drawings whose files use the guard
     "simulations/experiments/bench/table_speed.py": {"numpy.savetxt"},  # random numbers
     # JSON for its parent, and all else into its log
-    "simulations/scenarios/real/peer_process.py": {"sys.stdout.fileno", "sys.stderr.fileno"},
+    "simulations/scenarios/real/peer_process.py": {
+        "sys.stdin.fileno",
+        "sys.stdout.fileno",
+        "sys.stderr.fileno",
+    },
     "peer/export/learned.py": {"__repr__"},  # `described` shows each name by `printable`
     "peer/tables/export/columns.py": {"warnings.warn"},  # so does this warning
     "peer/base/logs.py": {"logging.Formatter"},  # JSON in ASCII

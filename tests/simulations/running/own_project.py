@@ -13,6 +13,7 @@ import numpy as np
 
 from peer.plan import Plan
 from peer.storage.run_directory import METRICS, SUMMARY, TOPOLOGY, read_json
+from peer.system.children import python_command
 from simulations.engine import children
 from simulations.scenarios.spec.scenario import Scenario
 
@@ -133,7 +134,7 @@ def make_project(folder: Path) -> Path:
 
 def simulate(folder: Path, words: str, **variables: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
-        [*children.python("simulations"), *words.split()], cwd=folder, check=False,
+        [*python_command("simulations"), *words.split()], cwd=folder, check=False,
         env=children.environment() | children.ONE_THREAD | variables, capture_output=True,
         text=True,
     )  # fmt: skip

@@ -16,8 +16,8 @@ import psutil
 import pytest
 
 from peer.plan import Plan
-from simulations.engine import children
-from simulations.running.fork_server import LOST, Fork, ForkServer
+from peer.system.children import python_command
+from peer.system.fork_server import LOST, Fork, ForkServer
 from simulations.running.launcher import FederationProcesses, ManagedProcess, preloaded
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="forks are for Linux")
@@ -52,7 +52,7 @@ class Forks:
         self.server = ForkServer("program", ["loaded", "numpy.random"], folder)
 
     def start(self, *words: str) -> ManagedProcess:
-        name, command = f"own-{len(self.made)}", [*children.python("program"), *words]
+        name, command = f"own-{len(self.made)}", [*python_command("program"), *words]
         self.made.append(ManagedProcess(name, command, self.folder / name, forks=self.server))
         self.made[-1].start()
         return self.made[-1]

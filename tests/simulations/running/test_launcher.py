@@ -18,8 +18,8 @@ from peer.errors import FederationError, UserError
 from peer.metrics.rows import MetricRow
 from peer.plan import Plan
 from peer.storage.run_directory import read_plan
+from peer.system.fork_server import ForkServer
 from simulations.engine import children
-from simulations.running.fork_server import ForkServer
 from simulations.running.launcher import FederationProcesses, free_port
 
 PLAN = Plan(n=3, rounds=2)

@@ -4,11 +4,11 @@ from pathlib import Path
 
 import pytest
 
-from peer.base import memory
 from peer.base.sources import Sources
 from peer.errors import UserError
 from peer.learning.build import make_learner
 from peer.plan import Plan
+from peer.system import memory
 from simulations.running import process_memory
 from simulations.running.run import run_processes
 from simulations.scenarios.run_scenario import run_real

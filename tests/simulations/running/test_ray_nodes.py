@@ -15,6 +15,7 @@ import pytest
 
 from peer.errors import UserError, install
 from peer.plan import Plan
+from peer.system.children import python_command
 from simulations.engine import children
 from simulations.running import ray_node
 from simulations.running.launcher import free_port
@@ -84,7 +85,7 @@ def test_nodes_get_the_users_modules_and_never_a_peer_py(
     address = f"ray://127.0.0.1:{CLIENT_PORT}" if client else cluster.address
     words = ["compare", "plan.toml", "--no-baseline", *flags.split(), "--ray", address]
     done = subprocess.run(
-        [*children.python("simulations"), *words], env=children.environment(), cwd=tmp_path,
+        [*python_command("simulations"), *words], env=children.environment(), cwd=tmp_path,
         capture_output=True, text=True, check=False,
     )  # fmt: skip
     assert done.returncode == 0, done.stderr

@@ -21,6 +21,7 @@ from peer.matching.common import BaseMatcher
 from peer.plan import Plan
 from peer.storage.run_directory import SUMMARY, read_json, write_json
 from peer.storage.runs.rows import read_metrics
+from peer.system.children import python_command
 from simulations.engine import children
 from simulations.experiments.sweep import make_cells, run_sweep
 from simulations.running.fingerprints import fingerprint
@@ -247,7 +248,7 @@ def test_a_sweep_on_workers_has_the_rows_of_this_process(processes):
         module.write("import os\nopen(f'{os.getpid()}.pid', 'w').close()\n")
     methods = ["random", "fedavg", "local"]
     words = f"sweep s.toml --grid plan.method={','.join(methods)} --data {DATA} --model {MODEL}"
-    command = [*children.python("simulations"), *words.split(), "--processes", processes]
+    command = [*python_command("simulations"), *words.split(), "--processes", processes]
     subprocess.run([*command, "--out", "out"], env=children.environment(), check=True)
     assert len([*Path().glob("*.pid")]) >= 1 + len(methods)
     here = sweep(methods, Path("here"))

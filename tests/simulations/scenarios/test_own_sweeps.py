@@ -13,6 +13,7 @@ import pytest
 from peer.base.logs import collected_warnings
 from peer.base.sources import Sources
 from peer.errors import UserError
+from peer.system.children import python_command
 from simulations.engine import children
 from simulations.experiments.grid import parse_grid
 from simulations.experiments.sweep import make_cells, run_sweep
@@ -74,7 +75,7 @@ def test_a_finished_run_counts_for_its_own_inputs_only(file: Path, tmp_path: Pat
 def test_the_commands_take_own_things(file: Path, tmp_path: Path) -> None:
     def simulate(command: str) -> list[dict[str, str]]:
         flags = "study/s.toml --import mine --model mine:net --data rows.csv#label=y --out out"
-        words = [*children.python("simulations"), *command.split(), *flags.split()]
+        words = [*python_command("simulations"), *command.split(), *flags.split()]
         subprocess.run(words, cwd=tmp_path, env=children.environment(), check=True)
         return [*csv.DictReader((tmp_path / "out/sweep.csv").read_text().splitlines())]
 

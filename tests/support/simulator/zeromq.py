@@ -29,6 +29,9 @@ class Context:
     def set(self, *_):
         """It has no limits."""
 
+    def get(self, _):
+        return 2**16
+
     def term(self):
         """It has no thread."""
 

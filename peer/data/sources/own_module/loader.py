@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import copy
 import math
-import os
 import weakref
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -38,6 +37,7 @@ from peer.data.sources.own_module.passes import has_getitems, must_be_iterated, 
 from peer.data.sources.torch_data.loaders import LABELS, MOST_SAMPLES, iterated, sample_at
 from peer.data.sources.unreadable import sample_errors
 from peer.errors import UserError
+from peer.system.files import read_at
 
 _IDLE_EPOCHS: Final = 20
 """[choice] A random sampler has shown all its samples when so many epochs bring no new one."""
@@ -109,7 +109,7 @@ class KeptSamples:
     def _restored(self, value: Any) -> Any:
         if isinstance(value, _OnDisk) and self._file is not None:
             size = math.prod(value.shape) * value.dtype.itemsize
-            stored = bytearray(os.pread(self._file.fileno(), size, value.start))
+            stored = bytearray(read_at(self._file, size, value.start))
             return value.restore(np.frombuffer(stored, value.dtype).reshape(value.shape))
         return value.clone() if isinstance(value, Tensor) else copy.copy(value)
 

@@ -20,8 +20,8 @@ from typing import Final, NamedTuple
 
 import psutil
 
-from peer.base.memory import peak_memory
 from peer.errors import FederationError
+from peer.system.memory import peak_memory
 from simulations.experiments.bench.harness import announce
 
 DEVICES: Final = 4
@@ -62,7 +62,7 @@ class Fleet:
         """Return what a module's command prints in the folder. Raises FederationError."""
         done = subprocess.run(
             [sys.executable, "-m", *command],
-            cwd=self._folder, capture_output=True, text=True, check=False,
+            cwd=self._folder, capture_output=True, encoding="utf-8", check=False,
         )  # fmt: skip
         if done.returncode:
             raise FederationError(f"{command[0]} failed:\n{(done.stdout + done.stderr)[-2000:]}")
@@ -70,7 +70,7 @@ class Fleet:
 
     @contextmanager
     def _running(self, log: str, *command: str, site: int = 0) -> Iterator[psutil.Popen]:
-        with (self._folder / log).open("w") as file:
+        with (self._folder / log).open("wb") as file:
             process = psutil.Popen(
                 [sys.executable, "-m", *command],
                 cwd=self._folder, env=os.environ | {"SITE": str(site)}, stdout=file, stderr=file,
@@ -145,7 +145,9 @@ class Fleet:
             written=device.io_counters().write_bytes,
             sent=row["wire_sent"],
             cpu=sum(device.cpu_times()[:2]),
-            computed=float((self._folder / f"clock-{site}").read_text().split()[-1]),
+            computed=float(
+                (self._folder / f"clock-{site}").read_text(encoding="ascii").split()[-1]
+            ),
         )
 
 

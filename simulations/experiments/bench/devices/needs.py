@@ -8,7 +8,6 @@ from __future__ import annotations
 import math
 import re
 import shutil
-import sys
 import tempfile
 from collections.abc import Iterator, Sequence
 from functools import partial
@@ -18,6 +17,7 @@ from typing import Final
 
 from peer.errors import UserError, install
 from peer.plan.module_settings import ROUNDS
+from peer.system.abilities import has_linux_kernel
 from simulations.experiments.bench.devices.fleet import DEVICES, PACE, RESTING_ROUNDS, Fleet, Spent
 from simulations.experiments.bench.harness import Row, announce, markdown_table, timed
 
@@ -29,7 +29,7 @@ _PREDICTIONS: Final = 30
 def run_devices() -> Iterator[Row]:
     """Yield the row of each model, and then that of a prediction. Raises UserError if the machine
     cannot run them, and FederationError when a device fails."""
-    if sys.platform != "linux":
+    if not has_linux_kernel():
         raise UserError("--devices reads the memory and the writes of processes, as Linux has them")
     if find_spec("peft") is None:
         raise UserError("the LoRA of --devices needs extra packages", install("pretrained"))
@@ -51,7 +51,7 @@ def measured(model: str, rounds: int) -> Row:
         shutil.copy(Path(__file__).with_name("workloads.py"), folder)
         fleet = Fleet(folder, flags, rounds)
         fleet.run("workloads", model)
-        plain, size = map(int, (folder / "plain").read_text().split())
+        plain, size = map(int, (folder / "plain").read_text(encoding="ascii").split())
         with fleet.serving():
             said = fleet.run("peer", "doctor", *fleet.doctor_flags())
             spent = fleet.measured()

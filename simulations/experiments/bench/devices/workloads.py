@@ -8,7 +8,6 @@ CPU time of training and of forward passes in the file `CLOCK`, the same way und
 from __future__ import annotations
 
 import os
-import resource
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
@@ -19,6 +18,8 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 from torch.utils.data import DataLoader, TensorDataset
+
+from peer.system.memory import peak_memory
 
 SITE = int(os.environ.get("SITE", "0"))
 CLOCK = Path(f"clock-{SITE}")
@@ -39,7 +40,7 @@ def _counted() -> Iterator[None]:
         _spent["depth"] -= 1
         if not _spent["depth"] and "SITE" in os.environ:
             _spent["seconds"] += time.thread_time() - began
-            with CLOCK.open("a") as file:
+            with CLOCK.open("a", encoding="ascii") as file:
                 file.write(f"{_spent['seconds']}\n")
 
 
@@ -176,9 +177,9 @@ def _plain_loop(name: str) -> None:
         with torch.no_grad():
             for x, _y in test:
                 module.eval()(x)
-    peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss  # the parent's is far smaller
+    peak = peak_memory()
     size = sum(own.nbytes for own in module.parameters() if own.requires_grad)
-    Path("plain").write_text(f"{1024 * peak} {size}")
+    Path("plain").write_text(f"{peak} {size}", encoding="ascii")
 
 
 if __name__ == "__main__":

@@ -15,6 +15,7 @@ from peer.learning.flower.running import import_flower
 from peer.learning.learner import LocalState
 from peer.storage.run_directory import MODELS
 from peer.storage.runs.rows import read_metrics
+from peer.system.children import python_command
 from simulations.engine import children
 from simulations.experiments.bench.harness import Row, announce, markdown_table, timed_command
 from simulations.running.ray_start import quiet_variables
@@ -58,9 +59,9 @@ def run_flower(*, repeats: int) -> list[Row]:
 def _run(runner: str, folder: Path) -> tuple[Row, LocalState]:
     from simulations.experiments.bench.flower.app import CLIENTS, ROUNDS
 
-    command = children.python(f"{__package__}.by_flower")
+    command = python_command(f"{__package__}.by_flower")
     if runner != "Flower":
-        command = [*children.python("simulations"), "run", "--flower", str(Path(__file__).parent)]
+        command = [*python_command("simulations"), "run", "--flower", str(Path(__file__).parent)]
         command += [f"--peers={CLIENTS}", "--method=fedavg", f"--backend={runner}", "--out=run"]
     with quiet_variables() as quiet:
         variables = children.environment() | children.ONE_THREAD | _LOCAL_RAY | quiet

@@ -12,9 +12,14 @@ import sys
 from collections.abc import Iterable
 from pathlib import Path
 
+OF_PROCESSES = Path("/proc")
+_OF_DEVICES = (Path("/dev"), OF_PROCESSES)
+"""GPUs and the shared memory of loaders need to write there."""
+
 _CREATE_RULESET, _ADD_RULE, _RESTRICT_SELF = 444, 445, 446
 _ASK_FOR_VERSION = _PATH_BENEATH = 1
 _NO_NEW_PRIVILEGES = 38
+_ONLY_THE_PATH: int = getattr(os, "O_PATH", 0)
 
 _WRITE_FILE = 1 << 1
 _MAKE_AND_REMOVE = sum(1 << bit for bit in range(4, 13))
@@ -32,8 +37,10 @@ def write_only_in(folders: Iterable[Path]) -> bool:
 
     Return False where the system has no Landlock.
     """
-    if sys.platform != "linux":
-        return False
+    return sys.platform == "linux" and _restrict([*folders, *filter(Path.is_dir, _OF_DEVICES)])
+
+
+def _restrict(folders: Iterable[Path]) -> bool:
     libc = ctypes.CDLL(None)
 
     def system_call(*arguments: int | bytes) -> int:
@@ -46,7 +53,7 @@ def write_only_in(folders: Iterable[Path]) -> bool:
     rights = _RIGHTS_BY_VERSION[min(version, max(_RIGHTS_BY_VERSION))]
     ruleset = system_call(_CREATE_RULESET, struct.pack("=Q", rights), 8, 0)
     for folder in folders:
-        descriptor = os.open(folder, os.O_PATH)
+        descriptor = os.open(folder, _ONLY_THE_PATH)
         system_call(_ADD_RULE, ruleset, _PATH_BENEATH, struct.pack("=Qi", rights, descriptor), 0)
         os.close(descriptor)
     libc.prctl(_NO_NEW_PRIVILEGES, *map(ctypes.c_ulong, (1, 0, 0, 0)))

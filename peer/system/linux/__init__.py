@@ -1,0 +1,1 @@
+"""What makes panmesh faster or safer on Linux. Other systems do without it."""
