@@ -80,6 +80,7 @@ nav:
           - Pretrained models: reference/data/pretrained.md
       - Running a federation:
           - Running peers: reference/running/peers.md
+          - Linux, Windows and macOS: reference/running/systems.md
           - The verdict: reference/running/verdict.md
           - The network: reference/running/network.md
           - Sums only, and noise: reference/running/sums-only.md

@@ -20,15 +20,17 @@ _TURN: Final = 0.01
 def run(work: Coroutine[Any, Any, Result]) -> Result:
     """Do what `asyncio.run` does, in a loop that `can_watch_sockets`."""
     if sys.platform == "win32":
-        with asyncio.Runner(loop_factory=new_loop) as runner:
+        with asyncio.Runner(
+            loop_factory=lambda: asyncio.SelectorEventLoop(new_selector())
+        ) as runner:
             return runner.run(work)
     else:
         return asyncio.run(work)
 
 
-def new_loop() -> asyncio.AbstractEventLoop:
-    """Return a loop that watches any number of sockets by `select`."""
-    return asyncio.SelectorEventLoop(BatchSelector())
+def new_selector() -> selectors.BaseSelector:
+    """Return a selector for any number of sockets, also for none."""
+    return BatchSelector() if sys.platform == "win32" else selectors.DefaultSelector()
 
 
 def can_watch_sockets() -> bool:
@@ -44,7 +46,7 @@ class BatchSelector(selectors.SelectSelector):
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         """Return the keys that are ready, with their events. Wait `timeout` seconds at most."""
-        if len(self.get_map()) <= _AT_A_TIME:
+        if 0 < len(self.get_map()) <= _AT_A_TIME:
             return super().select(timeout)
         keys = [*self.get_map().values()]
         ready = []
@@ -53,6 +55,6 @@ class BatchSelector(selectors.SelectSelector):
                 for key in keys[start : start + _AT_A_TIME]:
                     batch.register(key.fileobj, key.events, key.data)
                 ready += batch.select(0)
-        if not ready:  # the loop then asks again
+        if not ready:  # the caller then asks again
             time.sleep(_TURN if timeout is None else min(_TURN, max(0, timeout)))
         return ready

@@ -76,4 +76,4 @@ def installed() -> UnloadedClock:
 
 
 def _waited(file: int) -> float:
-    return int(os.pread(file, 100, 0).split()[1]) / 1e9
+    return int(os.pread(file, 100, 0).split()[1]) / 1e9 if hasattr(os, "pread") else 0.0

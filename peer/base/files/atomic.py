@@ -14,7 +14,7 @@ from peer.base.files.full_disk import note_failed_write
 from peer.errors import StateError
 from peer.system import locks, private
 from peer.system.abilities import is_root
-from peer.system.files import hard_link, move, open_to_read, remove, sync_directory, sync_file
+from peer.system.files import hard_link, move, open_to_read, sync_directory, sync_file
 from peer.wording import flag
 
 Part = bytes | memoryview
@@ -170,4 +170,5 @@ def remove_unfinished(directory: Path) -> None:
     is_absent_or_busy = suppress(FileNotFoundError, BlockingIOError)
     with is_absent_or_busy, locks.locked_directory(directory, wait=False):
         for file in directory.glob(".*.new"):
-            remove(file)
+            with suppress(PermissionError):  # on Windows, somebody still has it open
+                file.unlink(missing_ok=True)

@@ -27,6 +27,7 @@ from peer.errors import UserError
 from peer.metrics.rows import MetricRow, TopologyRow, precision_and_recall
 from peer.storage.run_directory import PLAN
 from peer.system.children import handle_of, line_to_child, python_command
+from peer.system.event_loop import new_selector
 from simulations.running.launcher import (
     NO_INPUTS,
     UNSEEN,
@@ -153,7 +154,7 @@ class RealFederation(FederationProcesses):
         self._returning: dict[int, int] = {}
         """The peers whose processes start after churn, with the round in which they go on."""
         self._network = Network(sides=(0,) * scenario.plan.n)
-        self._selector = selectors.DefaultSelector()
+        self._selector = new_selector()
         self._zero = self._zero_unix = 0.0
         self._heard = 0
         self.speeds: list[float] = []

@@ -52,7 +52,7 @@ from simulations.engine import children
 from tests.support.coordinated_federation import Target
 from tests.support.faults import copied, damage, damages, killed
 from tests.support.kill_moments import distinct, left_by_kills
-from tests.support.warm.client import WARM_PROGRAM
+from tests.support.warm import WARM_PROGRAM
 
 PLAN = Plan.model_validate(
     {

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import stat
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -16,6 +15,7 @@ from peer.errors import StateError
 from peer.network.swarm.beliefs import LEAP, STRIDE
 from peer.network.wire.fields import PeerRecord
 from peer.storage.state import Checkpoint, StateDirectory, newest_checkpoint
+from peer.system.private import mode_of
 
 
 def checkpoint(t: int) -> Checkpoint:
@@ -110,7 +110,7 @@ def test_identity_stays_and_its_incarnation_grows(tmp_path: Path) -> None:
     assert second.peer == first.peer
     assert second.index == 3
     assert second.incarnation == first.incarnation + 1001
-    assert stat.S_IMODE((tmp_path / "identity.json").stat().st_mode) == 0o600
+    assert mode_of(tmp_path / "identity.json") == 0o600
 
 
 @pytest.mark.parametrize(

@@ -22,8 +22,14 @@ def test_every_batch_of_sockets_is_heard(monkeypatch):
                 writing.send(bytes([number]))
             return b"".join(await waiting)
 
-    with asyncio.Runner(loop_factory=event_loop.new_loop) as runner:
+    selector = event_loop.BatchSelector()
+    with asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(selector)) as runner:
         assert runner.run(heard()) == bytes(range(11))
+
+
+def test_a_selector_may_be_empty():
+    with event_loop.new_selector() as selector:
+        assert selector.select(0.001) == []
 
 
 def test_the_loop_of_a_command_takes_600_sockets():

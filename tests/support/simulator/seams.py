@@ -91,7 +91,8 @@ def _replace_clocks(patch, loop):
     def stamp(descriptor):
         # Two writes may be minutes apart here, and yet fall into one tick of the file system.
         moment = time.time_ns() + next(loop.numbers) % 1000
-        os.utime(descriptor, ns=(moment, moment))
+        if os.utime in os.supports_fd:  # not on Windows
+            os.utime(descriptor, ns=(moment, moment))
 
     patch.setattr(installed(), "virtual", loop)
     patch.setattr(time, "time", wall_clock)

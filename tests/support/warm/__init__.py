@@ -7,3 +7,6 @@ signals. It also has the bulk of panmesh, of whichever release its search path n
 Forks share one hash seed and have these modules in `sys.modules`. A test to which that matters, or
 which is about a command's start, has the mark `cold`. Linux only.
 """
+
+WARM_PROGRAM = "warm_program.py"
+"""The name that a test gives to a user's script, so that it and its children start warm."""

@@ -15,6 +15,8 @@ import threading
 from collections import namedtuple
 from pathlib import Path
 
+from tests.support.warm import WARM_PROGRAM
+
 LONGEST = 1 << 17
 """Bytes of a request at most."""
 SERVER = "warm-server"
@@ -25,8 +27,6 @@ PROGRAMS = re.compile(
 )
 SCRIPTS = {Path(sys.executable).with_name(name) for name in ("peer", "bootstrap", "simulate")}
 SOAKED_PEER = Path(__file__).parents[2] / "soak" / "one_peer.py"
-WARM_PROGRAM = "warm_program.py"
-"""The name that a test gives to a user's script, so that it and its children start warm."""
 READ_AT_START = re.compile(
     r"PYTHON(?!PATH|SAFEPATH|UNBUF|BREAKPOINT)"
     r"|LANG|LC_|TZ$|OMP_|HF_(?!HUB_CACHE|HUB_OFFLINE)|LD_|ATEN_|MKL_CBWR|NPY_"
