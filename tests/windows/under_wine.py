@@ -214,16 +214,17 @@ def check_copied_states(work):
         assert (on_linux == y).mean() > 0.7
         model = ["--state", copy, "--model", "net:Net"]
         run("peer", "predict", work / "new samples.npz", *model, "--out", "out.csv", cwd=work)
-        rows = (work / "out.csv").read_text(encoding="utf-8-sig").splitlines()[1:]
-        assert [int(row.split(",")[0]) for row in rows] == on_linux.tolist()
+        rows = (work / "out.csv").read_text(encoding="utf-8").splitlines()
+        assert [*map(int, rows)] == on_linux.tolist()
 
     address = f"127.0.0.1:{free_port()}"
     with started("peer", "serve", *model, "--listen", address, "--follow", cwd=work) as server:
         until(lambda: "serving" in output_of(server), server)
-        body = json.dumps({"rows": x[:3].tolist()}).encode()
+        body = json.dumps(x[:3].tolist()).encode()
         headers = {"Content-Type": "application/json"}
         request = urllib.request.Request(f"http://{address}/predict", body, headers)
         with urllib.request.urlopen(request) as answer:
-            assert json.load(answer)["predictions"] == on_linux[:3].tolist()
+            served = [int(row["prediction"]) for row in json.load(answer)["predictions"]]
+        assert served == on_linux[:3].tolist()
         wine.signal_all(server, signal.SIGINT)
         assert server.wait() in (0, 130)
