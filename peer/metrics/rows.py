@@ -139,6 +139,8 @@ class MetricRow(_Row):
         """Return the row as it may leave the device under a plan. The time of a training tells the
         number of samples, which sums are to hide, too."""
         row = self.model_copy(update={"scored_samples": None})  # nobody else needs it
+        if row.verdict is not None:
+            row = row.model_copy(update={"verdict": row.verdict.for_others()})
         row = row.impersonal() if plan.hides_scores else row
         hidden = {"seconds": Seconds(), "diverged": False, "notes": {}}
         return row.model_copy(update=hidden) if plan.by_sums else row

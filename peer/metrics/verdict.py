@@ -71,10 +71,15 @@ class Verdict(BaseModel):
     warnings: dict[PartName, _Sentence] = Field(
         default_factory=dict, max_length=4, description="faults of the exported model, by kind"
     )
-    measured_by: Annotated[Literal["evaluate", "nothing"] | None, OMITTED_IF_NONE] = Field(
+    measured_by: Annotated[Literal["evaluate", "nothing", "task"] | None, OMITTED_IF_NONE] = Field(
         default=None,
         description="evaluate: the user's function decides, by `interval`; nothing: there is none, "
-        "and panmesh is not sure what to measure",
+        "and panmesh is not sure what to measure; task: as None, see `augmented`",
+    )
+    augmented: Annotated[bool | None, OMITTED_IF_NONE] = Field(
+        default=None,
+        description="set where the task's measure decides for a step that augments its inputs; "
+        "release 0.7.0 measured nothing there, so its programs read `measured_by`",
     )
     shared: Annotated[bool | None, OMITTED_IF_NONE] = Field(
         default=None, description="set where evaluate is known to test all sites on the same rows"
@@ -93,6 +98,16 @@ class Verdict(BaseModel):
         if self.own_parts == _OWN_BY_DEFAULT:
             del fields["own_parts"]
         return fields
+
+    def for_others(self) -> Verdict:
+        """Return the verdict as it travels. Release 0.7.0 would refuse a `measured_by` of "task",
+        so only `augmented` tells it."""
+        return self.model_copy(update={"measured_by": None}) if self.augmented else self
+
+    @property
+    def is_by_task(self) -> bool:
+        """Whether panmesh's own measure of the task decides."""
+        return self.measured_by in (None, "task")
 
     @property
     def difference(self) -> float | None:

@@ -153,7 +153,7 @@ def cells(plan: Plan, told: PeerVerdict) -> dict[str, str]:
         "interval": difference_text.interval(figures)
         if figures
         else score_interval(headline, scores),
-        "rows": f"{verdict.rows:,}" if verdict.rows or not verdict.measured_by else "-",
+        "rows": f"{verdict.rows:,}" if verdict.rows or verdict.is_by_task else "-",
         "needed": "-" if needed is None else f"{about} {needed:,}",
         "partners": _partners(plan, told),
     }
@@ -208,7 +208,7 @@ def details(plan: Plan, told: PeerVerdict) -> list[tuple[str, str]]:
         "alone": f"{headline.title} {said['alone']}",
     }
     undeciding = "-"
-    if verdict.measured_by and verdict.federated is None and verdict.alone is None:
+    if not verdict.is_by_task and verdict.federated is None and verdict.alone is None:
         scores = dict.fromkeys(scores, "-")
     if (error := verdict.deciding_error) is not None:
         undeciding = f"{headline.format(verdict.federated)} against {said['alone']} alone"
@@ -259,7 +259,7 @@ def gain_line(plan: Plan, told: PeerVerdict) -> str:
         parts.append(scores)
     elif figures := error_figures(verdict):
         parts += [difference_text.against(figures["measure"], figures) + interval, both]
-    elif not verdict.measured_by or verdict.federated is not None:
+    elif verdict.is_by_task or verdict.federated is not None:
         parts.append(both + f": {said['difference']}" * (said["difference"] != "-") + interval)
     if verdict.rows_needed is not None:
         parts.append(f"{said['needed']} test rows would tell")

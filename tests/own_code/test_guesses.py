@@ -18,6 +18,8 @@ from peer.learning.blend.weighing.weights import Advice
 from peer.learning.build import prepare
 from peer.learning.kinds.decision import with_measure
 from peer.learning.kinds.guess import guess_of, is_certain
+from peer.metrics.rows import MetricRow
+from peer.metrics.verdict_figures import PeerVerdict, count_verdicts
 from simulations.running.maker import ComputeOptions, PopulationMaker
 from tests.own_code.made_up import Calls, clouds, federated, loaders, network, pretrained
 
@@ -315,6 +317,22 @@ def test_an_uncertain_guess_decides_nothing():
     assert (verdict.measured_by, verdict.error, verdict.interval) == ("nothing", None, None)
     assert verdict.parts == {"federated": 1.0}
     assert sum("evaluate" in note for note in notes) == 1
+
+
+@pytest.mark.parametrize(("loss", "measure"), [(plain, None), (noisy(plain), "task")])
+def test_only_a_step_that_augments_has_the_keys_of_release_070(loss, measure):
+    plan = plan_of(rounds=1, method="auto", tailored=True)
+    learner, _ = prepare(plan, 0, sources=Sources(site(clouds), classifier, step=stepping(loss)))
+    model = learner.conclude(learner.fit(learner.initial(), 1), Advice())
+    row = MetricRow(t=1, index=0, verdict=learner.evaluate(model).verdict)
+    assert row.model_dump()["verdict"].get("measured_by") == measure
+    sent = row.for_others(plan).model_dump_json()
+    assert "measured_by" not in sent  # release 0.7.0 would refuse the row
+    for verdict in (row.verdict, MetricRow.model_validate_json(sent).verdict):
+        assert PeerVerdict(0, verdict, (1,)).to_json().get("measured_by") == measure
+        counts = count_verdicts([verdict, verdict])["verdicts"]
+        assert counts["federation"].get("measured_by") == measure
+        assert counts.get("unmeasured") == (0 if measure else None)
 
 
 def test_a_method_that_only_chooses_by_losses_says_that_it_has_none():

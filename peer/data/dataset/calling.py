@@ -51,6 +51,7 @@ class Calling:
         last_layers: the layers whose weights can take in the scale of a regression's label.
         doubt: why the user's step may be about something else than what panmesh would score. Such
             a guess decides nothing. It is empty if the guess is certain, and is then not stored.
+        is_augmented: whether the step changes its inputs at random. It is stored only if so.
         keeps_base: whether a large frozen base of 16 bits stays so. It is stored only if it does.
     """
 
@@ -72,6 +73,7 @@ class Calling:
     unit: Unit = "standardised"
     last_layers: tuple[str, ...] = ()
     doubt: str = ""
+    is_augmented: bool = False
     keeps_base: bool = False
 
     @property

@@ -188,7 +188,7 @@ class ModelCard(Preprocessing):
         for key in ("lacking", "site", "threshold", "calling", "is_opaque"):
             if not getattr(self, key):
                 stored.pop(key, None)
-        for key in ("doubt", "keeps_base"):
+        for key in ("doubt", "is_augmented", "keeps_base"):
             if self.calling is not None and not getattr(self.calling, key):
                 stored.get("calling", {}).pop(key, None)
         return stored

@@ -26,7 +26,7 @@ SOME_SKILL: Final = 0.1
 
 def with_chance(verdict: Verdict, scorer: Scorer, data: PeerData, outputs: Array) -> Verdict:
     """Return the verdict, marked if the outputs [m, k] of the test samples are at chance."""
-    applies = scorer.plan.tailored and verdict.measured_by is None
+    applies = scorer.plan.tailored and verdict.is_by_task
     if applies and _is_at_chance(scorer, data, outputs):
         return verdict.at_chance("its answers do not follow the labels")
     return verdict

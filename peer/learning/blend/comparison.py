@@ -115,6 +115,7 @@ def compare(
         positive = positive_of(plan, data.class_names or ("0", "1"))
         found = CLASSIFICATION.metrics(labels, CLASSIFICATION.scores(federated))
         metrics = {name: found.get(name) for name in ("sensitivity", "specificity", "auc")}
+    is_augmented = data.calling is not None and data.calling.is_augmented
     return Verdict(
         rows=len(labels),
         federated=score(federated),
@@ -126,6 +127,8 @@ def compare(
         positive=positive,
         metrics=metrics,
         warnings=_warnings(scorer, data, federated),
+        measured_by="task" if is_augmented else None,
+        augmented=is_augmented or None,
     )
 
 

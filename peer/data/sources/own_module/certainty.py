@@ -64,7 +64,7 @@ class Certainty:
         self._label = label
         self._trains = True
         self._has_noise = False
-        self._is_augmented = False
+        self.is_augmented = False
         self.means_other_outputs = False
 
     def doubt(self, *, has_own_task: bool) -> str:
@@ -75,7 +75,7 @@ class Certainty:
             self._trains = False
             doubt = self._doubt(has_own_task=has_own_task) and doubt
         if doubt in (OTHER_INPUTS, OTHER_TARGET) and self._only_augments():
-            self._is_augmented, self._trains, self.means_other_outputs = True, True, False
+            self.is_augmented, self._trains, self.means_other_outputs = True, True, False
             return self.doubt(has_own_task=has_own_task)
         return doubt
 
@@ -85,7 +85,7 @@ class Certainty:
         Inputs that it always changes alike, as by standardising them, are no longer those that a
         score or a prediction would get.
         """
-        if self._is_augmented:
+        if self.is_augmented:
             return False
         given, drawn = [], []
         for batch in map(self._repeating, self._places()):
@@ -118,11 +118,7 @@ class Certainty:
         self, batch: Any, on_use: Callable[[Tensor], None] | None = None
     ) -> AbstractContextManager[Seen]:
         return self._runs.begun(
-            self._found,
-            batch,
-            trains=self._trains,
-            on_use=on_use,
-            undoes_changes=self._is_augmented,
+            self._found, batch, trains=self._trains, on_use=on_use, undoes_changes=self.is_augmented
         )
 
     def _repeating(self, place: int) -> Any:

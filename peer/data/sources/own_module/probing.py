@@ -219,11 +219,12 @@ class Probe:
         label = None if calling.label_kind == "loss" else self._label(str(calling.label))
         if key not in doubts:
             certainty = Certainty(self._runs, self._scans[0], found, label)
-            doubts[key] = certainty.doubt(has_own_task=has_own_task), certainty.means_other_outputs
-        doubt, means_other_outputs = doubts[key]
+            doubt = certainty.doubt(has_own_task=has_own_task)
+            doubts[key] = doubt, certainty.means_other_outputs, certainty.is_augmented
+        doubt, means_other_outputs, is_augmented = doubts[key]
         if doubt and means_other_outputs and not (has_own_task or self._is_stored(calling)):
             raise UserError(doubt)
-        return found._replace(calling=replace(calling, doubt=doubt))
+        return found._replace(calling=replace(calling, doubt=doubt, is_augmented=is_augmented))
 
     def _blames_module(self, failure: UserError, calling: Calling) -> bool:
         """Tell whether the module has raised an error on inputs like any stored model's."""
