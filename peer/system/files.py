@@ -30,6 +30,10 @@ _FIRST_PAUSE, _LONGEST_PAUSE = 0.001, 0.02
 _POSITION = threading.Lock()
 
 
+def _holds_open_files() -> bool:
+    return sys.platform == "win32"
+
+
 def patiently(work: Callable[[], Result], seconds: float = READER_WAITS) -> Result:
     """Return what `work` does with a file that another process may have open just now."""
     deadline = time.monotonic() + seconds
@@ -38,7 +42,7 @@ def patiently(work: Callable[[], Result], seconds: float = READER_WAITS) -> Resu
         try:
             return work()
         except PermissionError:
-            if sys.platform != "win32" or time.monotonic() > deadline:
+            if not _holds_open_files() or time.monotonic() > deadline:
                 raise
         time.sleep(pause)
         pause = min(2 * pause, _LONGEST_PAUSE)
@@ -56,7 +60,7 @@ def read_whole(path: Path) -> bytes:
 
 def move(source: Path, target: Path) -> None:
     """Rename a file or a folder in one step. A file replaces the one at `target`."""
-    is_hopeless = target.is_dir() if sys.platform == "win32" else False
+    is_hopeless = _holds_open_files() and target.is_dir()
     patiently(lambda: source.replace(target), 0 if is_hopeless else WRITER_WAITS)
 
 
@@ -70,7 +74,7 @@ def hard_link(source: Path, path: Path) -> bool:
 
     It never is on Windows, where a file that is open by one name is held by all of them.
     """
-    if sys.platform != "win32":
+    if not _holds_open_files():
         with suppress(OSError):  # some file systems have no hard links
             os.link(source, path)
             return True

@@ -54,9 +54,10 @@ async def test_splices_that_share_a_buffer_keep_their_bytes_apart(seed):
 
 
 async def test_the_bytes_of_a_broken_splice_reach_no_other():
-    loop, (a, b, _, ended), (c, d, other, _) = asyncio.get_running_loop(), spliced(), spliced()
+    loop, (a, b, broken, ended) = asyncio.get_running_loop(), spliced()
+    c, d, other, _ = spliced()
     with a, c, d:
-        b.shutdown(socket.SHUT_RD)
+        broken._sockets[1].shutdown(socket.SHUT_WR)
         a.send(b"lost")
         await until(lambda: ended, 5)
         c.send(b"mine")

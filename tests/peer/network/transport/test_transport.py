@@ -43,6 +43,7 @@ from peer.network.wire.messages import (
     Request,
 )
 from peer.network.wire.vectors import decode_vector, encode_vector
+from peer.system import limits
 from simulations.running.launcher import free_port
 
 PING = Ping(updates=())
@@ -656,7 +657,7 @@ async def test_advertised_addresses(unused_port: int) -> None:
 
 
 def open_files() -> int:
-    return psutil.Process().num_fds()
+    return limits.open_files(psutil.Process())
 
 
 @pytest.fixture
