@@ -1,5 +1,4 @@
-"""Start processes as forks of one that has imported torch: they save its import and share its
-pages.
+"""Start processes as forks of one that has imported torch, whose pages they share.
 
 A fork is a process like any other, with its own sockets, state and exit code. The server imports
 and nothing else, so it has no thread, socket or random stream that two forks could share. Linux

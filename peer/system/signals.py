@@ -31,6 +31,8 @@ def signals_in_loop(react: Callable[[int], object]) -> Iterator[None]:
     loop = asyncio.get_running_loop()
     with ExitStack() as undo:
         if sys.platform == "win32":
+            for number in (signal.SIGINT, *_REQUESTS):
+                undo.callback(signal.signal, number, signal.getsignal(number))
             signal.signal(signal.SIGINT, lambda *_: loop.call_soon_threadsafe(react, signal.SIGINT))
             on_request_to_end(lambda: loop.call_soon_threadsafe(react, signal.SIGTERM))
             # Python calls a handler only between two statements, so the loop must wake up.
