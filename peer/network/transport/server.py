@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import logging
 import os
 from collections import Counter
@@ -137,7 +138,7 @@ class Server:
                 socket.bind(f"tcp://{host}:{place}")
             except zmq.ZMQError as error:
                 failure = f"{host}:{place}: {os.strerror(error.errno or 0).lower()}"
-                if error.errno in (zmq.EADDRNOTAVAIL, zmq.ENODEV):
+                if error.errno in (zmq.EADDRNOTAVAIL, errno.ENODEV):
                     hint = f"{host} is no address of this machine; 0.0.0.0 listens at all it has"
             else:
                 return
