@@ -13,11 +13,15 @@ from types import SimpleNamespace
 
 import pytest
 
+from peer.base.files.user_files import parse_toml
+from peer.base.user_code import user_code_errors
 from peer.errors import UserError
+from peer.plan import Plan
 from peer.runtime.health.file_limit import allow_open_files
-from peer.system import abilities
+from peer.system import abilities, files
 from peer.system.memory import free_for_processes
 from simulations.engine.children import ROOT
+from simulations.experiments.sites import trials
 from simulations.scenarios.real import containers, namespaces
 
 MACOS = """
@@ -182,3 +186,26 @@ def test_the_readmes_module_runs_with_spawned_workers_from_an_unguarded_script(t
     assert "fedavg" in done.stdout
     assert "cannot be sent to workers" not in done.stderr
     assert len([*tmp_path.glob("spawned-*")]) == 2
+
+
+@pytest.mark.parametrize(
+    ("system", "names"), [("linux", ["Aux.1", "Console"]), ("win32", ["0-Aux.1", "1-Console"])]
+)
+def test_no_site_gets_the_file_name_of_a_device(monkeypatch, system, names):
+    monkeypatch.setattr(files, "sys", SimpleNamespace(platform=system))
+    assert trials._file_names(Plan(n=2, devices=("Aux.1", "Console"))) == names
+
+
+@pytest.mark.parametrize("system", ["linux", "darwin", "win32"])
+def test_a_loader_whose_workers_run_the_script_anew_gets_a_hint(monkeypatch, system):
+    monkeypatch.setattr(abilities, "sys", SimpleNamespace(platform=system))
+    with pytest.raises(UserError) as caught, user_code_errors("the step failed"):
+        raise RuntimeError("DataLoader worker (pid(s) 1208) exited unexpectedly")
+    assert ("__main__" in caught.value.hint) == (system != "linux")
+
+
+@pytest.mark.parametrize("path", [r"C:\My Data", r"C:\Users\me"])
+def test_a_path_with_backslashes_in_toml_gets_a_hint(path):
+    with pytest.raises(ValueError, match="single quotes"):
+        parse_toml(f'state = "{path}"')
+    assert parse_toml(f"state = '{path}'") == {"state": path}

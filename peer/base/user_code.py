@@ -20,6 +20,7 @@ from typing import Any, cast
 
 from peer.base.name_clash import refuse_if_hidden
 from peer.errors import PanmeshError, StateError, UserError
+from peer.system.abilities import can_fork
 from peer.wording import flag
 
 HELD = "python-object:"
@@ -31,6 +32,11 @@ _TWO_DEVICES = re.compile(r"the same device|torch\.cuda\.\w+Tensor.* should be t
 _ONE_DEVICE = (
     "let your code follow its input's device, as in .to(x.device), or name the one that it uses, "
     "such as " + flag("device", "cuda")
+)
+_LOST_WORKER = re.compile(r"DataLoader worker .* exited unexpectedly")
+_MAIN_GUARD = (
+    "each worker of a DataLoader runs your script anew on this system: put the call under "
+    'if __name__ == "__main__", or set num_workers=0'
 )
 _NOT_OWN = {"peer", "bootstrap", "simulations", "panmesh", *sys.stdlib_module_names}
 
@@ -50,6 +56,8 @@ def user_code_errors(
     except BaseException as error:
         if isinstance(error, RuntimeError) and _TWO_DEVICES.search(str(error)):
             hint = _ONE_DEVICE
+        if _LOST_WORKER.search(first_line(error)) and not can_fork():
+            hint = _MAIN_GUARD
         raise kind(f"{what}: {first_line(error)}", hint) from error
 
 

@@ -7,6 +7,7 @@ Readers and virus scanners soon let go, so both sides try again.
 from __future__ import annotations
 
 import os
+import re
 import sys
 import threading
 import time
@@ -27,6 +28,7 @@ WRITER_WAITS: Final = 30.0
 READER_WAITS: Final = 1.0
 """[choice] Seconds. Replacing takes a moment, and a file that is really forbidden is soon named."""
 _FIRST_PAUSE, _LONGEST_PAUSE = 0.001, 0.02
+_DEVICES = re.compile(r"CON|PRN|AUX|NUL|(COM|LPT)[1-9¹²³]", re.IGNORECASE)
 _POSITION = threading.Lock()
 
 
@@ -79,6 +81,11 @@ def hard_link(source: Path, path: Path) -> bool:
             os.link(source, path)
             return True
     return False
+
+
+def is_name_of_device(stem: str) -> bool:
+    """Tell whether a file of this name would vanish, with any suffix, as AUX does on Windows."""
+    return sys.platform == "win32" and bool(_DEVICES.fullmatch(stem.partition(".")[0]))
 
 
 def sync_file(descriptor: int) -> None:

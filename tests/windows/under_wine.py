@@ -139,12 +139,13 @@ def test_a_flower_app(work):
 def test_tables_in_a_folder_with_foreign_names(work):
     rng = np.random.default_rng(0)
     (work / "Łódź data").mkdir()
-    for site in ("北", "süd", "east"):
+    for site in ("北", "süd", "aux"):
         rows = "".join(f"{x:.3f},{'yes' if x > 0 else 'no'}\r\n" for x in rng.normal(size=80))
         (work / "Łódź data" / f"{site}.csv").write_text(f"x,ill\r\n{rows}", encoding="utf-8")
     tables = wine.spelled(work / "Łódź data" / "*.csv")
     output = run("simulate", "sites", tables, "--label", "ill", "--out", work / "out", cwd=work)
     assert "süd" in output
+    assert len([*(work / "out" / "models" / "auto").iterdir()]) == 3
     assert "北" in (work / "out" / "report.html").read_text(encoding="utf-8")
 
 

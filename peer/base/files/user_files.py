@@ -25,6 +25,7 @@ MAX_BYTES: Final = 16 * 2**20
 MAX_DEPTH: Final = 64
 """Levels of tables and lists in TOML or JSON. All later code may walk so many by recursion."""
 _TOO_DEEP: Final = f"its values are nested too deeply, in more than {MAX_DEPTH} levels"
+_BAD_ESCAPES: Final = ("Unescaped '\\'", "Invalid hex value")
 _STRING_OR_COMMENT: Final = re.compile(
     r"""
       "{3} (?: [^"\\] | \\. | "(?!"") )*+ "{0,5}
@@ -92,7 +93,9 @@ def parse_toml(text: str) -> dict[str, Any]:
         table = tomllib.loads(text)
     except RecursionError:
         raise ValueError(_TOO_DEEP) from None
-    except tomllib.TOMLDecodeError:
+    except tomllib.TOMLDecodeError as error:
+        if str(error).startswith(_BAD_ESCAPES):
+            raise ValueError(f"{error}; a path with backslashes needs single quotes") from None
         raise
     except ValueError:  # Python's own words advise a call of sys
         raise ValueError("a number has thousands of digits") from None

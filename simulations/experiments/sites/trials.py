@@ -20,6 +20,7 @@ from peer.plan import Plan
 from peer.plan.methods import ALONE
 from peer.storage.model_files import read_model_file
 from peer.storage.run_directory import MODELS
+from peer.system.files import is_name_of_device
 from simulations.experiments.sites.lines import Lines
 from simulations.running.maker import ComputeOptions, PopulationMaker
 from simulations.running.plans import simulated
@@ -167,6 +168,7 @@ class BaseTrial(ABC):
 def _file_names(plan: Plan) -> list[str]:
     """Return a harmless name of a file for each site."""
     names = [re.sub(r"[^\w.-]|^[.-]", "_", plan.name_of(i))[:50] for i in range(plan.n)]
-    if len({name.casefold() for name in names}) == plan.n:
+    are_distinct = len({name.casefold() for name in names}) == plan.n
+    if are_distinct and not any(map(is_name_of_device, names)):
         return names
     return [f"{index}-{name}" for index, name in enumerate(names)]
