@@ -92,7 +92,7 @@ $(WINE)/wine: .ci/wine
 	.ci/wine $(WINE)
 
 windows: $(DEV) $(WINE)/wine
-	$(PYTEST) --verbose --durations 0 tests/windows/under_wine.py
+	$(PYTEST) -m release -vv --durations 0 tests/windows/under_wine.py
 
 # Pytest ends with 5 if no test is left to record.
 record: $(DEV)
