@@ -11,13 +11,16 @@ import sys
 from pathlib import Path
 from types import SimpleNamespace
 
+import psutil
 import pytest
 
+import panmesh
 from peer.base.files.user_files import parse_toml
 from peer.base.user_code import user_code_errors
 from peer.errors import UserError
 from peer.plan import Plan
 from peer.runtime.health.file_limit import allow_open_files
+from peer.storage.run_directory import METRICS, TOPOLOGY
 from peer.system import abilities, files
 from peer.system.memory import free_for_processes
 from simulations.engine.children import ROOT
@@ -209,3 +212,16 @@ def test_a_path_with_backslashes_in_toml_gets_a_hint(path):
     with pytest.raises(ValueError, match="single quotes"):
         parse_toml(f'state = "{path}"')
     assert parse_toml(f"state = '{path}'") == {"state": path}
+
+
+@pytest.mark.parametrize("method", ["random", "fedavg"])
+def test_between_two_rounds_no_file_is_open_that_a_change_of_the_plan_moves(tmp_path, method):
+    open_names = set()
+
+    def look(*_):
+        paths = (Path(file.path) for file in psutil.Process().open_files())
+        open_names.update(path.name for path in paths if path.is_relative_to(tmp_path))
+
+    panmesh.run(Plan(n=2, rounds=3, method=method), state=tmp_path, on_round=look)
+    assert "lock" in open_names
+    assert not open_names & {METRICS, TOPOLOGY}

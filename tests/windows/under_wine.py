@@ -92,7 +92,10 @@ def until(condition, *processes):
 
 def rounds_in(state):
     file = state / METRICS
-    lines = file.read_bytes().split(b"\n")[:-1] if file.exists() else []
+    try:
+        lines = file.read_bytes().split(b"\n")[:-1]
+    except FileNotFoundError:
+        return []
     return [json.loads(line)["t"] for line in lines]
 
 
@@ -200,6 +203,23 @@ def test_a_mixed_fleet_survives_a_kill_and_its_states_open_on_the_other_system(
             assert node.wait() == 130
             assert "stopped" in output_of(node)
             check_copied_states(work)
+
+
+def test_a_windows_node_and_its_devices_follow_a_change_of_the_plan(work):
+    plan = ["--model", "custom", "--min-peers", "2"]
+    run("bootstrap", "init", "fleet", *plan, "--listen", f"127.0.0.1:{free_port()}", cwd=work)
+    run("bootstrap", "invite", "devices", "--uses", "2", "--out", "fleet.ticket", cwd=work)
+    with ExitStack() as stack:
+        living = [stack.enter_context(started("bootstrap", "--state", "fleet", cwd=work))]
+        for site, name in enumerate(("north", "south")):
+            code = ["--model", "net:Net", "--data", f"net:loaders({site})"]
+            device = ["--bootstrap", "fleet.ticket", *code, "--state", name, "--name", name]
+            living.append(stack.enter_context(started("peer", *device, cwd=work)))
+        until(lambda: 30 in rounds_in(work / "north"), *living)
+        run("bootstrap", "change", "--state", "fleet", cwd=work)
+        until(lambda: [*work.glob("*th/earlier/*/plan.toml")][1:], *living)
+        until(lambda: 0 < len(rounds_in(work / "north")) < 30, *living)
+        until(lambda: 30 in rounds_in(work / "north"), *living)
 
 
 def check_copied_states(work):

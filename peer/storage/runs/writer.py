@@ -6,10 +6,11 @@ import logging
 import os
 import platform
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import cache
 from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Self
+from typing import IO, TYPE_CHECKING, Any, Self
 
 from peer.base.files.atomic import OWNER_ONLY, mode_in, storing, write_atomically
 from peer.base.files.formats import RUN
@@ -54,6 +55,7 @@ class RunWriter:
     def __init__(self, path: Path, plan: Plan, *, cuts: bool = True) -> None:
         self.path = path
         self.plan = plan
+        self._files: dict[str, IO[bytes]] = {}  # the open ones, by name
         self._cut_at = 0 if cuts else ENDLESS
         try:
             path.mkdir(parents=True, exist_ok=True)
@@ -63,15 +65,13 @@ class RunWriter:
                 cut_torn_line(path / name)
                 if (path / name).exists():  # now, rather than when all is summed up
                     read(path)
-            self._open()
+            for name in (METRICS, TOPOLOGY):
+                self._open(name).close()
         except OSError as error:
             raise StateError(f"cannot write the run directory {path}: {error}") from None
 
-    def _open(self) -> None:
-        for path in (self.path / METRICS, self.path / TOPOLOGY):
-            os.close(open_to_write(path, os.O_APPEND, mode_in(self.path)))
-        self._metrics = (self.path / METRICS).open("a", encoding="utf-8", newline="\n")
-        self._topology = (self.path / TOPOLOGY).open("a", encoding="utf-8", newline="\n")
+    def _open(self, name: str) -> IO[bytes]:
+        return os.fdopen(open_to_write(self.path / name, os.O_APPEND, mode_in(self.path)), "ab")
 
     def _cut(self, t: int) -> None:
         """Drop the rows that are `KEPT_ROUNDS` older than round t, but for the last verdict's."""
@@ -83,7 +83,6 @@ class RunWriter:
             if len(kept) < len(rows):
                 write_atomically(self.path / name, "".join(map(line_of, kept)))
         self._cut_at = t + KEPT_ROUNDS
-        self._open()
 
     def rename(self, devices: tuple[str, ...]) -> None:
         """Write other names of devices into the directory's plan. Raises StateError."""
@@ -115,9 +114,11 @@ class RunWriter:
             if self.plan.until is not None and metric.t > max(self._cut_at, KEPT_ROUNDS):
                 self._cut(metric.t)
             # Topology first: a metrics row says that the round is complete.
-            for file, row in ((self._topology, topology), (self._metrics, metric)):
-                file.write(line_of(row))
-                file.flush()
+            for name, row in ((TOPOLOGY, topology), (METRICS, metric)):
+                if name not in self._files:
+                    self._files[name] = self._open(name)
+                self._files[name].write(line_of(row).encode())
+                self._files[name].flush()
         except OSError as error:
             raise StateError(f"cannot write to {self.path}: {error}") from None
         if self._tally is not None:
@@ -154,9 +155,11 @@ class RunWriter:
         return summary
 
     def close(self) -> None:
-        """Close the files; closing twice is harmless."""
-        self._metrics.close()
-        self._topology.close()
+        """Close the files until the next row. On Windows, nobody can move them before that."""
+        while self._files:
+            _, file = self._files.popitem()
+            with suppress(OSError):  # only a row whose `append` has failed is left to write
+                file.close()
 
     def __enter__(self) -> Self:
         return self
