@@ -20,7 +20,8 @@ from peer.base.user_code import user_code_errors
 from peer.errors import UserError
 from peer.plan import Plan
 from peer.runtime.health.file_limit import allow_open_files
-from peer.storage.run_directory import METRICS, TOPOLOGY
+from peer.storage.run_directory import TOPOLOGY
+from peer.storage.runs.writer import RunWriter
 from peer.system import abilities, files
 from peer.system.memory import free_for_processes
 from simulations.engine.children import ROOT
@@ -214,14 +215,18 @@ def test_a_path_with_backslashes_in_toml_gets_a_hint(path):
     assert parse_toml(f"state = '{path}'") == {"state": path}
 
 
-@pytest.mark.parametrize("method", ["random", "fedavg"])
-def test_between_two_rounds_no_file_is_open_that_a_change_of_the_plan_moves(tmp_path, method):
-    open_names = set()
+@pytest.mark.parametrize(("method", "count"), [("random", 2), ("fedavg", 3)])
+def test_no_log_of_rounds_stays_open(tmp_path, monkeypatch, method, count):
+    """Windows could not move it at a change of the plan."""
+    append, writers = RunWriter.append, set()
 
-    def look(*_):
-        paths = (Path(file.path) for file in psutil.Process().open_files())
-        open_names.update(path.name for path in paths if path.is_relative_to(tmp_path))
+    def append_to_closed(writer, *rows):
+        open_paths = {Path(file.path) for file in psutil.Process().open_files()}
+        assert writer.path / "lock" in open_paths
+        assert writer.path / TOPOLOGY not in open_paths
+        writers.add(writer.path)
+        append(writer, *rows)
 
-    panmesh.run(Plan(n=2, rounds=3, method=method), state=tmp_path, on_round=look)
-    assert "lock" in open_names
-    assert not open_names & {METRICS, TOPOLOGY}
+    monkeypatch.setattr(RunWriter, "append", append_to_closed)
+    panmesh.run(Plan(n=2, rounds=3, method=method), state=tmp_path)
+    assert len(writers) == count

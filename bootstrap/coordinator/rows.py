@@ -85,6 +85,4 @@ class RoundRows:
             time=time.time(),
             notes=notes,
         )
-        choice = TopologyRow(**place, neighbours=neighbours, bag=sorted(bag))
-        with self._writer:  # a change of the plan moves its files while this process lives
-            self._writer.append(metric, choice)
+        self._writer.append(metric, TopologyRow(**place, neighbours=neighbours, bag=sorted(bag)))

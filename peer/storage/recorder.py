@@ -293,8 +293,7 @@ class Recorder:
             overall=overall,
         )
         choice = TopologyRow(**place, neighbours=list(neighbours), bag=sorted(bag), weights=weights)
-        with self._writer:  # a change of the plan moves its files while this process lives
-            self._writer.append(row, choice)
+        self._writer.append(row, choice)
         self.journal.add(row.for_others(self.plan), choice)
         self.last = row, choice
         self._count(row)

@@ -50,12 +50,16 @@ class RunWriter:
     another plan or cannot be written, UserError when a row in it is damaged. The summary of a run
     that it has written from the first row on needs no second look at the rows. Unless it `cuts`, it
     keeps the old rows of a plan that goes on.
+
+    Its files stay open only within a `with`. Those of a device must not, since a change of the plan
+    moves them, and Windows moves no open file.
     """
 
     def __init__(self, path: Path, plan: Plan, *, cuts: bool = True) -> None:
         self.path = path
         self.plan = plan
         self._files: dict[str, IO[bytes]] = {}  # the open ones, by name
+        self._keeps_open = False
         self._cut_at = 0 if cuts else ENDLESS
         try:
             path.mkdir(parents=True, exist_ok=True)
@@ -121,6 +125,9 @@ class RunWriter:
                 self._files[name].flush()
         except OSError as error:
             raise StateError(f"cannot write to {self.path}: {error}") from None
+        finally:
+            if not self._keeps_open:
+                self.close()
         if self._tally is not None:
             self._tally.add(metric)
             self._tally.add_topology(topology)
@@ -155,16 +162,18 @@ class RunWriter:
         return summary
 
     def close(self) -> None:
-        """Close the files until the next row. On Windows, nobody can move them before that."""
+        """Close the files until the next row."""
         while self._files:
             _, file = self._files.popitem()
             with suppress(OSError):  # only a row whose `append` has failed is left to write
                 file.close()
 
     def __enter__(self) -> Self:
+        self._keeps_open = True
         return self
 
     def __exit__(self, *_: object) -> None:
+        self._keeps_open = False
         self.close()
 
 
