@@ -32,7 +32,7 @@ MACOS = """
 import collections, os, sys
 import psutil
 
-for name in [name for name in dir(os) if name.startswith("sched_")]:
+for name in [name for name in dir(os) if name.startswith("sched_")] + ["memfd_create"]:
     vars(os).pop(name, None)
 os.cpu_count = lambda: 2
 

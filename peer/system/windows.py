@@ -10,14 +10,14 @@ from functools import cache
 from pathlib import Path
 from typing import Any, Final
 
-assert sys.platform == "win32"
+import ntsecuritycon
+import pywintypes
+import win32api
+import win32con
+import win32file
+import win32security
 
-import ntsecuritycon  # noqa: E402
-import pywintypes  # noqa: E402
-import win32api  # noqa: E402
-import win32con  # noqa: E402
-import win32file  # noqa: E402
-import win32security  # noqa: E402
+assert sys.platform == "win32"  # for mypy
 
 _LIKE_ROOT: Final = ("S-1-5-18", "S-1-5-32-544")
 """The system and the administrators, who can take any file anyway."""

@@ -127,6 +127,8 @@ class Install:
             own["name"]: own["version"] for own in json.loads(subprocess.check_output(listing))
         }
         for requirement in map(Requirement, requirements):
+            if requirement.marker is not None and not requirement.marker.evaluate():
+                continue  # it is for another system
             (bound,) = (Version(s.version) for s in requirement.specifier if s.operator == ">=")
             release = Version(found[requirement.name]).release
             assert release[: len(bound.release)] == bound.release, (requirement, release)
@@ -211,7 +213,8 @@ def assert_round_trip(install: Install, file: str, runtime: str, predicted: list
 
 def test_every_module_imports_or_lacks_only_an_extra(install: Install) -> None:
     lacking = set(install.run(["python", "-c", IMPORT_ALL]).split())
-    assert lacking <= {"flwr", "nicegui", "opacus", "prometheus_client", "ray"}
+    of_windows = "ntsecuritycon"  # the first module of pywin32 that peer.system.windows imports
+    assert lacking <= {"flwr", "nicegui", "opacus", "prometheus_client", "ray", of_windows}
 
 
 def test_a_federation_with_keys_and_quantisation_learns_tables(

@@ -142,7 +142,7 @@ def test_a_flower_app(work):
 def test_tables_in_a_folder_with_foreign_names(work):
     rng = np.random.default_rng(0)
     (work / "Łódź data").mkdir()
-    for site in ("北", "süd", "aux"):
+    for site in ("北", "süd", "east"):
         rows = "".join(f"{x:.3f},{'yes' if x > 0 else 'no'}\r\n" for x in rng.normal(size=80))
         (work / "Łódź data" / f"{site}.csv").write_text(f"x,ill\r\n{rows}", encoding="utf-8")
     tables = wine.spelled(work / "Łódź data" / "*.csv")
