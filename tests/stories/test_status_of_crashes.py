@@ -11,7 +11,7 @@ import pytest
 
 from bootstrap.cli.status import look_at
 from bootstrap.cli.view import result_lines
-from peer.base.files import atomic
+from peer.system import private
 from peer.views.web import charts
 from tests.stories.test_status import learning
 from tests.support.simulator.seams import simulated
@@ -39,14 +39,14 @@ def break_task_beside_rounds(site):
 
 
 def fill_disk(site):
-    create = atomic._create
+    create = private.open_to_write
 
     def create_unless_full(path, *arguments):
         if site.state in path.parents:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         return create(path, *arguments)
 
-    site.world.patch.setattr(atomic, "_create", create_unless_full)
+    site.world.patch.setattr(private, "open_to_write", create_unless_full)
 
 
 async def crash(site, cause=break_training):

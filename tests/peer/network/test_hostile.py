@@ -50,7 +50,7 @@ from peer.network.wire.messages import (
     Sketches,
 )
 from peer.storage.runs.rows import holds_rows, read_metrics, read_topology
-from simulations.engine import children
+from peer.system.children import python_command
 from tests.support.adversary import (
     GREETING,
     Battle,
@@ -246,7 +246,10 @@ def besieged(directory: Path, rounds: int, then: Misdeed) -> Iterator[Siege]:
     # What a person's shell may allow, and less than the connections below. It limits the nodes
     # alone, since earlier tests may have left more files than that open in this process.
     shell = ["sh", "-c", 'ulimit -Sn 256 && exec "$@"', "sh"]
-    python = children.python
+
+    def limited(module):
+        return [*shell, *python_command(module)]
+
     network = {
         "round_timeout": 3600.0,
         "ban_score": 1e9,  # every lie is heard, however many there are
@@ -254,7 +257,7 @@ def besieged(directory: Path, rounds: int, then: Misdeed) -> Iterator[Siege]:
         "probe_timeout": 3.0,  # nor seems to have left because its answer is late
     }
     with ExitStack() as stack:
-        with mock.patch.object(children, "python", lambda module: [*shell, *python(module)]):
+        with mock.patch("simulations.running.launcher.python_command", limited):
             fight = stack.enter_context(battle(directory, [gate], rounds=rounds, **network))
         assert gate.reached.wait(110)
         honest_ones, (enemy,) = fight.records()
