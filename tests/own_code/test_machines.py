@@ -183,7 +183,7 @@ def test_the_commands_predict_on_a_gpu(tmp_path, monkeypatch):
         print(*(answer["prediction"] for answer in answers(server.model, X.tolist())))
 
     monkeypatch.setattr(ModelServer, "serve_forever", answer_once)
-    monkeypatch.setattr("peer.cli.commands.model.signal", Mock())
+    monkeypatch.setattr("peer.cli.commands.model.on_request_to_end", Mock())
     served = peer("serve --listen 127.0.0.1:0 --device cuda")
     assert served.splitlines()[-1].split() == expected
 
