@@ -139,7 +139,7 @@ def connection_of(handle: int) -> Connection:
 def shared_memory(size: int) -> int:
     """Return the descriptor of `size` bytes without a name, which end with their last user."""
     if hasattr(os, "memfd_create"):  # on Linux, but not in every build of Python
-        descriptor = os.memfd_create("panmesh")
+        descriptor: int = os.memfd_create("panmesh")
     else:
         with tempfile.TemporaryFile() as file:
             descriptor = os.dup(file.fileno())
