@@ -26,26 +26,31 @@ RESULTS = "results.json"
 
 
 class PeerResult(BaseModel):
-    """A peer's progress, as it reports; `accuracy` and `precision` in [0, 1], None if not told.
-
-    `score` is the headline metric, unless that is accuracy.
-    """
+    """A peer's progress, as it reports it."""
 
     model_config = ConfigDict(extra="forbid", frozen=True)
 
     peer: PeerId
+    """The peer's id."""
     round: Round
+    """Its last finished round."""
     finished: bool
+    """Whether it has finished all rounds."""
     accuracy: float | None = None
+    """From 0 to 1; null if the peer has not told it."""
     precision: float | None = None
+    """From 0 to 1; null if the peer has not told it."""
     score: Annotated[float | None, OMITTED_IF_NONE] = None
+    """The main metric, unless that is accuracy."""
 
 
 class _Saved(Checksummed):
     """What the state directory holds: the results, and what they were of, as in a summary.json."""
 
     plan: Digest
+    """The plan's hash."""
     name: str
+    """The plan's name."""
     method: str
     dataset: str
     n: int
@@ -61,6 +66,7 @@ class _Saved(Checksummed):
     until: Annotated[int | str | None, OMITTED_IF_NONE] = None
     rolling: Annotated[bool | None, OMITTED_IF_NONE] = None
     peers: dict[Index, PeerResult]
+    """Each peer's result, by index."""
 
     @property
     def front(self) -> int:

@@ -49,12 +49,14 @@ class LastBag(NamedTuple):
 
 @dataclass(frozen=True)
 class BagGroups:
-    """The `groups` of sites that a `method` has formed, `by_gain` if it has tested that they pay.
-    A site that stands by itself is a group of one."""
+    """The groups of sites that a method has formed of the peers' bags."""
 
     method: str
+    """The method that has formed the groups."""
     by_gain: bool
+    """Whether it has tested that they pay."""
     groups: tuple[tuple[int, ...], ...]
+    """The sites of each group; a site in no group has a list of its own."""
 
     def to_json(self) -> dict[str, Any]:
         """Return `learn_together` of `status --json`. Sites are indices."""

@@ -73,18 +73,16 @@ class Seconds(BaseModel):
 
 
 class MetricRow(_Row):
-    """What one peer measured in one round.
-
-    `accuracy` (in [0, 1]) and `loss` (nats) are of w_i^t on the peer's own test set; `precision`
-    and `recall` of the bag against the true cluster, null where there is no bag or no true cluster.
-    Regression has no accuracy, and a peer without test rows has no score at all.
-    The four byte counts are cumulative: payload is models and evidence, wire is everything.
-    """
+    """What one peer measured in one round. Scores are of w_i^t, the model after averaging."""
 
     accuracy: float | None = None
+    """On the peer's own test set, from 0 to 1; null in regression and without test rows."""
     loss: float | None = None
+    """The mean loss on the peer's own test set; null without test rows."""
     precision: float | None = None
+    """The share of its bag that is of its true cluster; null without a bag or clusters."""
     recall: float | None = None
+    """The share of its true cluster that is in its bag; null without a bag or clusters."""
     metrics: dict[str, float | None] = Field(
         default_factory=dict, description="the task's and own metrics, on the peer's test set"
     )
@@ -92,10 +90,15 @@ class MetricRow(_Row):
         default=None, description="the size of that test set, where it is known"
     )
     bag_size: int | None = None
+    """The number of peers in its bag."""
     payload_sent: int = 0
+    """Bytes of models and sketches since the start."""
     payload_received: int = 0
+    """Bytes of models and sketches since the start."""
     wire_sent: int = 0
+    """All bytes since the start."""
     wire_received: int = 0
+    """All bytes since the start."""
     exchanges: int = Field(default=0, description="probes and pulls of the round")
     late: int = Field(default=0, description="peers whose answer came late")
     missing: int = Field(default=0, description="peers left out of the round")
@@ -104,6 +107,7 @@ class MetricRow(_Row):
         default=None, description="spent so far of the peer's samples, with differential privacy"
     )
     seconds: Seconds = Seconds()
+    """The time of `train`, `match`, `aggregate`, `evaluate` and the whole `round`."""
     time: float = Field(default=0.0, description="when the round ended, Unix seconds")
     notes: dict[str, Any] = Field(default_factory=dict, description="what the matcher has to say")
     attacker: bool = Field(
@@ -150,7 +154,9 @@ class TopologyRow(_Row):
     """Whom one peer averaged with in one round, and whom it takes for its own cluster."""
 
     neighbours: list[int] = Field(default_factory=list)
+    """The peers that it has averaged with."""
     bag: list[int] = Field(default_factory=list)
+    """The peers that it takes for its own cluster."""
     weights: Annotated[dict[int, float] | None, OMITTED_IF_NONE] = Field(
         default=None,
         description="in a scenario, the peer's row of the mixing matrix, with its own index; "

@@ -115,10 +115,15 @@ class Finding(NamedTuple):
     time if that is known. If it `is_stuck`, learning needs a person, and status is unhealthy."""
 
     cause: str
+    """Its name."""
     text: str
+    """Its words for people."""
     is_stuck: bool
+    """Whether it is a fault."""
     peers: tuple[int, ...] = ()
+    """The peers that it is about; none if it is about the federation."""
     since: float | None = None
+    """When it began, if that is known."""
 
     def line(self, plan: Plan) -> str:
         """Return it as people read it."""

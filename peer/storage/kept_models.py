@@ -46,17 +46,22 @@ class _Pin(Checksummed):
 
 
 class KeptModel(NamedTuple):
-    """What an owner chooses a model by. `time` is in Unix seconds, and `score` is the plan's
-    `metric` on the test samples of that time. These are None if it is damaged. It
-    `has_other_code` if the device last started with code that computes other outputs."""
+    """What an owner chooses a model by. Of a damaged model, only the number is known."""
 
     number: int
+    """What `peer rollback` takes to pin it."""
     generation: int | None = None
+    """The plan's generation."""
     round: int | None = None
+    """The round in which it was made."""
     time: float | None = None
+    """When it was made, in Unix seconds."""
     metric: str | None = None
+    """The plan's main metric."""
     score: float | None = None
+    """That metric on the test samples of that time."""
     has_other_code: bool = False
+    """Set if the device last started with code that computes other outputs."""
 
 
 def kept_models(state: Path) -> list[Path]:

@@ -174,46 +174,62 @@ def check_methods(names: Sequence[str], *, has_app: bool = False) -> None:
 class Line:
     """Results of a variant in a setting, over its seeds; None where there are none.
 
-    Accuracies are shares in [0, 1]. `..._sd`: sample standard deviation over seeds.
-    `accuracy_worst`: the least of any peer and seed. `below_local`: mean number of peers worse than
-    their own score with `local`; `far_below_local`: largest number that are by more than
-    FAR_BELOW. `perplexity`: of text only. `bytes_moved`, `seconds`: of a run. With attackers, all
-    are of honest peers; `backdoor`: its success; `chosen`: share of attackers among neighbours.
-    `options`: the keys that were on (`Plan.options`), as KEY=VALUE with spaces between them.
-    `score_...` are of the `headline` metric; where that is accuracy, they repeat `accuracy_...`.
-    `by_app` is as in a row; optimistic scores are not compared with `local`. `remark` says how a
-    Flower app's runs differ from what the line's name suggests, or is empty. `score_over_samples`
-    is known only if every seed's run has it.
+    Accuracies are shares in [0, 1]. With attackers, all figures are of honest peers. `score_...`
+    are of the `headline` metric; where that is accuracy, they repeat `accuracy_...`.
     """
 
     labels: Mapping[str, str]
     variant: str
     seeds: int
+    """The number of seeds."""
     accuracy_mean: float | None
+    """The mean over peers and seeds in the last round."""
     accuracy_sd: float | None
+    """The sample standard deviation over the seeds."""
     accuracy_worst: float | None
+    """The worst of all peers and seeds."""
     below_local: float | None
+    """The mean number of peers that do worse than alone with the same seed."""
     precision: float | None
+    """As in a summary, averaged over the seeds."""
     recall: float | None
+    """As in a summary, averaged over the seeds."""
     clusters_found: float | None
+    """As in a summary, averaged over the seeds."""
     bytes_moved: float
+    """As in a summary, averaged over the seeds."""
     seconds: float
+    """The time of a run."""
     runs: tuple[Path, ...]
     perplexity: float | None = None
+    """As in a summary, averaged over the seeds."""
     far_below_local: int | None = None
+    """The most peers, in any seed, that are over 2 points below training alone."""
     backdoor: float | None = None
+    """The success of the attackers' backdoor."""
     chosen: float | None = None
+    """The share of attackers among the neighbours."""
     precision_sd: float | None = None
+    """The sample standard deviation over the seeds."""
     recall_sd: float | None = None
+    """The sample standard deviation over the seeds."""
     perplexity_sd: float | None = None
+    """The sample standard deviation over the seeds."""
     options: str = ""
+    """The plan's options that were on, as KEY=VALUE."""
     headline: Headline = ACCURACY
     score_mean: float | None = None
+    """The mean over peers and seeds in the last round."""
     score_sd: float | None = None
+    """The sample standard deviation over the seeds."""
     score_worst: float | None = None
+    """The worst of all peers and seeds."""
     by_app: str | None = None
+    """As in a summary. Optimistic scores are not compared with `local`."""
     remark: str = ""
+    """How a Flower app's runs differ from what the method's name suggests."""
     score_over_samples: float | None = None
+    """As in a summary, if every seed has one."""
 
     def __post_init__(self) -> None:
         if self.headline.is_accuracy:

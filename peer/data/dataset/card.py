@@ -79,21 +79,23 @@ class SiteTable:
 class Preprocessing:
     """How data became inputs and labels. A `Dataset` has it, and hands it on to its `ModelCard`.
 
-    `statistics`: of the inputs' standardisation, if any. `encoding`: how rows become inputs and
-    labels. `dialect`: how the training's file was written. `labels`: its label columns.
-    `with_identifiers`: the columns of an array that still holds the identifiers which training left
-    out. `data_version`: 1 where inputs are read as release f270cb2 read them. `base`: the
-    pretrained model. `fields`: the inputs that a sample of a torch Dataset is packed of. `lacking`:
-    the columns that count as missing at this site, although the encoding requires them.
+    `dialect`: how the training's file was written. `with_identifiers`: the columns of an array that
+    still holds the identifiers which training left out. `data_version`: 1 where inputs are read as
+    release f270cb2 read them. `fields`: the inputs that a sample of a torch Dataset is packed of.
+    `lacking`: the columns that count as missing at this site, although the encoding requires them.
     """
 
     statistics: Statistics | None = None
+    """Those by which the inputs are standardised, if they are."""
     encoding: Encoding | None = None
+    """How a table's rows become inputs and labels."""
     dialect: Dialect | None = None
     labels: tuple[str, ...] = ()
+    """The table's label columns."""
     with_identifiers: tuple[str, ...] = ()
     data_version: int | None = None
     base: BaseCard | None = None
+    """The pretrained model."""
     fields: tuple[Field, ...] = ()
     lacking: tuple[str, ...] = ()
     calling: Calling | None = None
@@ -117,23 +119,24 @@ class Preprocessing:
 
 @dataclass(frozen=True)
 class ModelCard(Preprocessing):
-    """All that is needed to build and use a model without its data.
-
-    `model` is the plan's name, `factory` the import path of a custom one. `schema`: the meaning of
-    inputs and classes. `left_out`: the table's columns that were no features. `task`:
-    classification, regression, or the import path of a custom task. `site`: what is known of the
-    site's table. `threshold`: of two classes, the probability from which the second one is the
-    answer, if the site has chosen one.
-    """
+    """All that is needed to build and use a model without its data."""
 
     model: str
+    """The plan's name of the model."""
     factory: str | None
+    """The import path of your own model."""
     seed: int
+    """The plan's seed."""
     schema: Schema
+    """What inputs and classes mean."""
     left_out: tuple[str, ...] = ()
+    """The table's columns that are no inputs."""
     task: str = field(default="classification", kw_only=True)
+    """Classification, regression, or the import path of your own task."""
     site: SiteTable | None = field(default=None, kw_only=True)
+    """What is known of the site's table."""
     threshold: float | None = field(default=None, kw_only=True)
+    """The probability from which the second of two classes is the answer, if one is set."""
     is_opaque: bool = field(default=False, kw_only=True)
     """Whether only the user's code knows how to call the module. The `schema` is then empty."""
     own: Annotated[OwnEncoding | None, _NOT_STORED] = field(default=None, kw_only=True)

@@ -33,23 +33,26 @@ _AS_BEFORE = "where release 0.5.0 or an earlier one began the federation, add " 
 class Schema:
     """What inputs and classes mean.
 
-    `shape` is that of one input, channels first for images, and `scale` what stored inputs are
-    multiplied by. `features` names the columns of a table in their order; `colour` is that of
-    images (grey, rgb, rgba), None for other inputs. `class_names` names the `classes` in their
-    order, None where labels are numbers. Of a `text`, inputs are token ids, and `class_names` is
-    the vocabulary. `standardised` says whether inputs are centred and scaled. `encoding` is the
-    digest of the federation's encoding, None where that changes nothing. `base` is that of the
-    pretrained model which makes or takes the inputs.
+    `encoding` is the hash of the federation's encoding, None where that changes nothing. `base` is
+    the hash of the pretrained model which makes or takes the inputs.
     """
 
     shape: tuple[int, ...]
+    """The shape of one input, with the channels first for images."""
     classes: int
+    """The number of classes."""
     class_names: tuple[str, ...] | None = None
+    """The names of the classes in their order, if they have any; of a text, the vocabulary."""
     features: tuple[str, ...] | None = None
+    """The columns of a table, in the order of a plain array."""
     colour: str | None = None
+    """Of images: grey, rgb or rgba."""
     scale: float = 1.0
+    """What stored inputs are multiplied by."""
     text: bool = False
+    """Whether the inputs are words, each as its position in `class_names`."""
     standardised: bool = False
+    """Whether the inputs are centred and scaled."""
     encoding: str | None = None
     base: str | None = None
     is_ragged: _StoredIfTrue = False

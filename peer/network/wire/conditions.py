@@ -56,9 +56,13 @@ class ToldFit(_Told):
     """A `HeldFit`. `differing` names the columns of a `grouping` that comes without them."""
 
     serial: Annotated[int, Field(ge=0, lt=2**63)]
+    """The number of this fit of the common models."""
     members: _Members
+    """The members that have given rows."""
     since: _Time | None = None
+    """When the device got it."""
     dropped: Annotated[_Members | None, OMITTED_IF_NONE] = None
+    """The members that have dropped out during the fit."""
     grouping: Annotated[Grouping | None, OMITTED_IF_NONE] = None
     differing: Annotated[_Columns | None, OMITTED_IF_NONE] = None
     place: Annotated[Place | None, OMITTED_IF_NONE] = None
