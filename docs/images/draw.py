@@ -1,4 +1,4 @@
-"""Draw the pictures of algorithms.md with the functions that peers and coordinators run.
+"""Draw the pictures of methods.md with the functions that peers and coordinators run.
 
 python docs/images/draw.py [FOLDER]
 """

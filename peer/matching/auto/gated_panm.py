@@ -4,6 +4,10 @@ Real devices all differ, and most of them gain from one another all the same. So
 propose whom to leave, and a peer leaves them if a test of `peer.matching.auto.harm` shows that they
 do harm. What remains is its bag, and only a test lets the others back in. They may still share the
 body of the network, while the head, its last layer, is averaged within the bag.
+
+The proposals come of cosines. Losses would cost a forward pass for each network, and would propose
+by the very samples that then test the proposal. Sites of one distribution should be reported as
+groups in at most 5 % of the runs, which `real_devices.py --deal` in docs/research/repeat measures.
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@ With probability a / (a + b), j joins X; else it leaves Y. The search ends at th
 
 [choice] The paper fixes each peer's candidates before round 1, by a search over all models. Here
 they are the last round's choice and l random others, so that a round's cost does not grow with n.
-docs/reference/methods/plans.md lists the other differences of this variant.
+docs/reference/methods.md lists the other differences of this variant.
 """
 
 from __future__ import annotations

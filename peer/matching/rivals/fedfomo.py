@@ -8,7 +8,7 @@ order model optimization", ICLR 2021. Peer i pulls l models and computes
 where x* is max(x, 0), scaled to a sum of 1. The x_j of all rounds add up to the affinity p_j, by
 which the peer chooses whom to pull, epsilon-greedily.
 
-[choice] A variant (plans.md lists the differences): w_i is the peer's model after the training
+[choice] A variant (methods.md lists the differences): w_i is the peer's model after the training
 of this round. Each peer keeps its own row of affinities; the paper's server keeps all rows.
 """
 

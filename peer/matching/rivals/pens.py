@@ -4,7 +4,7 @@ N. Onoszko, G. Karlsson, O. Mogren, E. Listo Zec, "Decentralized federated learn
 networks on non-iid data", 2021.
 
 [choice] A variant: the threshold of stage 2 depends on how often a peer was met. The authors' code
-has one threshold for all, about k T1 / n (docs/reference/methods/plans.md).
+has one threshold for all, about k T1 / n (docs/reference/methods.md).
 """
 
 from __future__ import annotations
