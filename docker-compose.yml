@@ -11,7 +11,7 @@
 # takes torch from: the CPU build of PyTorch's own index; empty: wherever pip looks anyway. Every
 # container has a state volume of its own: replicas that shared one would take each other for
 # themselves. What lets them trust each other is made once, in volumes: the federation file, which all
-# have, and the secret keys of root and bootstrap node, which no peer sees. More: docs/guides/compose.md.
+# have, and the secret keys of root and bootstrap node, which no peer sees. More: docs/guides/containers.md.
 
 x-contained: &contained
   image: panmesh

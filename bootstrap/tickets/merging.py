@@ -3,6 +3,15 @@
 After a restore there are two histories: the lost one, and what the operator has done since. The
 merged one has the members and the revocations of both, and a revocation always wins. So the devices
 may call in any order, and an old list that a revoked device brings undoes nothing.
+
+- A forgotten member stays, and a new ticket for its name admits nobody else. If a device has used
+  that ticket already, it is renamed `NAME-2`.
+- A newcomer that has a forgotten member's index gets a free one, or is revoked if there is none.
+- The uses of a ticket for several devices count in both histories. All these devices stay, even
+  beyond the ticket's uses, except those that joined after a forgotten withdrawal.
+- A change of the plan since the restore becomes the generation after the lost ones, unless it
+  exactly repeats a lost change.
+- If newcomers have learned without any earlier member, all learn a new model.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-# A federation on Kubernetes: a bootstrap node and eight peers, with keys. docs/guides/kubernetes.md says how
+# A federation on Kubernetes: a bootstrap node and eight peers, with keys. docs/guides/containers.md says how
 # to start it, what each object is for, and what to change.
 #   kubectl apply --kustomize deploy/kubernetes
 apiVersion: kustomize.config.k8s.io/v1beta1

@@ -81,7 +81,7 @@ def test_what_kustomize_builds_is_valid(version: str, with_prometheus: Path) -> 
 
 
 def test_every_object_and_every_thing_to_change_is_documented() -> None:
-    text = (ROOT / "docs" / "guides/kubernetes.md").read_text(encoding="utf-8")
+    text = (ROOT / "docs" / "guides/containers.md").read_text(encoding="utf-8")
     documented = set(re.findall(r"`([A-Z]\w+/panmesh[\w-]*)`", text))
     there = {
         f"{own['kind']}/{own['metadata']['name']}" for own in read(BASE) + read(BASE / "prometheus")
@@ -109,8 +109,9 @@ def test_the_plan_is_of_as_many_peers_as_there_are() -> None:
 def test_the_manual_makes_a_batch_of_an_overlay(tmp_path):
     shutil.copytree(ROOT / "deploy", tmp_path / "deploy")
     shutil.copytree(EXAMPLE, tmp_path / "examples/mine")
-    page = (ROOT / "docs/guides/kubernetes.md").read_text(encoding="utf-8")
-    text = page.partition("```yaml\n")[2].partition("```")[0]
+    page = (ROOT / "docs/guides/containers.md").read_text(encoding="utf-8")
+    section = page.partition("\n## Kubernetes\n")[2]
+    text = section.partition("```yaml\n")[2].partition("```")[0]
     (tmp_path / "examples/batch").mkdir()
     (tmp_path / "examples/batch/kustomization.yaml").write_text(text)
     job = named(build(tmp_path / "examples/batch"), "Job", "panmesh-peer")["spec"]

@@ -58,7 +58,7 @@ def test_the_example_of_the_readme_from_no_image_to_results(
     assert float(mean[1]) > 80
     assert "2 groups" in output
     assert warnings_at_start(output) == []
-    project.shell(documented("docs/guides/compose.md", "{}:/state/models"), folder=tmp_path)
+    project.shell(documented("docs/guides/containers.md", "{}:/state/models"), folder=tmp_path)
     for index in range(4):
         tensors = load_file(tmp_path / f"models/peer-{index:03}.safetensors")
         assert tensors["0.weight"].shape == (8, 1, 3, 3)
@@ -66,7 +66,7 @@ def test_the_example_of_the_readme_from_no_image_to_results(
 
 @pytest.mark.ci
 def test_the_demo_finds_its_clusters(image: None, project: Project, tmp_path: Path) -> None:
-    up = documented("docs/guides/compose.md", "# the demo")
+    up = documented("docs/guides/containers.md", "# the demo")
     output = project.shell(up, timeout=RUN_SECONDS)
     for service in ("bootstrap", "peer"):
         codes = [state["ExitCode"] for state in project.states(service)]
@@ -74,7 +74,7 @@ def test_the_demo_finds_its_clusters(image: None, project: Project, tmp_path: Pa
 
     states = tmp_path / "states"
     states.mkdir()
-    project.shell(documented("docs/guides/compose.md", ":/state states/"), folder=tmp_path)
+    project.shell(documented("docs/guides/containers.md", ":/state states/"), folder=tmp_path)
     summary = merge(sorted(states.iterdir()), tmp_path / "run")
     assert summary["finished"] == PEERS
     assert summary["precision"] == 1.0
@@ -86,13 +86,13 @@ def test_the_demo_finds_its_clusters(image: None, project: Project, tmp_path: Pa
     assert [row[:2] for row in rows] == [[str(i), "16"] for i in range(PEERS)]
     assert mean == ["mean", *shares(summary, "accuracy_mean"), "1.00"]
     assert worst == ["worst", *shares(summary, "accuracy_worst"), "1.00"]
-    project.shell(documented("docs/guides/compose.md", "/state/results.json"), folder=tmp_path)
+    project.shell(documented("docs/guides/containers.md", "/state/results.json"), folder=tmp_path)
     results = json.loads((tmp_path / "results.json").read_text())
     assert [results["peers"][row[0]]["accuracy"] for row in rows] == [
         pytest.approx(float(row[2]) / 100, abs=6e-4) for row in rows
     ]
 
-    project.shell(documented("docs/guides/compose.md", "{}:/state/models"), folder=tmp_path)
+    project.shell(documented("docs/guides/containers.md", "{}:/state/models"), folder=tmp_path)
     models = sorted(path.name for path in (tmp_path / "models").iterdir())
     assert models == [f"peer-{i:03}.safetensors" for i in range(PEERS)]
 
@@ -119,7 +119,7 @@ def test_an_own_module_learns_from_a_file_for_each_peer(
     assert "own step in round 2" in said_by("peer", output)
     worst = next(row for row in table(output) if row[0] == "worst")
     assert float(worst[1]) > 85
-    project.shell(documented("docs/guides/compose.md", "{}:/state/models"), folder=tmp_path)
+    project.shell(documented("docs/guides/containers.md", "{}:/state/models"), folder=tmp_path)
     for index in range(3):
         tensors = load_file(tmp_path / f"models/peer-{index:03}.safetensors")
         assert tensors["mine.0.weight"].shape == (16, 8)
@@ -146,7 +146,7 @@ def test_a_folder_that_cannot_be_read_ends_before_anything_starts(
 def copied_states(project: Project, folder: Path) -> list[Path]:
     """Return copies of the peers' state directories, by the ids of their containers."""
     (folder / "states").mkdir(parents=True)
-    project.shell(documented("docs/guides/compose.md", ":/state states/"), folder=folder)
+    project.shell(documented("docs/guides/containers.md", ":/state states/"), folder=folder)
     return sorted((folder / "states").iterdir())
 
 
@@ -168,13 +168,13 @@ def test_a_federation_is_stopped_half_way_and_resumed(
 
     peers = project.containers("peer")
     wait_for(lambda: all(map(has_begun, peers)), RUN_SECONDS)
-    project.shell(documented("docs/guides/compose.md", "compose stop"))
+    project.shell(documented("docs/guides/containers.md", "compose stop"))
     stopped = copied_states(project, tmp_path / "stopped")
     assert "finished" not in project.run("logs", "bootstrap")
 
-    project.shell(documented("docs/guides/compose.md", "compose start"))
+    project.shell(documented("docs/guides/containers.md", "compose start"))
     output = project.shell(
-        documented("docs/guides/compose.md", "logs --follow"), timeout=RUN_SECONDS
+        documented("docs/guides/containers.md", "logs --follow"), timeout=RUN_SECONDS
     )
     assert f"2 of 2 peers have finished {rounds} rounds" in output
     for before, after in zip(stopped, copied_states(project, tmp_path / "ended"), strict=True):
@@ -238,7 +238,7 @@ def test_own_data_a_coordinator_and_one_peer_too_many(
     # Each has its own site. With no cluster of two peers, there is no precision to print.
     assert rows[0] == ["peer", "round", "accuracy"]
     (tmp_path / "states").mkdir()
-    project.shell(documented("docs/guides/compose.md", ":/state states/"), folder=tmp_path)
+    project.shell(documented("docs/guides/containers.md", ":/state states/"), folder=tmp_path)
     states = [file.parent for file in tmp_path.glob("states/*/metrics.jsonl")]
     clusters = {(row.index, row.cluster) for state in states for row in read_metrics(state)}
     assert clusters == {(0, 0), (1, 1)}
@@ -247,12 +247,12 @@ def test_own_data_a_coordinator_and_one_peer_too_many(
 
 def documented_override() -> str:
     """Return the first override file of the documentation."""
-    page = (ROOT / "docs" / "guides/compose.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs" / "guides/containers.md").read_text(encoding="utf-8")
     return page.partition("```yaml\n")[2].partition("```")[0]
 
 
 def test_the_page_of_a_federation_of_containers(image: None, project: Project) -> None:
-    up = documented("docs/guides/compose.md", "--profile web up")
+    up = documented("docs/guides/containers.md", "--profile web up")
     project.environment["PAGE_PORT"] = str(port := free_port())
     project.shell(up.replace("--build", "--detach"), timeout=RUN_SECONDS)
 

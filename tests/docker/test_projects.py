@@ -20,7 +20,7 @@ def mean_of(output):
 
 def run_example(project, name):
     flags = COMMANDS[name].removeprefix("docker compose")
-    output = project.shell(documented("docs/guides/compose.md", flags), timeout=SECONDS)
+    output = project.shell(documented("docs/guides/containers.md", flags), timeout=SECONDS)
     assert warnings_at_start(output) == []
     assert "that the image lacks" not in output
     return output
@@ -36,6 +36,7 @@ def test_the_example_with_a_dependency(project):
     assert "4 of 4 peers have finished 30 rounds" in output
     assert table(output)[0] == ["peer", "round", "kappa"]
     assert mean_of(output) > 0.65
+    assert "Verdict of the federation: gain" in output
 
 
 def test_the_flower_app(project):

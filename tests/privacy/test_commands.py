@@ -15,7 +15,9 @@ from bootstrap.tickets.directory import FederationDirectory
 from panmesh import PeerSettings, Plan
 from peer.base.logs import collected_warnings
 from peer.cli.main import app as peer_app
+from peer.cli.what_leaves import content_lines, promise_lines
 from peer.errors import UserError
+from peer.runtime.owner.floors import Floors
 from peer.runtime.owner.last_data import remember_data
 from tests.privacy.devices import learned, read, sent_by
 from tests.privacy.drawn import first_plan, patients, seeds
@@ -179,7 +181,18 @@ SILENT = {
 
 def test_the_manual_names_each_command_that_the_audit_omits():
     """Only the running peer writes the audit, so any other command that sends is an exception."""
-    manual = (DOCS / "reference/running/sums-only.md").read_text()
+    manual = (DOCS / "reference/security.md").read_text()
     exceptions = manual.partition("The audit omits")[2].partition("\n## ")[0]
     commands = {own.name or own.callback.__name__ for own in peer_app.registered_commands}
     assert commands - SILENT == set(re.findall(r"`peer (\w+)", exceptions))
+
+
+def test_the_guide_quotes_what_the_doctor_says_of_a_module():
+    bootstrap("init fleet --model custom --rounds 15 --listen 127.0.0.1:7700")
+    plan = FederationDirectory(Path("fleet")).plan()
+    said = " ".join([*content_lines(plan), *promise_lines(plan, Floors())])
+    guide = (DOCS / "guides/what-leaves.md").read_text()
+    quoted = guide.partition("```text\n")[2].partition("```")[0]
+    assert "model:" in quoted
+    for part in quoted.split("..."):
+        assert " ".join(part.split()) in " ".join(said.split())

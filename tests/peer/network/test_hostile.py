@@ -3,7 +3,7 @@
 A federation of three honest peers and a hostile one stops in its second round. Strangers attack it.
 Then it goes on; the hostile peer answers every round with another lie.
 
-What is printed (`pytest -rP`) as rows of a table is what security.md says: by how many MB the
+What is printed (`pytest -rP`) as rows of a table is what performance.md says: by how many MB the
 peers and the bootstrap node grew, and for how many seconds a question to each was not answered.
 """
 
