@@ -1,9 +1,10 @@
-"""consortium.md does what it says: its commands are rehearsed in order, on loopback."""
+"""consortium.md does what it says: its commands are run in order, on loopback."""
 
 from __future__ import annotations
 
 import os
 import re
+import shutil
 import subprocess
 import sys
 import time
@@ -13,10 +14,10 @@ from pathlib import Path
 import pytest
 
 from simulations.running.launcher import free_port
+from tests.examples.running import EXAMPLES
 from tests.support.warm.client import words_of
 
 PAGE = (Path(__file__).parents[2] / "docs" / "guides/consortium.md").read_text(encoding="utf-8")
-SCRIPT = re.findall(r"^```python\n(.*?)^```$", PAGE, flags=re.M | re.S)[0]
 COMMANDS = re.findall(r"^\$ (.*)", PAGE, flags=re.M)
 WAITS = {
     "bootstrap invite north": ("clinics", "meets at"),
@@ -39,7 +40,7 @@ def shorten_training(plan: Path, rounds: int) -> None:
 @pytest.mark.parametrize("rounds", [4, None], ids=["four rounds", "as written"])
 @pytest.mark.timeout(1200)
 def test_every_command_of_the_guide_runs(tmp_path: Path, rounds: int | None) -> None:
-    (tmp_path / "hospitals.py").write_text(SCRIPT, encoding="utf-8")
+    shutil.copy(EXAMPLES / "tables" / "hospitals.py", tmp_path)
     variables = os.environ | {
         "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
     }
@@ -54,7 +55,7 @@ def test_every_command_of_the_guide_runs(tmp_path: Path, rounds: int | None) -> 
             time.sleep(0.2)
 
     with ExitStack() as stack:
-        for line in ("python hospitals.py", *COMMANDS):
+        for line in COMMANDS:
             command = line.replace(
                 "--advertise node.example.org", f"--listen 127.0.0.1:{free_port()}"
             )

@@ -1,4 +1,4 @@
-"""The examples of pretrained.md run as written, on little data. They download their models."""
+"""The pretrained models of data.md run as written, on little data. They are downloaded."""
 
 import csv
 import os
@@ -20,9 +20,7 @@ from simulations.running.launcher import free_port
 from simulations.running.run import changed
 from tests.support.warm.client import words_of
 
-PAGE = (Path(__file__).parents[2] / "docs" / "reference/data/pretrained.md").read_text(
-    encoding="utf-8"
-)
+PAGE = (Path(__file__).parents[2] / "docs" / "reference/data.md").read_text(encoding="utf-8")
 REQUESTS = {
     "billing": ["Wrong invoice", "Refund my payment", "My card was charged", "The price went up"],
     "access": ["Forgot my password", "Cannot log in", "Account locked", "The code never comes"],

@@ -99,7 +99,10 @@ def leak_notes(
     source: str, where: str, features: Sequence[Column], labels: RowLabels
 ) -> Iterator[Note]:
     """Yield notes of features that alone tell nearly every label: by their categories, by their
-    gaps, or by the order of their numbers."""
+    gaps, or by the order of their numbers.
+
+    [choice] A number reveals a numeric label if their ranks correlate by over 0.995.
+    """
     rows = np.flatnonzero(labels.present)
     y = labels.strata if labels.names else labels.values[:, 0]
     copies, rows = _warn_of_copies(source, features, labels, rows), sampled(rows)
@@ -245,7 +248,11 @@ def subject_notes(where: str, site: Site, rows: Rows, keep: Sequence[str]) -> li
 
 def time_notes(where: str, times: Sequence[Column], labels: RowLabels, rows: Rows) -> list[Note]:
     """Return a note if rows that follow each other in one of the `times` have similar labels: a
-    drawn test row then lies between training rows that give its label away."""
+    drawn test row then lies between training rows that give its label away.
+
+    [choice] The labels must correlate by over 0.3 with the time, or with the labels that follow.
+    Few rows need more, since they correlate by chance.
+    """
     y = _label_ranks(labels, some := sampled(rows))
     for column in times:
         order = np.argsort(moments := column.values[some])

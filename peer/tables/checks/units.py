@@ -64,6 +64,9 @@ def unit_notes(
 
     `site` is for the rule, and `model` names the model that has this scale. `logs` is the scale
     of the values' logarithms, if that model has one.
+
+    [choice] Without a known conversion, there is a note only if over 30 % of the values would be
+    clipped, or if all are tiny. Below that, the site may simply differ.
     """
     seen = values[sampled(np.arange(len(values)))].astype(np.float64)
     seen = seen[np.isfinite(seen)]

@@ -1,0 +1,8 @@
+import pandas as pd
+
+import panmesh
+
+frame = pd.read_csv("ames.csv")
+result = panmesh.simulate_sites(frame, label="price", site="Neighborhood", methods=["auto"])
+prices = result.models["Gilbert"].estimator().predict(frame)
+print(result)
