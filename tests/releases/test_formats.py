@@ -144,7 +144,7 @@ def test_no_file_of_a_state_lacks_a_version(written, tmp_path):
 
 
 def test_the_manual_lists_every_format_with_its_version():
-    manual = (Path(__file__).parents[2] / "docs" / "releasing.md").read_text(encoding="utf-8")
+    manual = (Path(__file__).parents[2] / "docs/guides/upgrading.md").read_text(encoding="utf-8")
     known = [own for own in vars(formats).values() if isinstance(own, formats.Format)]
     assert known
     for own in known:

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import json
 import re
+import runpy
+import shlex
 import shutil
 import subprocess
 import sys
+from contextlib import ExitStack
 from pathlib import Path
 
 import matplotlib.pyplot as plt
@@ -26,9 +29,13 @@ from peer.export.serving.json_server import MOST_BYTES
 from peer.learning.blend.blend import MARGINS
 from peer.learning.blend.margins import margins_of
 from tests.docs.test_examples import patients
+from tests.examples.running import EXAMPLES, copy_examples
 from tests.peer.export.asking import ask, peer, records, served
 
-GUIDE = Path(__file__).parents[3] / "docs/guides/using-the-model.md"
+GUIDES = Path(__file__).parents[3] / "docs/guides"
+OF_MODULES, OF_TABLES = (
+    (GUIDES / "using-the-model.md").read_text(encoding="utf-8").split("## Models of tables")
+)
 ROW = {"age": 71, "temp": 38.9, "sex": "F"}
 
 
@@ -201,18 +208,67 @@ def test_a_bad_request_gets_one_line():
             peer(f"serve --listen 127.0.0.1:{port}")
 
 
+def run_script(name, *replaced):
+    """Run a file of examples/using in this process, with one text in it `replaced` by another."""
+    code = (EXAMPLES / "using" / f"{name}.py").read_text(encoding="utf-8")
+    if replaced:
+        assert replaced[0] in code
+        code = code.replace(*replaced)
+    exec(code, {})
+
+
 def test_the_guide_runs(source):
-    text, names = GUIDE.read_text(encoding="utf-8"), {}
     # Two sites have no sums, and so no coefficients.
-    text = text.replace('"peer-state").coefficients', f'"{source("sums-classes")}").coefficients')
-    for code in re.findall(r"```python\n(.*?)```", text, re.DOTALL):
-        exec(code, names)
-    for line in re.findall(r"^\$ peer ((?:predict|export) .*)", text, re.MULTILINE):
+    run_script("table", '"peer-state").coefficients', f'"{source("sums-classes")}").coefficients')
+    for line in re.findall(r"^\$ peer ((?:predict|export) .*)", OF_TABLES, re.MULTILINE):
         assert peer(line)
-    state, body, shown = re.search(r"serve --state (.*)\n.*--data '(.*)'\n(.*)", text).groups()
+    serving = re.search(r"serve --state (.*)\n.*--data '(.*)'\n(.*)", OF_TABLES)
+    state, body, shown = serving.groups()
     with served(state) as port:
         found = json.dumps(ask(port, body)[1])
     assert re.sub(r"\d[\d.e-]*", "", found) == re.sub(r"\d[\d.]*", "", shown)
+
+
+@pytest.fixture
+def tutorial(tmp_path, monkeypatch):
+    """Work in a copy of the examples that has the state `north`, as after the tutorial."""
+    copy_examples(tmp_path)
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.syspath_prepend(tmp_path)
+    plan = Plan(n=2, rounds=2, method="auto", data="own", model="custom", tailored=True)
+    results = run(plan, data="net:loaders({index})", model="net:Net", state=tmp_path / "states")
+    shutil.copytree(results[0].state, "north")
+    yield
+    sys.modules.pop("net", None)
+
+
+def test_the_guides_run_with_a_module(tutorial, monkeypatch, capsys):
+    verdict_guide = (GUIDES / "verdict.md").read_text(encoding="utf-8")
+    commands = re.findall(r"^\$ (.*?)(?: +#.*)?$", OF_MODULES + verdict_guide, re.MULTILINE)
+    printed = ""
+    with ExitStack() as servers:
+        port = 8000
+        for command in commands:
+            match shlex.split(command):
+                case ["peer", "serve", "--state", state]:
+                    port = servers.enter_context(served(state))
+                case ["peer", *arguments]:
+                    printed += peer(shlex.join(arguments))
+                case ["python", "-m", "using.ask"]:
+                    run_script("ask", ":8000/", f":{port}/")
+                case ["python", "-m", module]:
+                    run_script(module.removeprefix("using."))
+                case ["python", *arguments]:
+                    monkeypatch.setattr(sys, "argv", arguments)
+                    runpy.run_path(arguments[0])
+                case _:
+                    pytest.fail(f"cannot run {command}")
+    printed += capsys.readouterr().out
+    assert "logits      torch.Size([8, 10])" in printed
+    assert "the best single network has accuracy" in printed
+    assert "All keys matched" in printed
+    assert "best model alone" in printed
+    assert Path("north.html").exists()
 
 
 @pytest.mark.ci

@@ -143,6 +143,8 @@ def _conversion(column: OwnColumn) -> tuple[float, float]:
 
 
 def _of_numbers(column: OwnColumn) -> Contrast:
+    """Return a round step in the site's own unit. A long-tailed column enters the model by its
+    logarithm, so its change is a doubling from the site's median."""
     encoding = column.encoding
     factor, offset = _conversion(column)
     values = (column.present - offset) / factor
