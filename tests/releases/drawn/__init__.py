@@ -9,4 +9,9 @@
     cases.py        programs that a release has broken
 
 `python -m tests.releases.drawn --help` describes the command.
+
+A new exception, another type, a `None`, other files or a clearly worse score is a break, unless
+`corrections.py` names it. CI runs eight seeds, a program for each kind of code that needs the
+federation, and `cases.py`. Keep a seed that finds a break as such a case, and name its `release`.
+It is a strict `xfail` while it has a `fault`.
 """
