@@ -39,7 +39,7 @@ def change(
         typer.Option(help="classification or regression; for a new label, the devices can tell."),
     ] = None,
     positive: table.Positive = None,
-    metric: Annotated[str | None, typer.Option(help="Another headline metric.")] = None,
+    metric: Annotated[str | None, typer.Option(help="Another main metric.")] = None,
     direction: Direction = None,
     omit: Annotated[
         list[str] | None,

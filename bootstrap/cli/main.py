@@ -145,8 +145,9 @@ def bootstrap(
     ] = None,
     log: Annotated[LogForm, _option("--log", "Form of the log lines.")] = LogForm.TEXT,
 ) -> None:
-    """Found and run a federation. Without a command, bootstrap serves one: it admits devices, tells
-    them of each other, relays for those behind routers, and coordinates central methods."""
+    """Found and run a federation for your PyTorch module, Flower app or table. Without a command,
+    bootstrap serves one: it admits devices, tells them of each other, relays for those behind
+    routers, and coordinates central methods."""
     for module in ",".join(imports or []).split(","):
         if module.strip():
             import_module(module.strip(), "--import")

@@ -2,7 +2,11 @@
 
 from peer.cli.help.outline import Outline
 
-_INIT = "bootstrap init clinics --label diagnosis"
+_INITS = (
+    "bootstrap init fleet --model custom         # for a PyTorch module",
+    "bootstrap init fleet --model flower         # for a Flower app",
+    "bootstrap init fleet --label diagnosis      # for tables",
+)
 _INVITE = "bootstrap invite north --out north.ticket"
 
 OUTLINE = Outline(
@@ -14,7 +18,7 @@ OUTLINE = Outline(
         },
         "While it runs": {
             "status": "Show who runs, who gains, and who learns with whom.",
-            "change": "Learn a new model, with other columns or another label.",
+            "change": "Learn a new model, with other code, classes or columns.",
             "revoke": "Expel a device, or cancel its ticket.",
         },
         "Study the method cfl": {
@@ -24,15 +28,16 @@ OUTLINE = Outline(
     },
     everyday={
         "": "--state --listen --advertise --web",
-        "init": "--label --positive --omit --subject --min-peers --share --advertise",
+        "init": "--model --metric --direction --label --positive --omit --subject --rounds "
+        "--min-peers --share --advertise",
     },
     examples={
         "": (
-            _INIT,
+            *_INITS,
             f"{_INVITE}   # one for each device",
-            "bootstrap --state clinics                   # keeps running",
+            "bootstrap --state fleet                     # keeps running",
         ),
-        "init": (_INIT,),
+        "init": _INITS,
         "invite": (_INVITE, "bootstrap invite pumps --uses 50 --expires 30d"),
     },
 )

@@ -59,7 +59,8 @@ def init(
     directory: Annotated[Path, typer.Argument(help="Directory to make.", metavar="DIR")],
     *,
     label: Annotated[
-        str | None, typer.Option(help="Column that the devices predict.", metavar="COLUMN")
+        str | None,
+        typer.Option(help="Column of a table that the devices predict.", metavar="COLUMN"),
     ] = None,
     task: Annotated[
         str | None,
@@ -80,8 +81,8 @@ def init(
     model: Annotated[
         str | None,
         typer.Option(
-            help="hf:NAME for texts or photographs, custom for the sites' own module, or flower "
-            "for a Flower app."
+            help="custom for your PyTorch module, flower for a Flower app, or hf:NAME for texts or "
+            "photographs. A table needs none."
         ),
     ] = None,
     method: Annotated[
@@ -94,7 +95,8 @@ def init(
         str, typer.Option(help="Rounds to learn; open goes on without end.", metavar="N|open")
     ] = OPEN,
     pace: Annotated[
-        str | None, typer.Option(help="Time between two rounds, such as 30s; 10m with open rounds.")
+        str | None,
+        typer.Option(help="Time between two rounds, such as 30s; 10m if they have no end."),
     ] = None,
     min_peers: Annotated[
         int | None, typer.Option(help="Devices that must be present to begin; 2 if not given.")
@@ -112,7 +114,8 @@ def init(
         Path | None, typer.Option(help="A safetensors export to start from.", metavar="FILE")
     ] = None,
     plan: Annotated[
-        Path | None, typer.Option(help="A trial's plan or your own, instead of the options above.")
+        Path | None,
+        typer.Option(help="A simulation's plan or your own, in place of the options above."),
     ] = None,
     listen: Annotated[
         str | None,
@@ -198,14 +201,16 @@ def _first_plan(directory: Path, file: Path | None, wishes: Wishes) -> str:
             "leave them out, or name an empty directory without --plan",
         )
     if is_trial and not adapts:
-        print(f"{source} is a trial's plan, for {given.n} devices and {given.rounds} rounds")
+        print(f"{source} is a simulation's plan, for {given.n} devices and {given.rounds} rounds")
         print("hint: with --pace 10m, init makes it a fleet of any size that keeps learning")
     if not adapts:
         return text
     text = fleet_text(given, wishes)
     fleet = Plan.from_toml(text)
     end = "without end" if fleet.until == OPEN else f"for {fleet.last} rounds"
-    print(f"{source} is a trial's plan: {fleet.n or 'any number of'} devices learn by it, {end}")
+    print(
+        f"{source} is a simulation's plan: {fleet.n or 'any number of'} devices learn by it, {end}"
+    )
     return text
 
 

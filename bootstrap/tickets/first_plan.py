@@ -45,7 +45,7 @@ adaptive = true  # {adapting}
 
 {rounds}
 {pace}  # the time between two rounds
-# With open rounds, the first {first} have no pauses. A later device catches up by itself.
+# In rounds without end, the first {first} have no pauses. A later device catches up by itself.
 # renew = 10  # after those, the model in use and its verdict are replaced every 10 rounds
 
 # The first devices agree on {agreed}. List the classes if those devices may lack some:
@@ -73,7 +73,7 @@ _APP_TEXT: Final = """\
 
 {rounds}
 {pace}  # the time between two rounds
-# With open rounds, the first {first} have no pauses. A later device catches up by itself.
+# In rounds without end, the first {first} have no pauses. A later device catches up by itself.
 
 [task]
 {metric}  # the score to show first: accuracy, loss, or any that the app reports
@@ -111,7 +111,7 @@ _TAILOR: Final = """\
 # steps, epochs and batch may still shape its loader.
 """
 _BLEND: Final = """\
-# The ending of auto: a device tunes the federated network, and can fall back on its own model.
+# As under auto, a device fine-tunes the federated network, and can fall back on its own model.
 # For the bare method, as its paper has it, set it to false.
 blend = true
 """

@@ -52,7 +52,7 @@ def fleet_text(trial: Plan, wishes: Wishes) -> str:
         keys.setdefault("min_peers", trial.n)
     if trial.epsilon and trial.encoding != Encoding():
         warn_once(
-            "every device sees the plan's [encoding]; if the trial took it from private rows, "
+            "every device sees the plan's [encoding]; if the simulation took it from private rows, "
             "epsilon does not cover that: write public ranges and categories there"
         )
     return f"{HEADER}\n{tomli_w.dumps(keys)}"

@@ -200,7 +200,9 @@ def asking_for_step(sources: Sources) -> Iterator[None]:
         yield
     except UserError as error:
         if sources.has_own_module and sources.step is None and sources.evaluate is not None:
-            remedy = "give your own step as " + flag("train") + ", and panmesh needs no such trial"
+            remedy = (
+                "give your own step as " + flag("train") + ", and panmesh needs no such dry run"
+            )
             error.hint = f"{error.hint}; or {remedy}" if error.hint else remedy
         raise
 

@@ -52,7 +52,7 @@ from peer.text.terminal import print
 
 LEAST_FREE: Final = 50 * 10**6
 """Bytes that a peer with a small model needs; a large one needs three more checkpoints."""
-_LOADERS: Final = "they are loaders, which only your own step and measure read"
+_LOADERS: Final = "they are loaders, which only your own step and evaluation read"
 
 
 def doctor(settings: PeerSettings) -> bool:

@@ -11,7 +11,7 @@ from peer.plan import Plan
 from peer.runtime.health.diagnosis import Finding, Level
 from peer.runtime.start.first_round import Evaluated, FirstRound, Stepped
 
-ASK_FOR_EVALUATE = "to let your own measure decide, give --evaluate MODULE:FUNCTION"
+ASK_FOR_EVALUATE = "to let your own evaluation decide, give --evaluate MODULE:FUNCTION"
 _MOST_NAMES = 12
 
 

@@ -16,12 +16,12 @@ PROCESS = "Logs and process"
 _WITHOUT_TICKET = "Without a ticket"
 _HELP = {
     "Options": {
-        "--bootstrap TICKET": "The ticket that you were given, or its file; or a bootstrap node's "
-        "HOST:PORT.",
-        "--data FILE": "This site's table. Options follow its name: "
-        "'FILE#recode=sex:F:female&convert=weight:0.4536'. A restart remembers it.",
-        "--state DIR": "Directory for this device's key, models and audit; peer-state if not "
-        "given.",
+        "--bootstrap TICKET": "Your ticket or its file, or a bootstrap node's HOST:PORT.",
+        "--model MODEL": "Your PyTorch module as MODULE:NAME; add --train and --evaluate for your "
+        "own loop. Or a pretrained model: hf:NAME (may download it) or hf:FOLDER.",
+        "--data DATA": "This site's data: a MODULE:FUNCTION that returns loaders, or a file of "
+        "arrays or a table, with any options as in 'FILE#omit=id'. A restart remembers it.",
+        "--state DIR": "Directory of key, models and audit; default: peer-state.",
     },
     "Floors: what may leave this device; its state remembers them": {
         "--share models|sums": "With sums, refuse a plan that sends this site's model in a "
@@ -42,12 +42,10 @@ _HELP = {
         "--daily-bytes SIZE": "Bytes to send and receive in a day, such as 50MB; the device then "
         "goes offline until its next day. A restart remembers it; none lifts it.",
     },
-    "Pretrained or custom models, and hardware": {
-        "--model MODEL": "The plan's pretrained model as hf:NAME (may download it) or hf:FOLDER; "
-        "or MODULE:FUNCTION that makes a custom one.",
+    "Your own code, and hardware": {
         "--task MODULE:NAME": "Loss and metrics of a custom task.",
-        "--train MODULE:FUNCTION": "Your own training step: step(module, batches, t).",
-        "--evaluate MODULE:FUNCTION": "Your own measure: evaluate(module, loader) returns a number "
+        "--train MODULE:FUNCTION": "Your training step: train(module, loader, t).",
+        "--evaluate MODULE:FUNCTION": "Your evaluation: evaluate(module, loader) returns a number "
         "or named numbers, of which the plan's metric decides.",
         "--import MODULE": "Module with methods or metrics of your own; repeatable.",
         "--device": "Where to train: cpu, cuda, mps or auto.",
@@ -57,8 +55,8 @@ _HELP = {
         "release began.",
     },
     "Flower apps": {
-        "--flower DIR": "Folder of a Flower app, its script, or MODULE:NAME of its client, in "
-        "place of --data and --model. A restart remembers it.",
+        "--flower DIR": "A Flower app's folder, script or MODULE:NAME, in place of --model and "
+        "--data. A restart remembers it.",
         "--run-config KEY=VALUE": "Values for the app's run config, or a TOML file; repeatable.",
         "--node-config KEY=VALUE": "This device's node config, or a TOML file; repeatable.",
     },
@@ -74,7 +72,7 @@ _HELP = {
         "--mqtt-ca": "File with the broker's CA certificate. A peer's restart remembers it.",
         "--mqtt-password-file": "File with the broker's password.",
         "--replicas": "Number of peers to run in this process.",
-        "--dealt": "For trials: all peers read the same --data, and each takes its part.",
+        "--dealt": "For simulations: all peers read the same --data, and each takes its part.",
     },
     PROCESS: {
         "--log": "Format of the log: text or json.",

@@ -224,7 +224,7 @@ class LearnedModel:
         `class` against the federation's first one, and comes with its `odds_ratio`. For a
         long-tailed label it is a change of the logarithm, and comes with its `factor`. `estimated`
         is False where the fit has left an input out. The coefficients are penalised, and `predict`
-        blends other models, too.
+        uses other models, too.
 
         Raises UserError without pandas, and if the model holds no common linear model.
         """
@@ -251,10 +251,10 @@ class LearnedModel:
         takes encoded inputs, and gives a standardised number.
 
         Under a `tailored` plan it is the best network on the validation samples, with the class
-        prior in its last bias if that gives the same probabilities. Of any other blend it is the
-        network with the largest weight. A PanmeshWarning says what else `predict` uses, and tells
-        the `network_cost`. Another says where release 0.5.0 took or gave other numbers. Raises
-        UserError as `module` does.
+        prior in its last bias if that gives the same probabilities. Of any other ensemble it is
+        the network with the largest weight. A PanmeshWarning says what else `predict` uses, and
+        tells the `network_cost`. Another says where release 0.5.0 took or gave other numbers.
+        Raises UserError as `module` does.
         """
         prior_bias = None if self._single is None else self._single.prior_bias
         with self._lock, plain_torch(), in_python_terms():
@@ -266,9 +266,9 @@ class LearnedModel:
 
     @property
     def network_cost(self) -> NetworkCost | None:
-        """The scores of `network()` and of the blend, as the fields `network` and `blend`, beside
-        `metric`, `samples` and `measured_on` ("test", or "validation" without test samples). It is
-        None unless a `tailored` plan has blended your own module."""
+        """The scores of `network()` and of the ensemble, as the fields `network` and `blend`,
+        beside `metric`, `samples` and `measured_on` ("test", or "validation" without test samples).
+        It is None unless a `tailored` plan has made an ensemble of your own module."""
         return None if self._single is None else self._single.cost
 
     def inputs(self, inputs: Any) -> npt.NDArray[Any]:

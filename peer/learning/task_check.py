@@ -71,7 +71,7 @@ def check_metric(plan: Plan, names: Iterable[str]) -> None:
             + either("--import MODULE", python="importing a module")
             + " adds metrics of your own, and "
             + flag("evaluate")
-            + " gives a network any measure",
+            + " gives a network any metric",
             option="plan",
             value="task.metric",
         )

@@ -55,14 +55,18 @@ class Verdict(BaseModel):
     alone: Score | None = Field(description="score of the best model alone")
     alone_model: PartName = Field(description="its kind, such as network, linear or trees")
     interval: tuple[Score, Score] | None = None
+    """The 95 % interval of `difference`; null with too few rows."""
     maximise: bool = Field(default=True, description="whether a larger score is better")
     parts: dict[PartName, Annotated[float, Field(ge=0, le=1)]] = Field(
-        default_factory=dict, max_length=16, description="weights of the blend; empty without one"
+        default_factory=dict,
+        max_length=16,
+        description="weights of the ensemble; empty without one",
     )
     own_parts: frozenset[PartName] = Field(
         default=_OWN_BY_DEFAULT, max_length=32, description="the parts that are trained alone"
     )
     error: Annotated[Errors | None, OMITTED_IF_NONE] = None
+    """The errors that decide the outcome."""
     isolated: bool = Field(default=False, description="whether the peer learned with nobody")
     positive: _Sentence | None = Field(default=None, description="the positive one of two classes")
     metrics: dict[PartName, Score | None] = Field(

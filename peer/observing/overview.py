@@ -41,8 +41,8 @@ OPTIONAL = (
 )
 """The keys of `health_cells` that a table leaves out where no peer has a value."""
 METHODS = {
-    "auto": "averages a site's network with those that fit its rows, and then blends it with other "
-    "models",
+    "auto": "averages a site's network with those that fit its rows, and then combines it with "
+    "other models",
     "panm-loss": "averages a site's network with those that have the least loss on its rows",
     "panm-grad": "averages a site's network with those that training changes in the same direction",
     "cfl": "has a coordinator, which splits the sites into groups with one network each",

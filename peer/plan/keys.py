@@ -154,9 +154,9 @@ class PlanKeys(PlanTable):
     )
     tailored: bool = Field(
         default=False,
-        description="the rules for a module of your own: auto forms only groups that pay, a blend "
-        "ends with tuned networks, and the model alone is kept from overfitting; bootstrap init "
-        "and simulate_sites set it",
+        description="the rules for a module of your own: auto forms only groups that pay, the "
+        "ensemble has fine-tuned networks, and the model alone is kept from overfitting; bootstrap "
+        "init and simulate_sites set it",
     )
     task: TaskPlan = TaskPlan()
     table: TablePlan = TablePlan()

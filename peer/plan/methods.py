@@ -181,7 +181,7 @@ BY_SUMS = {
 of all networks, and their final steps."""
 
 VARIANTS = frozenset({"dac", "ditto", "dpfl", "fedfomo", "pens", "pfedgraph", "pfedgraph-panm"})
-"""Rivals that differ from their authors' code, as plans.md lists. Comparisons say so."""
+"""Rivals that differ from their authors' code, as methods.md lists. Comparisons say so."""
 
 AUTO = "auto"
 """The method that is recommended for one's own data."""

@@ -136,7 +136,7 @@ def dependent_draw(plan: Plan, roles: TablePlan) -> UserError | None:
     if plan.partition.kind == "natural":
         key = 'partition.kind = "natural"'
         hint: str = Phrase(
-            "leave it out; in a trial where all peers read one file, give them ",
+            "leave it out; in a simulation where all peers read one file, give them ",
             flag("dealt", True),
         )
     elif roles.train_rows is not None:

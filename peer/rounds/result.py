@@ -48,7 +48,7 @@ class Result:
 
     @property
     def score(self) -> float | None:
-        """The headline metric on the peer's test set; None where that set does not define it."""
+        """The main metric on the peer's test set; None where that set does not define it."""
         return self.headline.of(
             MetricRow(t=self.rounds, index=self.index, **columns_of(self.scores))
         )

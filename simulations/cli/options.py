@@ -24,9 +24,10 @@ if TYPE_CHECKING:
 app = Commands(
     no_args_is_help=True,
     pretty_exceptions_enable=False,
-    help="Try federations on one machine. For your own table, begin with simulate sites.\n\nA plan "
-    "runs as real processes, or faster in the laboratory, which trains all peers together without "
-    "a network. A scenario adds a simulated network and failures to a plan.",
+    help="Try a federation of your PyTorch module, Flower app or table on one machine.\n\nA plan "
+    "says what the peers learn, and how. It runs as real processes, or faster in the laboratory, "
+    "which trains all peers together without a network. A scenario adds a simulated network and "
+    "failures to a plan.",
 )
 
 
@@ -93,13 +94,11 @@ TaskSpec = Annotated[
 ]
 StepSpec = Annotated[
     str | None,
-    typer.Option(
-        help="Your own training step: step(module, batches, t).", metavar="MODULE:FUNCTION"
-    ),
+    typer.Option(help="Your training step: train(module, loader, t).", metavar="MODULE:FUNCTION"),
 ]
 EvaluateSpec = Annotated[
     str | None,
-    typer.Option(help="Your own measure: evaluate(module, loader).", metavar="MODULE:FUNCTION"),
+    typer.Option(help="Your evaluation: evaluate(module, loader).", metavar="MODULE:FUNCTION"),
 ]
 FlowerSpec = Annotated[
     Path | None,

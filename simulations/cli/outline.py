@@ -2,17 +2,19 @@
 
 from peer.cli.help.outline import Outline
 
-_SITES = "simulate sites sales.csv --label price --site city --out runs/sales"
+_MODULE = "simulate sites mine:sites --model mine:Net --out runs/mine"
+_APP = "simulate run --flower my-app"
+_TABLE = "simulate sites sales.csv --label price --site city --out runs/sales"
 
 OUTLINE = Outline(
     groups={
         "Begin here": {
-            "sites": "Find out whether the sites of your table gain from joining.",
+            "sites": "Find out whether your sites gain from learning together.",
             "demo": "Watch eight peers find their two hidden groups.",
         },
         "Run experiments": {
             "list": "List the built-in plans and scenarios.",
-            "run": "Run a plan or a scenario, and write its report.",
+            "run": "Run a Flower app, a plan or a scenario, and write its report.",
             "compare": "Compare methods over seeds and settings.",
             "sweep": "Run a scenario over a grid of values.",
             "attacks": "Run methods under attacks, with and without a defence.",
@@ -31,7 +33,8 @@ OUTLINE = Outline(
         },
     },
     everyday={
-        "sites": "--label --site --out --omit --positive --subject --methods --seeds --overwrite",
+        "sites": "--model --train --evaluate --label --site --omit --subject --methods --seeds "
+        "--out --overwrite",
         "run": "--method --seed --rounds --peers --data --flower --out --overwrite",
         "compare": "--methods --seeds --set --data --flower --import --out",
         "sweep": "--grid --rounds --processes --out",
@@ -40,12 +43,13 @@ OUTLINE = Outline(
         "bench": "--models --sizes --repeats --device --json",
     },
     examples={
-        "": ("simulate demo", _SITES),
+        "": ("simulate demo", _MODULE, _APP, _TABLE),
         "sites": (
-            _SITES,
+            _MODULE,
+            _TABLE,
             "simulate sites north.csv south.csv west.csv --label price --out runs/three",
         ),
-        "run": ("simulate run churn",),
+        "run": (_APP, "simulate run churn"),
         "compare": ("simulate compare demo --methods random,panm-grad --seeds 0-2",),
         "sweep": ("simulate sweep churn --grid plan.method=random,panm-grad",),
         "paper": ("simulate paper --list",),

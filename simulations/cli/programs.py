@@ -46,7 +46,10 @@ def _introduce() -> None:
     summaries = {name: program.summary for name, program in PROGRAMS.items()}
     blocks = [
         "Usage: panmesh PROGRAM [COMMAND] [OPTIONS]",
-        wrapped("Federated learning: sites learn a model together, and their rows stay with them."),
+        wrapped(
+            "Federated learning: devices train your PyTorch module, your Flower app or a model of "
+            "your tables together, and their data stay with them."
+        ),
         *list_blocks({"Programs, which also run without the word panmesh": summaries}),
         example_block([*OUTLINE.examples[""], "bootstrap --help"]),
     ]

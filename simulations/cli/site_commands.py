@@ -44,8 +44,8 @@ def sites(
     files: Annotated[
         list[Path],
         typer.Argument(
-            help="Tables, or folders of images; each is a site, unless --site is given. Or "
-            "MODULE:FUNCTION, which returns the loaders of all sites."
+            help="MODULE:FUNCTION, which returns a dict with the loaders of each site. Or tables, "
+            "or folders of images; each is a site, unless --site is given."
         ),
     ],
     *,
@@ -57,7 +57,7 @@ def sites(
     model: Annotated[
         str | None,
         typer.Option(
-            help="MODULE:CLASS of your own network; or a pretrained model for texts or images: "
+            help="Your PyTorch module as MODULE:NAME; or a pretrained model for texts or images: "
             "hf:NAME (may download it) or hf:FOLDER."
         ),
     ] = None,

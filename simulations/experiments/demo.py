@@ -51,7 +51,7 @@ def run_demo(
         f"1 Deal handwritten digits to {plan.n} peers in {clusters} hidden clusters: "
         "the same images, but turned upside down in one of them.\n"
         f"2 Start {plan.n} peer processes and a bootstrap node; in {plan.rounds} rounds "
-        f"each trains, probes others and averages with those that learn alike ({plan.method}).\n"
+        f"each trains, and averages with those that learn alike ({plan.method}).\n"
         f"3 Compare with {', '.join(BASELINES)} on the same data, and draw the run.\n"
     )
     steps.highlight_regex(r"(?m)^\d", "bold")

@@ -144,7 +144,7 @@ def check_virtual(
     """Raise UserError for what `run_scenario` cannot run. Warn where it ignores the graph."""
     if in_laboratory and (cause := beyond_laboratory(scenario)) is not None:
         raise UserError(
-            f"the laboratory runs all peers in lockstep, and cannot run {cause}",
+            f"the laboratory has only synchronous rounds, and cannot run {cause}",
             "leave that out, or take " + flag("backend", "virtual"),
         )
     plan = scenario.plan

@@ -64,7 +64,9 @@ def rollback(
     if (pinned := _pinned_number(path)) is not None:
         print(f"Model {pinned} is pinned. To use the newest one again, add --lift.")
     elif models and stand_in(path) is not None:
-        print("A stand-in for the new code is in use. To pin a model instead, add its number.")
+        print(
+            "A temporary model of the new code is in use. To pin a model instead, add its number."
+        )
     elif models:
         print("No model is pinned, so the newest one is in use. To pin one, add its number.")
     else:

@@ -50,8 +50,8 @@ def run(
         ),
     ] = None,
 ) -> None:
-    """Learn a model together with other sites, while your rows stay on this device. Without a
-    command, peer joins a federation and learns."""
+    """Train your PyTorch module, Flower app or table's model together with other devices. Your data
+    stay here. Without a command, peer joins and learns."""
     flags["secret_file"] = flags["secret_file"] or former_secret
     flags["mqtt_password_file"] = flags["mqtt_password_file"] or former_password
     context.obj = (config, flags)

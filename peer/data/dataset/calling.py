@@ -104,5 +104,5 @@ def asking_for_evaluate(doubt: str) -> str:
         f"panmesh cannot tell how good this model is: {doubt}; so no network is compared with "
         "another, and the federated one is the final model; give "
         + flag("evaluate")
-        + " to let your own measure decide"
+        + " to let your own evaluation decide"
     )

@@ -38,8 +38,8 @@ def bounds(
     if MARGINS not in tensors:
         raise UserError(
             "this model has no intervals, because it has stored no held-out errors",
-            "a site's blend gets them at a renewal if the site has enough rows, and a common model "
-            "never does",
+            "a site's ensemble gets them at a renewal if the site has enough rows, and a common "
+            "model never does",
         )
     margins = Margins.of(within(INTERVAL, tensors), card.schema.shape)
     assert margins is not None

@@ -56,7 +56,7 @@ def beside_network(card: ModelCard, tensors: LocalState) -> str:
         prior += " (no bias of the last layer can take them in)"
     is_in_unit = card.calling is not None and bool(card.calling.inputs)
     uses = {
-        "the other models of a blend": is_blend,
+        "the other models of an ensemble": is_blend,
         prior: lacks_prior,
         "an encoding of the inputs": bool(card.columns or card.statistics or card.base),
         "the scale of the label": card.label_scale is not None and not is_in_unit,

@@ -151,7 +151,7 @@ class Blend:
         weights = shares_of(tensors)
         own = own_encoding_in(tensors)
         if min(weights.values(), default=0) <= 0 or not np.isclose(sum(weights.values()), 1):
-            raise ValueError("the weights of a blend are positive, and sum to 1")
+            raise ValueError("the weights of an ensemble are positive, and sum to 1")
         if own is not None and not (0 < own.width <= WIDEST and shape == (own.shared_width,)):
             raise ValueError("an own encoding of another shape")
         parts: dict[str, Part] = {}

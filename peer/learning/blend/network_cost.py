@@ -36,9 +36,9 @@ class NetworkCost(BaseModel):
         title = "Brier score" if self.metric == BRIER else printable(headline.title, 64)
         samples = f"{self.samples:,} {self.measured_on} samples"
         if self.network is None or self.blend is None:
-            return f"the {samples} cannot compare the best single network with the blend"
+            return f"the {samples} cannot compare the best single network with the ensemble"
         text = (
-            f"the best single network has {title} {headline.format(self.network)} and the blend "
+            f"the best single network has {title} {headline.format(self.network)} and the ensemble "
             f"{headline.format(self.blend)}, on {samples}"
         )
         if self.measured_on == "validation":

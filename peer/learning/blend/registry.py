@@ -58,7 +58,7 @@ def tell_of_limits(plan: Plan, dataset: Dataset, rows: int, task: str) -> None:
         )
         remedy = "take a pretrained model with fewer features" if is_pretrained else fewer_columns()
         warn_once(
-            f"the data have {inputs:,} inputs, over the limit of {WIDEST:,}, so the blend "
+            f"the data have {inputs:,} inputs, over the limit of {WIDEST:,}, so the ensemble "
             f"has no {models}, only networks; " + remedy
         )
     elif plan.has_sums:

@@ -147,8 +147,8 @@ class Measure:
                 if 1 < values.size <= FEW_VALUES:
                     raise UserError(f"evaluate returns {values.size} values without names", _FORMS)
                 raise asking_for_metric(
-                    "evaluate returns a number without a name, and the plan does not say whether "
-                    "more of it is better"
+                    "evaluate returns a number without a name, and nothing says whether more of "
+                    "it is better"
                 )
             return {deciding: values}
         found = {_reported_name(key): _values(value) for key, value in returned.items()}
@@ -156,9 +156,11 @@ class Measure:
         if deciding == UNNAMED and len(arrays) == 1:
             arrays[UNNAMED] = next(iter(arrays.values()))
         if deciding not in arrays:
+            returned_names = shown([*arrays]) or "no number"
+            has_name = self._is_named and deciding != UNNAMED
+            lack = f"the metric is {deciding}" if has_name else "no metric is named"
             raise asking_for_metric(
-                f"the plan's metric is {deciding}, and {self._gives} "
-                + (shown([*arrays]) or "no number"),
+                f"{self._gives} {returned_names}, but {lack}",
                 nearest_name(deciding, arrays),
                 self._direction,
             )

@@ -106,7 +106,7 @@ def contents_of(plan: Plan, *, is_opaque: bool = False) -> dict[str, Content]:
         to = "the coordinator" if plan.traits.is_central else "any member that asks"
         found["model"] = Content(f"its whole network{noise}, and its number of rows", to)
         if not plan.traits.is_central:
-            found["sketch"] = Content("a short fingerprint of that network", to)
+            found["sketch"] = Content("a short random projection of that network", to)
         if plan.traits.is_central or (plan.blends and not plan.has_noise):
             errors = "" if plan.has_noise else ", and the errors of its models on some of them"
             found["errors"] = Content(f"its number of rows{errors}", to)

@@ -118,14 +118,14 @@ class FinalPlan(PlanTable):
 
     blend: bool | None = Field(
         default=None,
-        description="predict by a blend: a weighted mean of the federated model, its fine-tuned "
-        "forms and the peer's own models; with a Flower app, keep the better of the federated "
-        "model and the one trained alone; the method decides if not given",
+        description="predict by an ensemble: a weighted mean of the federated model, its "
+        "fine-tuned forms and the peer's own models; with a Flower app, keep the better of the "
+        "federated model and the one trained alone; the method decides if not given",
     )
     sums: bool = Field(
         default=False,
         description="with a table or pretrained features, also fit boosted trees and a linear "
-        "model from masked sums, and blend them in; it gives any method a blend",
+        "model from masked sums, and add them to the ensemble, which any method then has",
     )
     groups: bool = Field(
         default=False,
@@ -134,10 +134,10 @@ class FinalPlan(PlanTable):
         "group, and each group's totals",
     )
     single_network: bool = Field(
-        default=False, description="use the best single neural network in place of the blend"
+        default=False, description="use the best single neural network in place of the ensemble"
     )
     verdict: bool | None = Field(
         default=None,
-        description="also train alone, and compare on the test rows; if not given, it is on with a "
-        "blend and on devices with their own data",
+        description="also train alone, and compare on the test rows; if not given, it is on with "
+        "an ensemble and on devices with their own data",
     )

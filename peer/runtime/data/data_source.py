@@ -139,7 +139,7 @@ class DataSource:
         plan, settings = self._plan, self._settings
         if checkpoint is not None and checkpoint.schema == NO_SCHEMA:
             raise StateError(
-                f"only your own step and measure know how to call the model in {self._state.path}",
+                f"only your own step and evaluation can call the model in {self._state.path}",
                 "give "
                 + flag("train")
                 + " and "

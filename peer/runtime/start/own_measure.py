@@ -40,7 +40,9 @@ def word_for_device(error: MetricError, settings: PeerSettings) -> None:
             f"bootstrap change --metric {error.metric} --direction {error.direction}"
         )
     else:
-        error.hint = (
-            "name the number that decides, and whether it is better high or low, in the plan's "
-            f'[task]: metric = "{error.metric}" and direction = "{error.direction}"'
-        ) + either("", python="; beside a plan, run takes both as arguments")
+        in_plan = (
+            f'in the plan\'s [task]: metric = "{error.metric}" and direction = "{error.direction}"'
+        )
+        as_arguments = f"by metric={error.metric!r} and direction={error.direction!r}, or {in_plan}"
+        place = either(in_plan, python=as_arguments)
+        error.hint = "name the number that decides, and whether it is better high or low, " + place

@@ -77,7 +77,7 @@ def _check_pretrained(plan: Plan) -> None:
         )
     if plan.prior or plan.blends:
         raise UserError(
-            f"{_final_keys(plan)[0]}: an exported adapter could hold neither a prior nor a blend",
+            f"{_final_keys(plan)[0]}: an exported adapter could hold no prior and no ensemble",
             "leave it out; training.fine_tune and final.verdict work with LoRA",
         )
 
@@ -92,7 +92,7 @@ def _check_final(plan: Plan) -> None:
     """Raise UserError for a prior, a blend or a verdict that cannot be made."""
     if plan.privacy.enabled and plan.traits.blend and not (plan.by_sums or plan.blends):
         warn_once(
-            f"privacy: {plan.method} matches as panm-grad does, and has no prior, blend or "
+            f"privacy: {plan.method} matches as panm-grad does, and has no prior, ensemble or "
             "verdict; final.blend = true gives each site the last two"
         )
     wants_sums = plan.has_sums and not (plan.by_sums or plan.tailored)
@@ -107,7 +107,7 @@ def _check_final(plan: Plan) -> None:
         )
     if plan.blends and plan.task.kind == CUSTOM:
         raise UserError(
-            "final: the outputs of a custom task cannot be blended",
+            "final: the outputs of a custom task cannot form an ensemble",
             "leave out blend and single_network; training.fine_tune works with any task",
         )
 
@@ -190,7 +190,7 @@ def check_sums(plan: Plan) -> None:
     if plan.epsilon and not plan.has_sums:
         raise UserError(
             "epsilon: only the models from sums get noise, and this plan has none",
-            "they need a blend, and no LoRA, custom task or final.single_network",
+            "they need an ensemble, and no LoRA, custom task or final.single_network",
         )
     is_two = plan.table.positive and plan.encoding.columns
     has_classes = plan.class_names or plan.classes or plan.encoding.classes or is_two

@@ -114,7 +114,7 @@ def _check(plan: Plan) -> None:
     if plan.by_sums or plan.has_noise or plan.training.personal or plan.blends or plan.prior:
         raise UserError(
             "a separation gap needs the plain gradients of one common model",
-            "leave privacy, personal layers, the prior and the blend out of --set",
+            "leave privacy, personal layers, the prior and the ensemble out of --set",
         )
 
 

@@ -139,7 +139,7 @@ class Findings:
                 network = headline.text(headline.mean(cost.network for cost in costs))
                 blend = headline.format(headline.mean(cost.blend for cost in costs))
                 lines.append(
-                    f"Under {method}, a site's best single network has {network} and its blend "
+                    f"Under {method}, a site's best single network has {network} and its ensemble "
                     f"{blend}, in the mean over the sites with seed {self.plan.seed}."
                 )
         return lines

@@ -30,7 +30,7 @@ _SIZES = ("training rows", "test rows")
 _BASELINES = {
     "local-linear": "is a linear model of each site's own rows",
     "local-trees": "is a forest of extra trees of each site's own rows",
-    BEST: 'is "alone": the blend of a site\'s own models, chosen on training rows',
+    BEST: 'is "alone": the ensemble of a site\'s own models, chosen on training rows',
 }
 _OF_NETWORKS = {
     AUTO: "averages a site's network with those that help it, and then adapts it to the site",
@@ -41,7 +41,7 @@ _WITHOUT_MEASURE = {
     AUTO: "averages the networks of all sites, since nothing measures which of them help",
     BEST: _OF_NETWORKS[BEST],
 }
-_BLENDED_BASELINE = "is fedavg with the ending of auto, which adapts the network to each site"
+_BLENDED_BASELINE = "is fedavg whose network is then adapted to each site, as under auto"
 _POOLED = {BOOSTING: "gradient boosting", LINEAR: "a linear model"}
 
 
@@ -148,7 +148,7 @@ class Results(ABC):
         """Return a line for each method: means over sites, with their deviation over seeds."""
         labels = {"method": self.shown}
         if not self.has_scores:
-            caption = "Without a measure, they have no scores."
+            caption = "Without evaluate, they have no scores."
             return Sheet(caption, labels, [], [None] * len(self.shown))
         columns = [*map(self._column, self._names), self._wins()]
         caption = "Means over the sites, each on its own test rows."
@@ -160,7 +160,9 @@ class Results(ABC):
             caption += ' "All samples" counts every test row alike, and so large sites more.'
         if self.first.bare:
             columns.insert(1, self._bare_column())
-            caption += ' "Bare" is the method without the ending of auto: final.blend = false.'
+            caption += (
+                ' "Bare" is the method without fine-tuning and the ensemble: final.blend = false.'
+            )
         caption += " The last column counts every lead, also one that may be chance."
         if marks_best and self.first.pooled in self.metrics:
             caption += " Bold is the best of those that do not pool the rows."

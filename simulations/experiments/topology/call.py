@@ -98,8 +98,8 @@ def simulate_topology(
             a function that gives those of the peer 0, 1, ...
         model: a callable that returns a torch module, or the name of a built-in model.
         task: a `Task`, its class, or a name such as "regression". The plan then needs no task.kind.
-        train: your own training step, which is called as train(module, batches, t) once a round.
-        evaluate: your own measure, evaluate(module, loader), which returns a number or numbers by
+        train: your own training step, which is called as train(module, loader, t) once a round.
+        evaluate: your evaluation, evaluate(module, loader), which returns a number or numbers by
             name. With `train` and your own `model`, each node needs its own loaders in `data`.
         metric: the name of the number that decides, instead of the plan's task.metric.
         direction: "max" or "min", whether that number is better high or low.
@@ -111,8 +111,8 @@ def simulate_topology(
         out: a folder for the run directories, tables and figures. Without it, no file is left.
             Its finished runs are reused if their inputs are the same, and refused if not.
         overwrite: whether to replace finished runs in `out`.
-        backend: "virtual" for virtual time, "laboratory" for lockstep without time or a network,
-            or "processes" for a real process for each peer.
+        backend: "virtual" for virtual time, "laboratory" for synchronous rounds without time or a
+            network, or "processes" for a real process for each peer.
         evaluate_every: the rounds between two tests of the peers. The last round always has one.
         workers: the processes that make runs at once; 1 keeps all in this process. By default a
             long study uses all cores, unless its first runs change your code's variables.

@@ -73,8 +73,8 @@ def check_real(scenario: Scenario) -> None:
             )
     if scenario.absences and not scenario.plan.lockstep:
         warn_once(
-            "churn: without lockstep nobody waits for a real peer's process to start again, so it "
-            "may miss more rounds than a virtual one"
+            "churn: in asynchronous rounds nobody waits for a real peer's process to start "
+            "again, so it may miss more rounds than a virtual one"
         )
 
 

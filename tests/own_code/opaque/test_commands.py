@@ -77,7 +77,7 @@ def test_the_doctor_shows_the_numbers_that_the_plan_does_not_name(tmp_path):
     code, said = doctor(tmp_path, plan_for(2, task={}))
     assert code == 1
     assert ", rounds 1\n" in said
-    assert "failed evaluation: the plan's metric is accuracy" in said
+    assert "failed evaluation: evaluate returns hits, rounds, but no metric is named" in said
     assert '[task]: metric = "NAME" and direction = "max"\n' in said
 
 

@@ -163,7 +163,12 @@ def test_evaluate_decides_where_panmesh_trains():
     [
         ({"direction": None}, "nothing says whether more debt is better"),
         ({"direction": "up"}, "direction"),
-        ({"metric": "dice"}, "the plan's metric is dice, and evaluate returns hits, debt"),
+        ({"metric": "dice"}, "evaluate returns hits, debt, but the metric is dice"),
+        (
+            {"metric": None, "direction": None},
+            "^evaluate returns hits, debt, but no metric is named",
+        ),
+        ({"metric": None}, "^evaluate returns hits, debt, but no metric is named"),
         ({"metric": "dept"}, "metric='debt' and direction='min'"),
         ({"metric": hits}, "evaluate="),
         ({"data": site(0)}, "one site only"),

@@ -81,6 +81,17 @@ def test_the_short_help_is_short_and_leads_to_every_flag(program: str) -> None:
                 assert is_shown or ("--help-all" in short and not option.required), words
 
 
+@pytest.mark.quick
+@pytest.mark.parametrize("program", PROGRAMS)
+def test_a_help_begins_with_a_module_and_goes_on_to_apps_and_tables(program: str) -> None:
+    """That is the README's order."""
+    page = shown(app_of(program))
+    purpose = " ".join(page.split("\n\n")[1].split())
+    assert re.search("PyTorch module.*Flower app.*table", purpose)
+    examples = page.partition("\nExamples:")[2].partition("\n\n")[0]
+    assert re.search(r"--model .*flower.*(\.csv|--label)", examples, flags=re.S)
+
+
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_every_example_calls_its_command(program: str) -> None:
     root = typer.main.get_command(app_of(program))

@@ -143,7 +143,7 @@ def test_a_method_that_ignores_the_graph_says_so() -> None:
         ({"backend": "lab"}, "there is no backend 'lab'"),
         (
             {"backend": "laboratory", "churn": 0.1, "methods": "fedavg"},
-            "the laboratory runs all peers in lockstep",
+            "the laboratory has only synchronous rounds",
         ),
         ({"evaluate_every": 0}, "evaluate_every cannot be 0"),
         ({"evaluate_every": 1.5}, "evaluate_every cannot be 1.5"),

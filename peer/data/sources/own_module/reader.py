@@ -380,8 +380,8 @@ def _decide_on_stream(scan: Scan, calling: Calling, sides: int) -> None:
         )
     elif holds_out and not is_in_order:
         warn_once(
-            f"{name}: the stream gives other samples in each pass, so those that a blend or a gate "
-            "holds out may be trained on; a Dataset with an index avoids that"
+            f"{name}: the stream gives other samples in each pass, so those that an ensemble or a "
+            "gate holds out may be trained on; a Dataset with an index avoids that"
         )
 
 

@@ -36,7 +36,7 @@ def run_devices() -> Iterator[Row]:
     for model in _DATA:
         announce(f"{model}: a plain loop, and {DEVICES} devices")
         yield measured(model, ROUNDS)
-    announce("the prediction of a blend")
+    announce("the prediction of an ensemble")
     yield predicted()
 
 
@@ -146,7 +146,7 @@ def devices_text(rows: Sequence[Row]) -> str:
         if row["estimated"]
     ]
     lines.append(
-        f"A blend of {prediction['networks']} networks with a frozen body takes "
+        f"An ensemble of {prediction['networks']} networks with a frozen body takes "
         f"{prediction['ratio']:.2f} times as long as one network."
     )
     return "\n".join([table, "", *lines])

@@ -99,8 +99,8 @@ def simulate_sites(
             module, all but fedavg end as auto does, unless `plan` has "final.blend": False.
         seeds: one seed, or a list of them.
         task: a `Task`, its class, or a name such as "regression"; by default the labels decide.
-        train: your own training step, which is called as train(module, batches, t) once a round.
-        evaluate: your own measure, which is called as evaluate(module, loader) and returns a
+        train: your own training step, which is called as train(module, loader, t) once a round.
+        evaluate: your evaluation, which is called as evaluate(module, loader) and returns a
             number, numbers by name, or an array with a value for each sample.
         device: where to train: cpu, cuda, mps or auto.
         metric: the name of the metric that decides; with `evaluate`, one of its numbers.

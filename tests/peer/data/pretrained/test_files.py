@@ -183,7 +183,7 @@ def test_a_plan_names_no_folder_and_no_code(name):
     ("keys", "cause"),
     [
         ({"privacy": {"noise": 1.0}}, "DP-SGD"),
-        ({"final": {"blend": True}}, "neither a prior nor a blend"),
+        ({"final": {"blend": True}}, "no prior and no ensemble"),
         ({"lora": {"alpha": 4}}, "rank is missing"),
         ({"model": "mlp"}, "needs a pretrained model"),
     ],
