@@ -1,4 +1,4 @@
-"""A project with a dependency of its own: a module, its data, its step and its measure."""
+"""A project with a dependency of its own: a module, its data, its training and its evaluation."""
 
 import numpy as np
 import torch
@@ -15,9 +15,9 @@ def network() -> nn.Module:
 
 
 def samples(site: int) -> dict[str, np.ndarray]:
-    """Return the images and labels of site 0 to 7. Odd sites name the digits differently."""
+    """Return the images and labels of site 0 to 7."""
     digits = load_digits()
-    return {"x": digits.images[site::8] / 16, "y": (digits.target[site::8] + site % 2) % 10}
+    return {"x": digits.images[site::8] / 16, "y": digits.target[site::8]}
 
 
 def loaders(site: int) -> tuple[DataLoader, ...]:
@@ -30,10 +30,10 @@ def fetched(site: int) -> tuple[DataLoader, ...]:
 
 
 def split(arrays: dict[str, np.ndarray]) -> tuple[DataLoader, ...]:
-    """Return training, validation and test data."""
+    """Return training, validation and test data. Sixty images are too few to learn from alone."""
     x, y = torch.tensor(arrays["x"]).float(), torch.tensor(arrays["y"])
-    parts = (np.s_[:120], np.s_[120:160], np.s_[160:])
-    return tuple(DataLoader(TensorDataset(x[part], y[part]), batch_size=20) for part in parts)
+    parts = (np.s_[:60], np.s_[60:90], np.s_[90:])
+    return tuple(DataLoader(TensorDataset(x[part], y[part]), batch_size=10) for part in parts)
 
 
 def train(module: nn.Module, loader: DataLoader, _t: int) -> None:
