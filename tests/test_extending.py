@@ -1,9 +1,8 @@
-"""docs/guides/extending.md does what it says: its files are written, its commands are run."""
+"""docs/reference/extending.md does what it says: its commands run on examples/extending."""
 
 from __future__ import annotations
 
 import csv
-import inspect
 import json
 import re
 import runpy
@@ -13,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from peer.rounds.program import round_of
+from tests.examples.running import EXAMPLES, ROOT
 
-PAGE = (Path(__file__).parents[1] / "docs" / "guides/extending.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "docs/reference/extending.md").read_text(encoding="utf-8")
 
 
 def blocks(kind: str) -> list[str]:
@@ -23,10 +22,9 @@ def blocks(kind: str) -> list[str]:
 
 
 FILES = {
-    match[1]: block
-    for kind in ("python", "toml")
-    for block in blocks(kind)
-    if (match := re.match(r"# (\S+\.\w+)\n", block))
+    file.name: file.read_text(encoding="utf-8")
+    for pattern in ("*.py", "*.toml")
+    for file in (EXAMPLES / "extending").glob(pattern)
 }
 COMMANDS = [
     line.removeprefix("$ simulate ")
@@ -58,10 +56,6 @@ def test_the_learner_finds_its_cluster(folder, capsys):
     plan = script["plan"].model_copy(update={"method": "local"})
     alone = script["run"](plan, make_learner=script["Softmax"])
     assert sum(float(line[2]) for line in lines) > sum(result.score for result in alone) + 0.06
-
-
-def test_the_manual_shows_the_program_as_it_is():
-    assert inspect.getsource(round_of) in PAGE
 
 
 @pytest.mark.ci

@@ -46,7 +46,11 @@ UNATTACKED = 0.01
 
 
 DEFAULT: Mapping[str, Any] = {"rule": "median"}
-"""The defence that a matrix puts beside none, unless told otherwise: attacks.md says why."""
+"""The defence that a matrix puts beside none, unless told otherwise.
+
+The median needs no held-out samples, and cost PANM and CFL at most 0.1 points when nobody
+attacked. See "Attacks" in docs/reference/experiments.md.
+"""
 
 
 def parse_defences(texts: Sequence[str] | None) -> dict[str, DefencePlan]:

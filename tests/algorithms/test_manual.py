@@ -1,18 +1,25 @@
 """The code of docs/research/algorithms.md runs as the page says."""
 
 import re
+import sys
+from types import ModuleType
 
 import pytest
 
 from peer.matching.registry import is_algorithm
-from tests.examples.running import ROOT, run_beside_examples
+from tests.examples.running import EXAMPLES, ROOT, run_beside_examples
 
 PAGE = (ROOT / "docs/research/algorithms.md").read_text(encoding="utf-8")
-FIRST, VARIANTS = re.findall(r"^```python\n(.*?)^```$", PAGE, flags=re.M | re.S)
+FIRST = (EXAMPLES / "algorithms/momentum.py").read_text(encoding="utf-8")
+VARIANTS = (EXAMPLES / "algorithms/variants.py").read_text(encoding="utf-8")
 
 
-def test_the_first_algorithm_sends_half_the_bytes_and_has_variants(capsys):
-    exec(FIRST + VARIANTS, {"__name__": "__main__"})
+def test_the_first_algorithm_sends_half_the_bytes_and_has_variants(capsys, monkeypatch):
+    script = ModuleType("__main__")
+    exec(FIRST, vars(script))
+    # Importing the file anew would register its algorithm a second time.
+    monkeypatch.setitem(sys.modules, "momentum", script)
+    exec(VARIANTS, {"__name__": "__main__"})
     sent = dict(re.findall(r"^graph +(\S+) .* ([\d.]+) MB$", capsys.readouterr().out, flags=re.M))
     assert float(sent["half-momentum"]) == pytest.approx(float(sent["dpsgd"]) / 2, rel=0.05)
     assert is_algorithm("momentum-0.9")

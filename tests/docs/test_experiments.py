@@ -1,19 +1,23 @@
 """The programs and commands of the pages on experiments run, and give what the pages say."""
 
 import re
+import runpy
+import shutil
 from pathlib import Path
 
 import pandas as pd
 import pytest
 
-from tests.examples.running import ROOT, run_beside_examples
+from tests.examples.running import EXAMPLES, ROOT, run_beside_examples
 
 LABORATORY = (ROOT / "docs/research/laboratory.md").read_text(encoding="utf-8")
 TOPOLOGIES = (ROOT / "docs/research/topologies.md").read_text(encoding="utf-8")
+FOLDER = EXAMPLES / "experiments"
 
 
-def blocks_of(page: str, language: str) -> list[str]:
-    return re.findall(rf"^```{language}\n(.*?)^```$", page, flags=re.M | re.S)
+def copy_module_and_plan(folder: Path) -> None:
+    for name in ("mine.py", "plan.toml"):
+        shutil.copy(FOLDER / name, folder)
 
 
 def commands_under(heading: str) -> str:
@@ -24,9 +28,10 @@ def commands_under(heading: str) -> str:
     return "\n".join(commands)
 
 
-def first_table(page: str) -> dict[str, float]:
-    """Return the first figure in each row of a page's first table, by the row's title."""
-    table = re.search(r"^\|---.*?\n\n", page, flags=re.M | re.S)[0]
+def table_under(heading: str, page: str) -> dict[str, float]:
+    """Return the first figure in each row of the table under a heading, by the row's title."""
+    section = page.partition(f"# {heading}\n")[2]
+    table = re.search(r"^\|---.*?\n\n", section, flags=re.M | re.S)[0]
     rows = re.findall(r"^\| `?(.*?)`? \| ([\d.]+)", table, flags=re.M)
     assert rows
     return {title: float(figure) for title, figure in rows}
@@ -39,9 +44,8 @@ def accuracies(folder: Path) -> pd.Series:
 
 @pytest.mark.ci
 def test_a_module_of_ones_own_is_compared(tmp_path):
-    (tmp_path / "mine.py").write_text(blocks_of(LABORATORY, "python")[0])
-    (tmp_path / "plan.toml").write_text(blocks_of(LABORATORY, "toml")[0])
-    run_beside_examples(commands_under("Your own module and data"), tmp_path)
+    copy_module_and_plan(tmp_path)
+    run_beside_examples(commands_under("The laboratory"), tmp_path)
 
     accuracy = accuracies(tmp_path / "runs/mine-compare")
     assert accuracy["panm-grad"] > accuracy["local"] > accuracy["fedavg"] + 20
@@ -51,10 +55,12 @@ def test_a_module_of_ones_own_is_compared(tmp_path):
 @pytest.mark.ci
 def test_the_studies_of_topologies_run(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    first, *others = blocks_of(TOPOLOGIES, "python")
-    shortened = first.replace('"rounds": 50', '"rounds": 2').replace("range(3)", "range(1)")
     variables = {}
-    exec("\n".join([shortened, *others]), variables)
+    for included in re.findall(r"^--8<--\n(\S+)\n--8<--$", TOPOLOGIES, flags=re.M):
+        program = (ROOT / included).read_text(encoding="utf-8")
+        # The two long studies run in full below, in the tier "release".
+        shortened = re.sub(r'"rounds": [45]0', '"rounds": 2', program)
+        exec(shortened.replace("range(3)", "range(1)"), variables)
 
     assert (tmp_path / "bytes.pdf").read_bytes().startswith(b"%PDF")
     run = variables["run"]
@@ -64,26 +70,41 @@ def test_the_studies_of_topologies_run(tmp_path, monkeypatch):
 
 @pytest.mark.release
 def test_the_first_comparison_gives_its_table(tmp_path):
-    run_beside_examples(commands_under("The laboratory"), tmp_path)
+    run_beside_examples(commands_under("The built-in digits"), tmp_path)
     measured = accuracies(tmp_path / "runs/demo-compare").to_dict()
-    assert measured == pytest.approx(first_table(LABORATORY), abs=0.5)
+    assert measured == pytest.approx(table_under("The built-in digits", LABORATORY), abs=0.5)
 
 
 @pytest.mark.release
 def test_the_first_study_gives_its_table():
-    variables = {}
-    exec(blocks_of(TOPOLOGIES, "python")[0], variables)
+    variables = runpy.run_path(str(FOLDER / "skew.py"))
     runs = pd.DataFrame(variables["result"].summary)
     measured = 100 * runs.groupby("graph")["mean"].mean()
-    assert measured.to_dict() == pytest.approx(first_table(TOPOLOGIES), abs=0.5)
+    shown = table_under("What a graph is worth", TOPOLOGIES)
+    assert measured.to_dict() == pytest.approx(shown, abs=0.5)
+
+
+@pytest.mark.release
+def test_panm_and_cfl_give_the_printed_result(capsys):
+    with pytest.warns(UserWarning, match="cfl uses no edge of the graph"):
+        runpy.run_path(str(FOLDER / "panm_and_cfl.py"))
+    printed = capsys.readouterr().out
+
+    def accuracy_by_run(text: str) -> dict[tuple[str, str], float]:
+        rows = re.findall(r"^(ring|dense) +(\S+) +([\d.]+) ", text, flags=re.M)
+        return {(graph, method): float(figure) for graph, method, figure in rows}
+
+    assert len(accuracy_by_run(printed)) == 6
+    assert accuracy_by_run(printed) == pytest.approx(accuracy_by_run(TOPOLOGIES), abs=1)
+    partners = re.compile(r"^.* ends with the partners \(.*\)$", flags=re.M)
+    assert partners.findall(printed) == partners.findall(TOPOLOGIES)
 
 
 @pytest.mark.release
 def test_an_edited_module_is_refused(tmp_path):
-    module = blocks_of(LABORATORY, "python")[0]
-    comparison = commands_under("Your own module and data").splitlines()[0]
-    (tmp_path / "mine.py").write_text(module)
-    (tmp_path / "plan.toml").write_text(blocks_of(LABORATORY, "toml")[0])
+    module = (FOLDER / "mine.py").read_text(encoding="utf-8")
+    comparison = commands_under("The laboratory").splitlines()[0]
+    copy_module_and_plan(tmp_path)
     run_beside_examples(comparison, tmp_path)
 
     (tmp_path / "mine.py").write_text(module.replace("nn.ReLU()", "nn.Sigmoid()"))

@@ -148,10 +148,11 @@ def test_the_laboratory_warns_once_that_nobody_chooses(caplog: pytest.LogCapture
 
 @pytest.mark.release
 def test_the_documented_task_with_several_labels(tmp_path: Path) -> None:
-    guide = (Path(__file__).parents[2] / "docs/guides/extending.md").read_text(encoding="utf-8")
+    root = Path(__file__).parents[2]
+    guide = (root / "docs/reference/extending.md").read_text(encoding="utf-8")
     page = guide.partition("\n## A task\n")[2].partition("\n## ")[0]
-    for name, text in re.findall(r"^```\w+\n# (\S+)\n(.*?)^```$", page, flags=re.M | re.S):
-        (tmp_path / name).write_text(text)
+    for included in re.findall(r"^--8<--\n(\S+)\n--8<--$", page, flags=re.M):
+        (tmp_path / Path(included).name).write_bytes((root / included).read_bytes())
     x = np.random.default_rng(0).normal(size=(600, 3))
     np.savetxt(
         tmp_path / "machines.csv",

@@ -1,4 +1,12 @@
-"""Reads lists of edges as people, spreadsheets, numpy and networkx write them."""
+"""Reads lists of edges as people, spreadsheets, numpy and networkx write them.
+
+A few small files, such as three lines of three whole numbers, make sense both as edges and as a
+matrix or an adjacency list. They are read as edges, with a warning. Names on the rows and columns,
+or the header `source,target,weight`, settle the matter.
+
+A number counts by its value, so 01, 1 and 1.0 are one peer. Names that differ only in case, width
+or blanks are different peers, and get a warning.
+"""
 
 from __future__ import annotations
 

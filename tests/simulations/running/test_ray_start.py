@@ -27,8 +27,8 @@ needs_namespaces = pytest.mark.skipif(
 
 
 def manuals_commands() -> list[str]:
-    page = (children.ROOT / "docs/reference/experiments/backends.md").read_text()
-    section = page.partition("### Start two nodes")[2].replace("\\\n", "")
+    page = (children.ROOT / "docs/reference/experiments.md").read_text(encoding="utf-8")
+    section = page.partition("### Start two nodes")[2].partition("\n#")[0].replace("\\\n", "")
     return re.findall(r"^\$ (.*)", section.replace("10.0.0.1", "127.0.0.1"), re.MULTILINE)
 
 

@@ -18,7 +18,7 @@ from simulations.scenarios.spec.script import EVENTS
 from simulations.scenarios.spec.topology import KINDS
 
 DOCS = Path(__file__).parents[3] / "docs"
-PAGE = (DOCS / "reference/experiments/scenarios.md").read_text(encoding="utf-8")
+PAGE = (DOCS / "reference/experiments.md").read_text(encoding="utf-8")
 
 
 def table(start: str, end: str) -> dict[str, set[str]]:
@@ -57,7 +57,7 @@ def test_every_event() -> None:
         name, _, description = entry.partition('"')
         keys = " ".join(re.findall(r"^    - (.*?):", description, flags=re.M))
         named[name] = set(re.findall(r"`([a-z]+)`", keys))
-        assert f"`{name}`" in PAGE.partition("## `[[script]]`")[2]
+        assert f"`{name}`" in PAGE.partition("### Events")[2].partition("\n#")[0]
     assert named == {
         event.model_fields["do"].annotation.__args__[0]: set(event.model_fields)  # type: ignore[union-attr]
         - {"do", "round", "second"}
@@ -66,7 +66,7 @@ def test_every_event() -> None:
 
 
 def test_every_attack_that_peers_can_make() -> None:
-    sentence = PAGE.partition("[`attack`](attacks.md#attacks)")[2].partition(".")[0]
+    sentence = PAGE.partition("A scenario's `attack` may be")[2].partition(".")[0]
     usable = {name for name in attack_names() if Threat(name).means.knows is None}
     assert set(re.findall(r"`([a-z-]+)`", sentence)) == usable
 
@@ -81,6 +81,6 @@ def test_the_example(tmp_path: Path) -> None:
 
 
 def test_every_shipped_scenario() -> None:
-    assert set(table("## What the shipped", "has none to change")) == {
+    assert set(table("### The scenarios that come", "\n## Graphs")) == {
         own.name for own in shipped()
     }

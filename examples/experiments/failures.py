@@ -1,0 +1,12 @@
+import networkx as nx
+
+import panmesh
+
+result = panmesh.simulate_topology(
+    nx.cycle_graph("abcdef"),
+    {"method": "dpsgd", "rounds": 10},
+    links={"latency": 0.05, "bandwidth": 20},  # seconds, and Mbit/s
+    churn=0.05,  # in each round, a twentieth of the peers go away for a while
+    events=[{"round": 5, "do": "remove-edge", "edge": ("a", "b")}],
+)
+print(result.summary[0]["virtual_s"])
