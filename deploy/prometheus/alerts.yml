@@ -57,7 +57,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "peer {{ $labels.peer }} leaves {{ $value }} others out, because of offences"
-          description: "They send what no honest peer does: docs/reference/running/security.md."
+          description: "They send what no honest peer does: docs/reference/security.md."
       - alert: PanmeshFaults
         expr: panmesh:faults:rate5m > 0.1
         for: 5m

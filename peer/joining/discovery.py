@@ -14,7 +14,7 @@ The broker and its other users are not trusted. A message that is not signed by 
 topic, of another federation or plan, too large, or too old is counted, logged once a topic and
 dropped. A cleared topic proves nothing, since nobody signs that: the peer is probed. Whoever may
 write to others' topics can hide peers until these write again; the broker's access control list can
-forbid it (docs/guides/deployment.md).
+forbid it (docs/reference/running.md).
 """
 
 from __future__ import annotations

@@ -37,7 +37,7 @@ from tests.simulations.scenarios.real.test_namespaces import needs_root
 
 PYPROJECT = Path(__file__).parents[2] / "pyproject.toml"
 README = PYPROJECT.with_name("README.md")
-PEERS_PAGE = PYPROJECT.parent / "docs/reference/running/peers.md"
+PEERS_PAGE = PYPROJECT.parent / "docs/reference/running.md"
 PROJECT = tomllib.loads(PYPROJECT.read_text(encoding="utf-8"))["project"]
 UV = [sys.executable, "-m", "uv", "--quiet"]
 SITES = ("north.csv", "south.parquet", "west.xlsx")

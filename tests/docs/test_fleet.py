@@ -1,4 +1,4 @@
-"""fleet.md does what it says: its commands are rehearsed in order, on loopback."""
+"""fleet.md does what it says: its commands are run in order, on loopback."""
 
 import json
 import re
@@ -15,7 +15,15 @@ from simulations.running.launcher import free_port
 from tests.examples.running import copy_examples
 from tests.support.shell import Shell
 
-PAGE = (Path(__file__).parents[2] / "docs/guides/fleet.md").read_text(encoding="utf-8")
+GUIDES = Path(__file__).parents[2] / "docs/guides"
+PAGE = (GUIDES / "fleet.md").read_text(encoding="utf-8")
+
+
+def commands_to_ask(state):
+    """Return the commands with which troubleshooting.md begins, for a device's state."""
+    page = (GUIDES / "troubleshooting.md").read_text(encoding="utf-8")
+    beginning = page.partition("\n## ")[0].replace("DIR", state)
+    return re.findall(r"^\$ (.*)", beginning, flags=re.M)
 
 
 @pytest.mark.ci
@@ -48,6 +56,8 @@ def test_the_guide_takes_a_fleet_from_its_first_device_to_a_rollback(tmp_path):
         go_on_to("--name south")
         shell.wait_for("north", "verdict of north")
         assert "48" in go_on_to("bootstrap status")
+        for command in commands_to_ask("north"):
+            assert "north" in shell.run(command)
         go_on_to("peer serve")
         shell.wait_for("serve", str(port))
         assert served_classes() == 9

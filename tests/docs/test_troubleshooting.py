@@ -1,4 +1,4 @@
-"""The page for when something fails has every exit code, state and finding of the code."""
+"""The manual has every exit code, state and finding of the code, and quotes real messages."""
 
 import ast
 import re
@@ -15,7 +15,10 @@ from peer.observing.presence import Presence
 pytestmark = pytest.mark.quick
 
 ROOT = Path(__file__).parents[2]
-PAGE = (ROOT / "docs/guides/troubleshooting.md").read_text(encoding="utf-8")
+PAGES = "".join(
+    (ROOT / "docs" / page).read_text(encoding="utf-8")
+    for page in ("guides/troubleshooting.md", "reference/status.md", "reference/exit-codes.md")
+)
 EXITS = ("sys.exit", "os._exit", "typer.Exit", "SystemExit")
 KILLED = 128 + signal.SIGKILL
 """The one code that only the system gives."""
@@ -35,8 +38,8 @@ def sources():
 
 
 def rows_under(heading):
-    """Return the cells of all rows of the page's tables whose first column has this heading."""
-    tables = re.findall(rf"^\| {heading} \|.*\n\|-.*\n((?:\|.*\n)+)", PAGE, flags=re.M)
+    """Return the cells of all rows of the pages' tables whose first column has this heading."""
+    tables = re.findall(rf"^\| {heading} \|.*\n\|-.*\n((?:\|.*\n)+)", PAGES, flags=re.M)
     return [line[2:-2].split(" | ") for table in tables for line in table.splitlines()]
 
 
@@ -110,6 +113,14 @@ def test_the_page_says_which_notices_are_faults_at_once():
     faults = stuck_causes(None, ToldCondition(notices=notices), 0, has_begun=True)
     documented = {row[0].strip("`") for row in rows_under("`cause`") if row[1] == "yes"}
     assert documented & {*Cause} == {*faults}
+
+
+def test_the_messages_that_the_guide_explains_are_in_the_code(sources):
+    messages = names_under("the message has")
+    assert messages
+    for message in messages:
+        for words in re.split("NAME|ADDRESS", message):
+            assert any(words in source for source in sources), message
 
 
 def test_a_new_exit_code_or_finding_would_be_noticed():

@@ -52,5 +52,6 @@ def test_nothing_asks_an_index_for_panmesh() -> None:
 
 def test_every_extra_for_users_is_documented() -> None:
     extras = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-    section = (ROOT / "docs/reference/running/peers.md").read_text().partition("\n## Extras\n")[2]
+    page = (ROOT / "docs/reference/running.md").read_text(encoding="utf-8")
+    section = page.partition("\n## Extras\n")[2].partition("\n## ")[0]
     assert [name for name in extras["optional-dependencies"] if f"`{name}`" not in section] == []

@@ -4,6 +4,11 @@ The members stand in a few rings, and each watches the two beside it in every ri
 thus mutual, and a join or a death changes it only for those beside that member. Rings in random
 orders make an expander, on which news reach everybody in O(log n) steps: Law and Siu, "Distributed
 Construction of Random Expander Networks" (INFOCOM 2003).
+
+In a crowd, the few that a peer watches stand for all. It pings only them by turns, judges by them
+how far the rounds are, and needs only their answers to begin round 1. So a peer with a wrong
+address is left out there, and not waited for. No peer calls another dead before it has pinged that
+one itself. `peer.rounds.live.barrier` tells how a crowd learns that all have finished a round.
 """
 
 from __future__ import annotations

@@ -259,6 +259,12 @@ class Lateness:
         return bool(self._plan.pace) and self._others_wait and is_late and is_known
 
     def _may_hang(self, step: _Step) -> bool:
+        """Tell whether a step takes so long that it seems to hang.
+
+        A device may be three times as slow as the others. If nobody is ahead, only `time_limit`
+        can tell. A step must also take `UNUSUAL` times as long as it did before. The first step of
+        its kind has no such measure, so it can count as hanging when it is only slow.
+        """
         timeout = self._plan.network.round_timeout
         others_took = step.busy - step.behind_any
         if step.t > 1 and not any(self._durations.values()):

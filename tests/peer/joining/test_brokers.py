@@ -35,7 +35,7 @@ from tests.support.waiting import until
 
 pytestmark = needs_mosquitto
 
-MANUAL = Path(__file__).parents[3] / "docs" / "guides/deployment.md"
+MANUAL = Path(__file__).parents[3] / "docs" / "reference/running.md"
 
 
 def block_of_manual(word: str) -> list[str]:

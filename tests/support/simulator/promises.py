@@ -1,4 +1,4 @@
-"""Runs a story, and checks the promises of reliability.md: during it, and once it has settled."""
+"""Runs a story, and checks the promises of running.md: during it, and once it has settled."""
 
 import asyncio
 import time
