@@ -1,9 +1,8 @@
 """A user's training step, and a LightningModule, train the module as in the user's own loop."""
 
 import copy
-import re
+import runpy
 import warnings
-from pathlib import Path
 
 import numpy as np
 import pandas as pd
@@ -21,9 +20,8 @@ from peer.learning.blend.networks import Networks
 from peer.learning.build import prepare
 from peer.storage.checkpoint import Checkpoint, newest_checkpoint
 from simulations.running.maker import ComputeOptions, PopulationMaker
+from tests.examples.running import EXAMPLES
 from tests.own_code.made_up import SITES, Calls, clouds, federated, loaders, network, reported
-
-GUIDE = Path(__file__).parents[2] / "docs/guides/own-code.md"
 
 
 def step(module, batches, t, prepare=lambda x: x):
@@ -49,9 +47,7 @@ def assert_same(module, other):
 
 
 def test_the_guides_step_learns():
-    (code,) = re.findall("```python\n(.*?)```", GUIDE.read_text(), re.DOTALL)
-    names = {}
-    exec(code, names)
+    names = runpy.run_path(str(EXAMPLES / "own_loop" / "train_only.py"))
     assert reported(names["result"]) > 0.9
 
 

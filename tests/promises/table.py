@@ -95,7 +95,7 @@ a_gpu_holds_a_frozen_base_once
 NOT_OK = {
     "APP-MASK": Refusal(
         "initial array '4' is not finite",
-        "reference/data/flower.md",
+        "reference/flower.md",
         "an initial array that is not finite",
     ),
     "APP-FAILS": Refusal(
