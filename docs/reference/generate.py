@@ -1,4 +1,6 @@
-"""Write the pages of reference that follow from the code: commands, keys and the Python API.
+"""Write the pages of reference that follow from the code.
+
+They are those of commands, keys, the Python API, exit codes, limits of size and formats.
 
     python docs/reference/generate.py [--check]
 
@@ -14,7 +16,10 @@ from pathlib import Path
 
 from generator.api import api_page
 from generator.commands import command_pages
+from generator.exit_codes import exit_codes_page
+from generator.formats import formats_page
 from generator.keys import plan_page, scenario_page
+from generator.limits import limits_page
 from generator.markup import IncompleteError
 
 HERE = Path(__file__).parent
@@ -23,10 +28,10 @@ HERE = Path(__file__).parent
 def main(*, check: bool) -> None:
     """Write every page, or check that it is as the code. Exits with 1 where something is wrong."""
     try:
-        made = pages()
+        text_by_name = pages()
     except IncompleteError as error:
         sys.exit(f"error: {error}")
-    for name, text in made.items():
+    for name, text in text_by_name.items():
         page = HERE / name
         if not check:
             page.write_text(text, encoding="utf-8")
@@ -36,8 +41,15 @@ def main(*, check: bool) -> None:
 
 def pages() -> dict[str, str]:
     """Return the pages, by file name. Raises IncompleteError."""
-    keys = {"plan.md": plan_page(), "scenario.md": scenario_page()}
-    return {**command_pages(), **keys, "api.md": api_page()}
+    return {
+        **command_pages(),
+        "plan.md": plan_page(),
+        "scenario.md": scenario_page(),
+        "api.md": api_page(),
+        "exit-codes.md": exit_codes_page(),
+        "limits.md": limits_page(),
+        "formats.md": formats_page(),
+    }
 
 
 if __name__ == "__main__":

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pkgutil import resolve_name
 
 import panmesh
-from generator.definitions import described
+from generator.definitions import Selection, described
 from generator.markup import page, paragraph
 
 FIRST = "Simulations"
@@ -18,7 +18,7 @@ SECTIONS = {
     ),
     "Models": ("panmesh:load_model held_out export_model", "peer.export.model:LearnedModel"),
     "Errors and warnings": ("panmesh:UserError PanmeshWarning",),
-    "Algorithms of your own": ("panmesh:Algorithm", "peer.algorithms.round:AlgorithmRound"),
+    "Algorithms of your own": ("panmesh:Algorithm method", "peer.algorithms.round:AlgorithmRound"),
     "Methods of your own": (
         "panmesh:similarity",
         "peer.matching.registry:method",
@@ -44,13 +44,38 @@ ONLY_NAMED = {
     "peer.export.model.LearnedModel": "arrays inputs classes_of scores_of around inputs_text "
     "records has_adapter",
     "peer.matching.common.BaseMatcher": "bag notes candidates settle state restore",
+    "panmesh.Plan": "t1 cluster_of true_cluster",
     "peer.matching.base.MatcherSettings": "merges from_plan within",
-    "peer.learning.learner.Manifest": "named digest",
+    "peer.learning.learner.Learner": "manifest samples initial fit train_losses held_losses "
+    "evaluate predict",
+    "peer.learning.learner.Manifest": "named digest whole_size whole_bytes",
 }
-"""Members without a description here: another class has it, or they mainly serve panmesh itself."""
+"""Members without a description here: another class or page has it, or they serve panmesh."""
+SUMMARISED = {
+    "peer.export.model.LearnedModel": "export network",
+    "peer.matching.base.MatcherSettings": "MatcherSettings",
+    "panmesh.similarity": "similarity",
+    "peer.matching.selection.draw": "draw",
+    "peer.learning.learner.Manifest": "unflatten flatten",
+}
+"""The names and members of which only the first paragraph is shown, since another page or
+`help()` has the details."""
+INTRODUCTIONS = {
+    "Simulations": "[Sites](../guides/sites.md#from-python) and "
+    "[topologies](../research/topologies.md) show these at work.",
+    "Models": "[Using the model](../guides/using-the-model.md) shows these at work, and "
+    "[Exports](models.md#exports) says what a file holds.",
+    "Learners of your own": "[A learner](extending.md#a-learner) describes the members of "
+    "`Learner`.",
+    "Algorithms of your own": "[Algorithms](../research/algorithms.md) has whole programs.",
+    "Methods of your own": "[Extending](extending.md) has whole programs for this section and "
+    "the following ones. The fields of `MatcherSettings` are mostly [keys of the plan](plan.md).",
+}
 OPENING = (
-    "These names stay compatible from release to release. The keys of a `Plan` have a "
-    "[page of their own](plan.md), and the fields of `PeerSettings` are a peer's "
+    "These names stay compatible from release to release, and `help()` tells more of each. An "
+    "argument or a file that cannot be used raises `UserError`, whose message says why. A damaged "
+    "state directory raises `StateError`. A *plan* is what a federation agrees on, and its keys "
+    "have [a page of their own](plan.md). The fields of `PeerSettings` are a peer's "
     "[settings](peer.md#settings).",
     "The examples assume `from panmesh import *`. In them, `mine.csv` is a site's table with the "
     "label `diagnosis`, `state` is the directory of a peer that has learned from it, and `new.csv` "
@@ -62,14 +87,28 @@ OPENING = (
 def api_page() -> str:
     """Return the page of the Python API. Raises IncompleteError."""
     blocks = [*map(paragraph, OPENING)]
+    first_path_of: dict[object, str] = {}
     for heading, paths in paths_by_heading().items():
-        if paths:
-            blocks.append(f"## {heading}")
+        blocks += [f"## {heading}", paragraph(INTRODUCTIONS.get(heading, ""))]
         for path in paths:
-            only_named = ONLY_NAMED.get(path, "").split()
+            thing = resolve_name(path)
+            first_path = first_path_of.setdefault(thing, path)
             blocks.append(f"### `{path}`")
-            blocks += described(resolve_name(path), MEMBERS.get(path), only_named)
+            if first_path == path:
+                blocks += described(thing, selection_of(path))
+            else:
+                blocks.append(f"The same as `{first_path}`.")
     return page("Python API", blocks)
+
+
+def selection_of(path: str) -> Selection:
+    """Return what the page shows of the name with this dotted path."""
+    return Selection(
+        members=MEMBERS.get(path),
+        only_named=ONLY_NAMED.get(path, "").split(),
+        summarised=SUMMARISED.get(path, "").split(),
+        has_examples=path.startswith("panmesh."),
+    )
 
 
 def paths_by_heading() -> dict[str, list[str]]:

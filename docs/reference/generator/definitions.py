@@ -14,45 +14,84 @@ import textwrap
 from collections.abc import Collection, Iterator
 from enum import Enum
 from itertools import pairwise
-from typing import Any
+from typing import Any, NamedTuple
 
 from generator.markup import IncompleteError, listed, paragraph
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 CODE_WIDTH = 100
-LEFT_OUT = re.compile(r"\[choice\] | *>>> from panmesh import .*\n")
-"""A mark for contributors, and the import that the page's opening states once."""
+LEFT_OUT = (
+    r"\[choice\] ",  # a mark for contributors
+    # The page's opening states the following once.
+    r" *>>> from panmesh import .*\n",
+    r"\s+Raises\s+UserError(?:[^.]|\.\S)*\.",
+    r"\n    UserError: .*(?:\n        .*)*",
+    r"\n\nRaises:(?=\n\n|\Z)",  # a section that this has left empty
+)
+"""The patterns that are taken out of a docstring, in this order."""
 SECTION = re.compile(r"([A-Z][a-z]+):\n(.*)", flags=re.S)
 
 
-def described(
-    thing: Any, members: Collection[str] | None, only_named: Collection[str]
-) -> Iterator[str]:
-    """Yield the blocks of a function, or of a class with its `members` (None: all public ones)."""
+class Selection(NamedTuple):
+    """What to show of a function or a class."""
+
+    members: Collection[str] | None
+    """The members of a class; None for all that are public."""
+    only_named: Collection[str]
+    """The members that get no description."""
+    summarised: Collection[str]
+    """The members, or its own name, whose docstrings lose their later paragraphs."""
+    has_examples: bool
+
+
+def described(thing: Any, selection: Selection) -> Iterator[str]:
+    """Yield the blocks of a function or a class. Raises IncompleteError."""
     (node,) = ast.parse(inspect.getsource(thing)).body
     docstring = ast.get_docstring(node)
     if not docstring:
         raise IncompleteError(f"{node.name} has no docstring")
+    if node.name in selection.summarised:
+        docstring = summary_of(docstring)
     if isinstance(node, Function):
         yield call_block(node.name, parameters_of(node), returned(node))
-    elif parameters := constructor_of(thing, node):
+    # A list of attributes has the fields already.
+    elif "Attributes:" not in docstring and (parameters := constructor_of(thing, node)):
         yield call_block(node.name, parameters)
-    yield from docstring_blocks(docstring)
+    for block in docstring_blocks(docstring):
+        if selection.has_examples or not block.startswith("```pycon"):
+            yield block
     if isinstance(node, ast.ClassDef):
-        items = []
-        further = []
-        found = [*members_of(thing, node)]
-        if members is not None:
-            found = [*inherited_members(thing, {*members} - {name for name, *_ in found}), *found]
-        for name, usage, text in found:
-            is_public = not name.startswith("_") if members is None else name in members
-            if name in only_named:
-                further.append(name)
-            elif is_public:
-                items.append(member_item(usage, text))
-        yield "\n".join(items).rstrip()
-        if further:
-            yield paragraph(f"`help()` also describes {listed(further)}.")
+        yield from member_blocks(thing, node, selection)
+
+
+def member_blocks(kind: type, node: ast.ClassDef, selection: Selection) -> Iterator[str]:
+    """Yield the list of a class's members, and a sentence about those that are only named."""
+    members = [*members_of(kind, node)]
+    if selection.members is not None:
+        missing_names = {*selection.members} - {name for name, *_ in members}
+        members = [*inherited_members(kind, missing_names), *members]
+    items = []
+    only_named = []
+    for name, usage, docstring in members:
+        is_shown = not name.startswith("_")
+        if selection.members is not None:
+            is_shown = name in selection.members
+        if name in selection.only_named:
+            only_named.append(name)
+        elif name in selection.summarised:
+            items.append(member_item(usage, summary_of(docstring)))
+        elif is_shown:
+            items.append(member_item(usage, docstring))
+    yield "\n".join(items).rstrip()
+    if only_named:
+        yield paragraph(f"It also has {listed(only_named)}.")
+
+
+def summary_of(docstring: str) -> str:
+    """Return a docstring's first paragraph, with its arguments and examples."""
+    first, *rest = docstring.split("\n\n")
+    sections = [block for block in rest if block.startswith(("Args:", "Example"))]
+    return "\n\n".join([first, *sections])
 
 
 def parameters_of(function: Function) -> str:
@@ -64,9 +103,9 @@ def parameters_of(function: Function) -> str:
 
 
 def returned(function: Function) -> str:
-    """Return the end of a signature, "" where a function returns nothing."""
+    """Return the end of a signature, "" where the type of the result would tell nothing."""
     kind = ast.unparse(function.returns) if function.returns else "None"
-    return "" if kind == "None" else f" -> {kind}"
+    return "" if re.search(r"^None$|\b(Any|Callable)\b", kind) else f" -> {kind}"
 
 
 def constructor_of(kind: type, node: ast.ClassDef) -> str:
@@ -144,7 +183,9 @@ def member_item(usage: str, docstring: str) -> str:
 
 def docstring_blocks(docstring: str) -> Iterator[str]:
     """Yield a docstring's paragraphs as they are, its examples as code, and sections as lists."""
-    for block in LEFT_OUT.sub("", docstring).split("\n\n"):
+    for pattern in LEFT_OUT:
+        docstring = re.sub(pattern, "", docstring)
+    for block in docstring.split("\n\n"):
         section = SECTION.fullmatch(block)
         text = textwrap.dedent(section[2] if section else block)
         if section and not section[1].startswith("Example"):

@@ -26,8 +26,10 @@ class Key(NamedTuple):
 def plan_page() -> str:
     """Return the page of a plan's keys. Raises IncompleteError."""
     opening = paragraph(
-        "A plan is the TOML file that all peers of a federation follow. [Plans](methods/plans.md) "
-        f"explains the methods, and the [glossary](glossary.md) the terms and symbols. {LEGEND}"
+        "A *plan* is the TOML file that all peers of a federation follow. The bootstrap node gives "
+        "it to every peer; without a node, give all peers the same file. Peers refuse each other "
+        "if the hashes of their plans differ. [Methods](methods.md) explains the methods, and the "
+        f"[glossary](../guides/glossary.md) the terms. {LEGEND}"
     )
     tables = [name for name, field in Plan.model_fields.items() if is_table(field.annotation)]
     blocks = [
@@ -42,8 +44,8 @@ def plan_page() -> str:
 def scenario_page() -> str:
     """Return the page of a scenario's keys. Raises IncompleteError."""
     opening = paragraph(
-        "A scenario scripts a simulated network and its failures. "
-        "[Scenarios](experiments/scenarios.md) explains how peers are named, what a distribution "
+        "A *scenario* is a TOML file that scripts a simulated network and its failures. "
+        "[Experiments](experiments.md#scenarios) explains how peers are named, what a distribution "
         f"is, and what happens when. {LEGEND}"
     )
     fields = Scenario.model_fields

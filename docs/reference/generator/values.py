@@ -69,21 +69,24 @@ def list_of(members: Sequence[Any], limits: str, *, fixed: bool) -> str:
 
 def bounds(metadata: Sequence[Any]) -> str:
     """Return the words for the range of a value, after a space; "" where it has none."""
-    found = {
+    constraints = {
         name: value
         for part in metadata
         for name in (*SIGNS, "min_length", "max_length", "pattern")
         if (value := getattr(part, name, None)) is not None
     }
-    words = [f"{sign}{number(found[name])}" for name, sign in SIGNS.items() if name in found]
-    if found.get("ge", -1) >= 0 and "le" in found:
-        words = [f"{number(found['ge'])}–{number(found['le'])}"]
-    if "max_length" in found:
-        words.append(f"({found.get('min_length', 0)}–{found['max_length']})")
-    elif "min_length" in found:
-        words.append(f"(≥{found['min_length']})")
-    if "pattern" in found:
-        words.append(f"`{found['pattern']}`")
+    words = []
+    for name, sign in SIGNS.items():
+        if name in constraints:
+            words.append(f"{sign}{number(constraints[name])}")
+    if constraints.get("ge", -1) >= 0 and "le" in constraints:
+        words = [f"{number(constraints['ge'])}–{number(constraints['le'])}"]
+    if "max_length" in constraints:
+        words.append(f"({constraints.get('min_length', 0)}–{constraints['max_length']})")
+    elif "min_length" in constraints:
+        words.append(f"(≥{constraints['min_length']})")
+    if "pattern" in constraints:
+        words.append(f"`{constraints['pattern']}`")
     return f" {', '.join(words)}" if words else ""
 
 
