@@ -21,7 +21,7 @@
 #   make windows  the README, a mixed fleet and some quick tests, with Windows' Python under Wine;
 #                 it needs Debian 12 and micromamba, and installs into .venv/wine
 #   make kubernetes     a batch and an open federation on the cluster that kubectl reaches; LOAD or
-#                 IMAGE says how it gets the image, as in docs/guides/kubernetes.md
+#                 IMAGE says how it gets the image, as in docs/guides/containers.md
 #
 # Files to commit after a change:
 #   make record   the seconds of new tests, which sort them into the tiers

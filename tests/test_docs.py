@@ -24,8 +24,9 @@ TABLES: dict[str, type[BaseModel]] = {
     for kind in (field.annotation, *get_args(field.annotation))
     if isinstance(kind, type) and issubclass(kind, BaseModel)
 }
-NO_KEYS = {"dp", "epsilon_most", "lstm", "metrics.jsonl", "opacus.layers", "summary.json"}
-"""What plans.md sets as code beside keys, their values and methods."""
+NO_KEYS = {"[choice]", "--members", "evaluate", "plan.toml", "simulate_sites", "train"}
+NO_KEYS |= {"alike", "declined", "dissolved", "few-sites", "many-sites", "no-split"}
+"""What methods.md sets as code beside keys, their values and methods."""
 
 
 def section(text: str, heading: str) -> str:
@@ -39,15 +40,8 @@ def first_column(text: str) -> set[str]:
     return set(re.findall(r"`([a-z0-9_-]+)`", cells))
 
 
-def test_every_page_is_in_the_index() -> None:
-    docs = ROOT / "docs"
-    linked = set(re.findall(r"\]\(([^)#]+)", (docs / "README.md").read_text(encoding="utf-8")))
-    pages = {page.relative_to(docs).as_posix() for page in docs.rglob("*.md")}
-    assert pages - linked == {"README.md"}
-
-
 def test_every_data_source_and_option_is_documented() -> None:
-    text = (ROOT / "docs" / "reference/data/data.md").read_text(encoding="utf-8")
+    text = (ROOT / "docs" / "reference/data.md").read_text(encoding="utf-8")
     sources = set(re.findall(r"`([a-z0-9-]+)[:`\[]", text[: text.index("| option")]))
     assert sources >= set(SOURCES)
     table = text[text.index("| option") : text.index("take a spec apart")]
@@ -59,14 +53,14 @@ def test_every_data_source_and_option_is_documented() -> None:
 
 
 def test_every_method_and_the_differences_of_every_variant_are_documented() -> None:
-    text = (ROOT / "docs" / "reference/methods/plans.md").read_text(encoding="utf-8")
-    methods, _, variants = section(text, "## Methods").partition("### Variants")
+    text = (ROOT / "docs" / "reference/methods.md").read_text(encoding="utf-8")
+    methods, _, variants = section(text, "## All methods").partition("### Variants")
     assert first_column(methods) == set(METHODS)
     assert first_column(variants) == VARIANTS
 
 
 def test_the_methods_that_privacy_refuses_are_documented() -> None:
-    text = (ROOT / "docs" / "reference/methods/plans.md").read_text(encoding="utf-8")
+    text = (ROOT / "docs" / "reference/methods.md").read_text(encoding="utf-8")
     part = text[text.index("Methods and defences that choose") : text.index("Models with Batch")]
     refused = {name for name, own in METHODS.items() if own.chooses_by_loss or own.proximal}
     assert set(re.findall(r"`([a-z-]+)`", part)) == refused
@@ -85,8 +79,8 @@ def test_every_key_of_a_plan_is_in_the_reference(table: str) -> None:
     assert first_column(part.partition("\n### ")[0]) == keys
 
 
-def test_every_key_that_the_page_of_plans_names_exists() -> None:
-    text = (ROOT / "docs" / "reference/methods/plans.md").read_text(encoding="utf-8")
+def test_every_key_that_the_page_of_methods_names_exists() -> None:
+    text = (ROOT / "docs" / "reference/methods.md").read_text(encoding="utf-8")
     examples = re.compile(r"```toml\n(.*?)```", flags=re.S)
     for example in examples.findall(text):
         Plan.model_validate(tomllib.loads(example))

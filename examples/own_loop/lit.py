@@ -1,9 +1,9 @@
 import lightning
 import torch
-from loop import loaders, network
 from torch import nn
 
 import panmesh
+from loop import loaders, network
 
 
 class LitModel(lightning.LightningModule):

@@ -1,6 +1,5 @@
-from loop import evaluate, loaders, network, train
-
 import panmesh
+from loop import evaluate, loaders, network, train
 
 sites = {"north": loaders(0), "south": loaders(1), "east": loaders(2)}
 result = panmesh.simulate_sites(

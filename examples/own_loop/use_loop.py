@@ -1,6 +1,5 @@
-from loop import evaluate, loaders, network
-
 import panmesh
+from loop import evaluate, loaders, network
 
 module = panmesh.load_model("north", model=network).network()
 _, _, test = loaders(0)

@@ -27,7 +27,7 @@ def own_code_findings(first: FirstRound, plan: Plan | None, *, has_failed: bool)
             findings.append(_of_measure(first.evaluated, plan))
     elif not has_failed:
         text = "nothing is measured, so there is no score, and the verdict cannot tell"
-        findings.append(Finding("measure", Level.WARNING, text, ASK_FOR_EVALUATE))
+        findings.append(Finding("metric", Level.WARNING, text, ASK_FOR_EVALUATE))
     return findings
 
 
@@ -61,13 +61,13 @@ def _of_evaluation(found: Evaluated) -> Finding:
 def _of_measure(found: Evaluated, plan: Plan | None) -> Finding:
     if plan is None:
         text = "which number decides is not known without the plan"
-        return Finding("measure", Level.SKIPPED, text, "give --bootstrap or --plan")
+        return Finding("metric", Level.SKIPPED, text, "give --bootstrap or --plan")
     if found.is_guessed:
         text = "these numbers are panmesh's guess of what to measure"
-        return Finding("measure", Level.WARNING, text, ASK_FOR_EVALUATE)
+        return Finding("metric", Level.WARNING, text, ASK_FOR_EVALUATE)
     headline = headline_of(plan)
     better = "higher" if headline.maximise else "lower"
-    return Finding("measure", Level.OK, f"{headline.name} decides, and {better} is better")
+    return Finding("metric", Level.OK, f"{headline.name} decides, and {better} is better")
 
 
 def _listed(numbers: Mapping[str, float]) -> str:

@@ -241,7 +241,7 @@ class Learner(Protocol):
     ValueError. The methods may be called from a worker thread, one call at a time.
 
     Examples:
-        A learner keeps its model in one vector. docs/guides/extending.md has a whole learner.
+        A learner keeps its model in one vector. examples/extending/softmax.py is a whole learner.
 
         >>> import numpy as np
         >>> from peer.learning.learner import Entry, Manifest

@@ -109,7 +109,7 @@ class MetricRow(_Row):
     seconds: Seconds = Seconds()
     """The time of `train`, `match`, `aggregate`, `evaluate` and the whole `round`."""
     time: float = Field(default=0.0, description="when the round ended, Unix seconds")
-    notes: dict[str, Any] = Field(default_factory=dict, description="what the matcher has to say")
+    notes: dict[str, Any] = Field(default_factory=dict, description="remarks of the method")
     attacker: bool = Field(
         default=False, description="whether an experiment has it attack; no figure counts it then"
     )

@@ -217,7 +217,7 @@ def details(plan: Plan, told: PeerVerdict) -> list[tuple[str, str]]:
     said |= scores
     names = HEADINGS | ({"federated": "exported model"} if verdict.is_own_only else {})
     found = [(name, said[key]) for key, name in names.items() if key != "peer"]
-    found.append(("exported" if verdict.by_app else "exported ensemble", _blend(verdict)))
+    found.append(("exported", _blend(verdict)))
     found.append(("chosen by", _CHOSEN_BY_APP if verdict.by_app == "optimistic" else ""))
     found.append((headline.title, undeciding))
     found.append(("its other scores", ", ".join(map(" ".join, class_scores(verdict).items()))))

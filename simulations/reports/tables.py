@@ -99,7 +99,7 @@ def comparison_table(runs: Sequence[tuple[str, Mapping[str, Any]]]) -> Table:
 def variants_note(lines: Sequence[Line]) -> str:
     """Return a sentence that names the methods which differ from their papers; "" if none does."""
     names = ", ".join(sorted(VARIANTS & {line.variant.partition(" ")[0] for line in lines}))
-    return names and f'Variants of the published methods (see "Plans" in the manual): {names}.'
+    return names and f'Variants of the published methods (see "Variants" in the manual): {names}.'
 
 
 def optimism_note(lines: Sequence[Line]) -> str:

@@ -110,6 +110,16 @@ def test_pages_fetch_nothing_from_other_hosts(site: Path) -> None:
 
 
 @pytest.mark.ci
+def test_the_search_needs_no_server(site: Path) -> None:
+    """A page on a disk can neither fetch the index nor start a worker."""
+    assert "What leaves a device" in (site / "search/search_index.js").read_text(encoding="utf-8")
+    assets = Assets()
+    assets.feed((site / "guides/tutorial.html").read_text(encoding="utf-8"))
+    assert "../iframe-worker.js" in assets.found
+    assert (site / "iframe-worker.js").is_file()
+
+
+@pytest.mark.ci
 @pytest.mark.parametrize("wrong", ["[gone](gone.md)", "[no such heading](plans.md#gone)"])
 def test_what_leads_nowhere_fails_the_build(wrong: str, tmp_path: Path) -> None:
     (tmp_path / "docs").mkdir()
@@ -179,6 +189,6 @@ def test_every_flag_and_key_can_be_found(reference: ModuleType) -> None:
 def test_the_pictures_of_the_algorithms_can_be_drawn_again(tmp_path: Path) -> None:
     loaded(DOCS / "images" / "draw.py").main(tmp_path)
     drawn = {picture.name for picture in tmp_path.iterdir()}
-    text = (DOCS / "reference/methods/algorithms.md").read_text(encoding="utf-8")
-    assert drawn and all(f"(../../images/{name})" in text for name in drawn)
+    text = (DOCS / "reference/methods.md").read_text(encoding="utf-8")
+    assert drawn and all(f"(../images/{name})" in text for name in drawn)
     assert drawn <= {picture.name for picture in (DOCS / "images").iterdir()}

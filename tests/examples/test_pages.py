@@ -31,11 +31,11 @@ def test_a_page_links_every_file_that_it_includes():
         ]
 
 
-def test_the_links_of_both_readmes_lead_somewhere():
+def test_the_links_outside_the_manual_lead_somewhere():
     """`make docs` checks only the pages in docs/."""
     # The site's own rule. Like GitHub's, it drops a heading's punctuation.
     anchor_of = slugify(case="lower")
-    for page in (ROOT / "README.md", EXAMPLES / "README.md"):
+    for page in (ROOT / "README.md", EXAMPLES / "README.md", *ROOT.glob("C*.md")):
         links = re.findall(r"\]\(([^)#]*)#?([^)]*)\)", page.read_text(encoding="utf-8"))
         for path, anchor in links:
             target = page.parent / path

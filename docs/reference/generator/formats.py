@@ -1,14 +1,11 @@
-"""The page of the files and outputs that programs read, and of the stored formats' versions."""
+"""The page of the files and outputs that programs read."""
 
 from __future__ import annotations
 
 from generator import device_records, run_records
 from generator.fields import Record
-from generator.markup import IncompleteError, listed, page, paragraph, table
-from peer.base.files import formats
+from generator.markup import listed, page, paragraph
 from peer.cli.commands.audit import _COLUMNS as AUDIT_COLUMNS
-from peer.network.security.ticket import PREFIX as TICKET_PREFIX
-from peer.network.wire.fields import PROTOCOL
 
 OPENING = (
     "These are the keys and columns that a program is likely to need. Later releases keep them, "
@@ -26,26 +23,16 @@ AUDIT_ENTRY = (
     "Here times are dates in UTC, bytes are counted before encryption, and epsilon is the running "
     "total."
 )
-MARKS = {
-    formats.STATE: "`format`",
-    formats.CARD: "`format`, in `model.json` and exports. A card that needs nothing newer has "
-    "version 7 or 8, so that older devices can read it",
-    formats.RUN: "`format`, and a comment in `plan.toml`",
-    formats.AUDIT: "`format`, in its first line",
-    formats.TREE: "`version`",
-    formats.FEDERATION: "a comment",
-}
-"""Where a file of each format states its version."""
+VERSIONS = "[Upgrading](../guides/upgrading.md#formats) has the version of each stored format."
 
 
 def formats_page() -> str:
     """Return the page of formats. Raises IncompleteError."""
-    blocks = [paragraph(OPENING)]
+    blocks = [paragraph(OPENING), paragraph(VERSIONS)]
     for heading, parts in sections().items():
         blocks.append(f"## {heading}")
         for part in parts:
             blocks += part.blocks() if isinstance(part, Record) else [paragraph(part)]
-    blocks += ["## Versions", *version_blocks()]
     return page("Formats of files and JSON", blocks)
 
 
@@ -79,19 +66,3 @@ def sections() -> dict[str, list[Record | str]]:
             STUDY_FILES,
         ],
     }
-
-
-def version_blocks() -> list[str]:
-    """Return the section on versions. Raises IncompleteError for a format that `MARKS` lacks."""
-    for stored in vars(formats).values():
-        if isinstance(stored, formats.Format) and stored not in MARKS:
-            raise IncompleteError(f"the format of the {stored.name} has no description")
-    rows = [(stored.name, str(stored.version), mark) for stored, mark in MARKS.items()]
-    ticket_version = TICKET_PREFIX.removeprefix("panmesh")
-    rows.append(("ticket", ticket_version, f"the prefix `{TICKET_PREFIX}`"))
-    rows.append(("messages", str(PROTOCOL), "`v` in the header"))
-    opening = paragraph(
-        "A release opens the files of all earlier ones, and refuses those of a newer version. "
-        "[Upgrading](../guides/upgrading.md) says what you must do. Private keys are PKCS #8."
-    )
-    return [opening, table(("format", "version", "where it is stated"), rows)]

@@ -39,7 +39,7 @@ CLASH_PATIENCE = 30.0
 MISFITS = {
     Reason.PLAN_MISMATCH: "follows another plan",
     Reason.SCHEMA_MISMATCH: "means something else by inputs or classes",
-    Reason.MODEL_MISMATCH: "has another model, or the same with other initial weights",
+    Reason.MODEL_MISMATCH: "has a model with other layers, or with other initial weights",
     Reason.INDEX_CLASH: "knows another peer by this peer's index",
     Reason.INDEX_HELD: "has this peer's index itself",
 }

@@ -68,7 +68,7 @@ def test_the_doctor_shows_one_step_and_one_evaluation(tmp_path):
     assert re.search(r"ok step: one round took .* moved 195 weights .*returned rate 0.02\n", said)
     assert "ok attributes: kept: optimiser, rounds" in said
     assert re.search(r"ok evaluation: on the validation data, in .*: hits 0.\d+, rounds 1\n", said)
-    assert "ok measure: hits decides, and higher is better" in said
+    assert "ok metric: hits decides, and higher is better" in said
     assert "No column, class or statistic" in said
     assert "made-up" not in said
 
@@ -121,7 +121,7 @@ def test_the_doctor_runs_a_lightning_module_under_its_trainer(tmp_path):
     assert status == 0, said
     assert re.search("ok step: one round took .* moved 195 weights", said)
     assert re.search(r"ok evaluation: on the validation data, in .*: val_hits 0.\d+\n", said)
-    assert "ok measure: val_hits decides, and higher is better" in said
+    assert "ok metric: val_hits decides, and higher is better" in said
 
 
 @pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")

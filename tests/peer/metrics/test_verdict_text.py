@@ -56,7 +56,7 @@ def test_a_smaller_error_is_better() -> None:
         "  95 % interval        1,000 to 3,000 better",
         "  test rows            120",
         "  learned with         [/red] $x^$, 北京 [2J",
-        "  exported ensemble    75 % federated, 25 % own trees",
+        "  exported             75 % federated, 25 % own trees",
     ]
 
 

@@ -96,7 +96,7 @@ def test_the_rounding_of_all_rivals_can_be_set(override: str) -> None:
 
 def test_tables_and_figures_name_the_variants() -> None:
     lines = [line(name, 0.8, data="digits") for name in ("kith", "pfedgraph ++", "dac")]
-    note = 'Variants of the published methods (see "Plans" in the manual): dac, pfedgraph.'
+    note = 'Variants of the published methods (see "Variants" in the manual): dac, pfedgraph.'
     assert study_table(lines).caption == note
     assert study_figure(lines, "title").get_supxlabel() == note
     assert study_table(lines[:1]).caption is None

@@ -86,7 +86,7 @@ def test_a_further_one_is_pooled_resumed_named_and_exported(
     assert verdict == resumed.scores.verdict
     assert verdict.parts["squares"] > 0.5
     assert (verdict.alone_model == "squares") == is_own
-    blend = dict(details(plan, PeerVerdict(0, verdict, ())))["exported ensemble"]
+    blend = dict(details(plan, PeerVerdict(0, verdict, ())))["exported"]
     assert f"% {'own ' * is_own}squares" in blend
     assert verdict.model_copy(update={"parts": {"squares": 1.0}}).is_own_only == is_own
 
