@@ -14,7 +14,8 @@ from peer.plan.methods import ALONE
 ROUNDS: Final = 30
 BATCH: Final = 32
 STEPS: Final = range(12, 101)
-"""[choice] A round is an epoch, within these numbers of steps."""
+"""[choice] A round is an epoch, within these numbers of steps. The cap bounds a round's time, and
+costs about 2 % more errors at sites of 10,000 samples."""
 WEIGHT_DECAY: Final = 0.15
 _TAILORED: Final = {"lr": 0.02, "lr_decay": 1.0, "weight_decay": WEIGHT_DECAY}
 """[choice] For AdamW only: under SGD, so much weight decay would stop the learning. They suit a
