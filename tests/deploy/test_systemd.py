@@ -73,7 +73,7 @@ def test_the_commands_of_the_units_join_by_the_settings_of_the_guide(tmp_path):
     def here(text):
         return re.sub("/(var/lib|etc|srv)/panmesh", str(tmp_path), text)
 
-    guide = (ROOT / "docs/reference/running.md").read_text(encoding="utf-8")
+    guide = (ROOT / "docs/guides/fleet.md").read_text(encoding="utf-8")
     (tmp_path / "peer.toml").write_text(here(re.search(r"```toml\n(.*?)```", guide, re.S)[1]))
     (tmp_path / "plan.toml").write_text(table_plan().to_toml())
     write_site(tmp_path / "mine.csv", 0)

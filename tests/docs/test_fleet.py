@@ -16,7 +16,8 @@ from tests.examples.running import copy_examples
 from tests.support.shell import Shell
 
 GUIDES = Path(__file__).parents[2] / "docs/guides"
-PAGE = (GUIDES / "fleet.md").read_text(encoding="utf-8")
+PAGE = (GUIDES / "fleet.md").read_text(encoding="utf-8").partition("\n## systemd\n")[0]
+"""The later sections need root, or a proxy."""
 
 
 def commands_to_ask(state):

@@ -86,7 +86,7 @@ CASES = (
     (
         TRY_AGAIN,
         f"The disk is full, and `{SUPERVISED}=1` is set, as in "
-        "[the systemd units](running.md#systemd).",
+        "[the systemd units](../guides/fleet.md#systemd).",
         "Make room. The service starts again by itself.",
     ),
     (
