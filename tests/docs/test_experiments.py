@@ -125,3 +125,17 @@ def test_single_runs_write_a_report_and_models(tmp_path):
     for name in ("simulated", "real"):
         assert (tmp_path / "runs" / name / "report.html").exists()
         assert len(list((tmp_path / "runs" / name).glob("models/*.safetensors"))) == 8
+
+
+@pytest.mark.release
+def test_churn_and_attackers_do_the_harm_that_the_page_says(tmp_path):
+    shutil.copy(FOLDER / "network.toml", tmp_path)
+    for heading in ("Slow links and failures", "Attackers"):
+        run_beside_examples(commands_under(heading), tmp_path)
+
+    calm, churned = pd.read_csv(tmp_path / "runs/scenario-sweep/sweep.csv")["accuracy_mean"]
+    assert calm > churned
+    cells = pd.read_csv(tmp_path / "runs/demo-attacks/attacks.csv")
+    attacked = cells[cells["attack"] != "none"].set_index(["method", "defence"])["accuracy_mean"]
+    assert list(attacked["fedavg"]) == pytest.approx([0.74, 0.78], abs=0.02)
+    assert list(attacked["panm-grad"]) == pytest.approx([0.9, 0.9], abs=0.02)

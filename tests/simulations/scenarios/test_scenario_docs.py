@@ -71,11 +71,8 @@ def test_every_attack_that_peers_can_make() -> None:
     assert set(re.findall(r"`([a-z-]+)`", sentence)) == usable
 
 
-def test_the_example(tmp_path: Path) -> None:
-    text = PAGE[PAGE.index("```toml\n# mine.toml") + len("```toml\n") :]
-    path = tmp_path / "mine.toml"
-    path.write_text(text[: text.index("```")])
-    scenario = load(path)
+def test_the_example() -> None:
+    scenario = load(DOCS.parent / "examples/experiments/network.toml")
     assert scenario.people.classes.count("phone") == 3
     assert len(scenario.script) == 2
 
