@@ -26,6 +26,7 @@ _MOST_READ = 64 * MOST_BYTES
 """The size up to which a body is read before it is refused. Most clients hear no answer until they
 have sent everything."""
 _IDLE_SECONDS = 30
+"""A connection that is idle for so long is closed, so that it frees its place."""
 _LAST_SECONDS = 5
 """How long a server that ends waits for the answers that are under way."""
 _MOST_CONNECTIONS = 500

@@ -28,7 +28,11 @@ def tuned_forms(
     make: Callable[[], Learner], network: Network, state: LocalState, t: int, plan: Plan
 ) -> Iterator[tuple[str, Network]]:
     """Yield by name what more training at the site makes of a network of round t, whose learner
-    has the local `state`. `make` returns an unused learner."""
+    has the local `state`. `make` returns an unused learner.
+
+    The light tuning is one more round, and the heavy one has `TUNING_ROUNDS`. `TUNED_MEAN` is the
+    mean of the weights before and after the heavy tuning.
+    """
 
     def tuned_by(learner: Learner, rounds: range) -> Network:
         model = tuned(learner, network.vector, rounds, plan)
