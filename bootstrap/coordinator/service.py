@@ -256,7 +256,7 @@ class Coordinator:
             )
         raise RefusedError(
             Reason.MODEL_MISMATCH,
-            f"the model here is {self._layout.model} of {self._layout.size} values",
+            f"the federation's hash is {self._layout.model}, of {self._layout.size} values",
         )
 
     def _settle_on(self, layout: Layout) -> None:

@@ -155,7 +155,7 @@ class Registry:
             return
         in_use = self._fixed_model is not None or self._others_seen(record, now)
         if self._model and in_use:
-            raise RefusedError(Reason.MODEL_MISMATCH, f"the model here is {self._model}")
+            raise RefusedError(Reason.MODEL_MISMATCH, f"the federation's hash is {self._model}")
         self._model = record.model
         self.changed = True
 

@@ -53,6 +53,9 @@ from peer.text.terminal import print
 LEAST_FREE: Final = 50 * 10**6
 """Bytes that a peer with a small model needs; a large one needs three more checkpoints."""
 _LOADERS: Final = "they are loaders, which only your own step and evaluation read"
+_MODULE_NOT_COMPARED: Final = Finding(
+    "module", Level.SKIPPED, "only peer itself compares it with the members' modules, as it starts"
+)
 
 
 def doctor(settings: PeerSettings) -> bool:
@@ -131,7 +134,7 @@ def _print_what_leaves(
         as_run = plan.model_copy(update={"model": FLOWER}) if settings.flower else plan
         parts.append([*what_leaves.content_lines(as_run, is_opaque=is_opaque)])
         parts.append([*what_leaves.name_lines(data)])
-        parts.append(what_leaves.promise_lines(plan, floors))
+        parts.append(what_leaves.promise_lines(plan, floors, is_opaque=is_opaque))
     for lines in filter(None, parts):
         print("", *lines, sep="\n")
 
@@ -170,6 +173,8 @@ def check_data(
     if first.is_opaque and first.has_begun:
         found = Finding("data", Level.OK, _LOADERS)
     of_code = own_code_findings(first, plan, has_failed=bool(failures))
+    if plan is not None and plan.model == CUSTOM and plan.model_digest is None:
+        of_code.append(_MODULE_NOT_COMPARED)
     if first.timed is not None and plan is not None:
         of_code += needs_findings(first.timed, plan, settings, _count_others(settings, preview))
     return [found, *of_code, *failures, *map(_noted, notes)]

@@ -37,7 +37,8 @@ OUTLINE = Outline(
     everyday={
         "": "--bootstrap --model --data --flower --state",
         "inspect": "--label --positive --omit --categorical --subject --state",
-        "doctor": "--bootstrap --model --data --train --evaluate --flower --state --share",
+        "doctor": "--bootstrap --model --data --train --evaluate --flower --state --share "
+        "--epsilon",
         "predict": "--state --out --csv --keep --interval --threshold --text",
         "status": "--state --local --json",
         "watch": "--state --local --web",

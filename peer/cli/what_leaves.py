@@ -70,8 +70,10 @@ def member_lines(members: Mapping[str, str], own: str, floors: Floors) -> Iterat
         yield f"  {printable(peer)}  {printable(name)}{standing * bool(floors.members)}"
 
 
-def promise_lines(plan: Plan, floors: Floors) -> list[str]:
-    """Return what a plan guarantees, and how far that rests on the operator."""
+def promise_lines(plan: Plan, floors: Floors, *, is_opaque: bool = False) -> list[str]:
+    """Return what a plan guarantees, and how far that rests on the operator. A device that
+    `is_opaque` joins no search for groups, since only the user's code reads its data."""
+    finds_groups = plan.finds_groups and not is_opaque
     if plan.has_noise and plan.privacy.repeatable:
         said = ["The noise comes from a seed that everybody knows, so it protects nobody."]
     elif plan.has_noise:
@@ -87,18 +89,18 @@ def promise_lines(plan: Plan, floors: Floors) -> list[str]:
         ]
     else:
         said = ["There is no guarantee for one person: a network or a total can reveal rows."]
-    if plan.finds_groups:
+    if finds_groups:
         said.append(
             f"The plan looks for groups of sites: {GROUPS_REVEAL}. The operator sees the groups, "
             "too. In a group of three, two members together can read the third's sums."
         )
-    elif plan.by_sums:
+    elif plan.by_sums and not plan.finds_groups:
         said.append("The plan looks for no groups of sites.")
     if plan.by_sums and floors.members:
         said.append(
             "Only this device and its --members count for a sum's three sites and its noise."
         )
-        if plan.finds_groups:
+        if finds_groups:
             said.append("It declines a group with fewer than three that count.")
     elif plan.by_sums:
         said.append(

@@ -42,7 +42,7 @@ digest would pass to its changed copies."""
 
 
 class Plan(PlanMeaning):
-    """What a federation agrees on. Equal plans have equal digests; others are refused.
+    """What a federation agrees on. Peers refuse each other if their plans' hashes differ.
 
     Examples:
         >>> from panmesh import Plan
@@ -152,7 +152,7 @@ class Plan(PlanMeaning):
 
     @property
     def digest(self) -> str:
-        """32 hex digits; equal iff the `founding` plans are, but for the `ADJUSTABLE` keys."""
+        """The plan's hash, as 32 hex digits. Keys that may be edited during a run do not count."""
         key = id(self), self.traits  # a method of one's own may be registered later
         if key not in _DIGESTS:
             _DIGESTS[key] = self.founding._digest()

@@ -82,7 +82,8 @@ class Detector:
                 objection = Reason.INDEX_HELD
             raise RefusedError(
                 objection,
-                f"index {record.index}, model {record.model}, schema {record.schema_digest}",
+                f"the caller has index {record.index}, model {record.model} and schema "
+                f"{record.schema_digest or 'none'}",
             )
         self._view.hear(updates, sender, liable=record if self._transport.proves_senders else None)
         self._membership.spoke(record, time.monotonic())

@@ -39,14 +39,15 @@ CLASH_PATIENCE = 30.0
 MISFITS = {
     Reason.PLAN_MISMATCH: "follows another plan",
     Reason.SCHEMA_MISMATCH: "means something else by inputs or classes",
-    Reason.MODEL_MISMATCH: "has a model with other layers, or with other initial weights",
+    Reason.MODEL_MISMATCH: "has another model, with other layers or other initial weights",
     Reason.INDEX_CLASH: "knows another peer by this peer's index",
     Reason.INDEX_HELD: "has this peer's index itself",
 }
 MISFIT_HINT = "plan, model and index must fit those of the federation"
 MODEL_HINT = (
-    "give it the members' module and classes, or their Flower app and run config; another kind "
-    "of processor can join once a member runs release 0.6.0 or later"
+    "this device's code may differ from the members': give it their module and classes, or their "
+    "Flower app and run config; another kind of processor can join once a member runs release "
+    "0.6.0 or later"
 )
 _SCHEMA_HINT = (
     "column names, class names, image size and colour mode, vocabulary and scale must be the same "

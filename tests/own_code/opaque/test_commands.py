@@ -69,6 +69,7 @@ def test_the_doctor_shows_one_step_and_one_evaluation(tmp_path):
     assert "ok attributes: kept: optimiser, rounds" in said
     assert re.search(r"ok evaluation: on the validation data, in .*: hits 0.\d+, rounds 1\n", said)
     assert "ok metric: hits decides, and higher is better" in said
+    assert "skipped module: only peer itself compares it" in said
     assert "No column, class or statistic" in said
     assert "made-up" not in said
 

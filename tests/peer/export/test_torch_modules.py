@@ -134,6 +134,6 @@ def test_the_module_is_the_whole_model_and_the_network_says_that_it_is_not(kind,
     outputs = model.module()(torch.tensor(model.cells(rows))).detach()
     with pytest.warns(UserWarning, match="answers otherwise than predict") as told:
         model.network()
-    assert ("blend" in str(told[0].message)) == (kind != "personal-classes")
+    assert ("ensemble" in str(told[0].message)) == (kind != "personal-classes")
     scores = outputs.softmax(1) if kind.endswith("classes") else outputs[:, 0]
     np.testing.assert_allclose(scores, model.scores(rows), atol=1e-4)

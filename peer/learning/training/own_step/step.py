@@ -102,7 +102,7 @@ class OwnStep:
                 if not self.failure:
                     raise
         if self.failure and t <= self._rounds:  # of later rounds, status and the verdict tell
-            warn_once(f"a network stays as it is before its last round, since {self.failure}")
+            warn_once(f"a network stops training before its last round, since {self.failure}")
         return not self.failure
 
     def _train(

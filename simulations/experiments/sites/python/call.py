@@ -96,7 +96,8 @@ def simulate_sites(
         model: a callable that returns a torch module, without arguments or of (shape, outputs);
             or a name, such as "cnn" or "hf:NAME".
         methods: by default auto, panm-loss, panm-grad, cfl and fedavg. All train alike. With your
-            module, all but fedavg end as auto does, unless `plan` has "final.blend": False.
+            module, all but fedavg end with fine-tuning and an ensemble, unless `plan` has
+            "final.blend": False.
         seeds: one seed, or a list of them.
         task: a `Task`, its class, or a name such as "regression"; by default the labels decide.
         train: your own training step, which is called as train(module, loader, t) once a round.

@@ -225,7 +225,7 @@ def test_the_methods_own_keys_give_way():
     assert (private.prior, private.blends, private.has_verdict, private.gated) == (False,) * 4
     custom = changed(DIGITS, {"data": "own", "task.kind": "custom"})
     assert (custom.prior, custom.blends, custom.gated) == (False, False, True)
-    with pytest.raises(UserError, match="custom task cannot be blended"):
+    with pytest.raises(UserError, match="custom task cannot form an ensemble"):
         check_plan(changed(custom, {"final.blend": True}))
     with pytest.raises(UserError, match="only classification"):
         check_plan(changed(custom, {"training.prior": True}))
