@@ -6,7 +6,7 @@ import panmesh
 
 
 def network() -> nn.Module:
-    return nn.Sequential(nn.Conv2d(1, 8, 3, padding=1), nn.ReLU(), nn.Conv2d(8, 1, 3, padding=1))
+    return nn.Sequential(nn.Conv2d(1, 8, 7, padding=3), nn.ReLU(), nn.Conv2d(8, 1, 3, padding=1))
 
 
 def train(module: nn.Module, loader: DataLoader, t: int) -> None:
@@ -36,9 +36,10 @@ def scans(count: int) -> DataLoader:
 
 
 torch.manual_seed(0)
-sites = {name: (scans(4), scans(8), scans(20)) for name in ("north", "south", "east", "west")}
+# Two scans are too few to learn from alone.
+sites = {name: (scans(2), scans(8), scans(20)) for name in ("north", "south", "east", "west")}
 code = {"model": network, "train": train, "evaluate": evaluate}
 result = panmesh.simulate_sites(
-    sites, **code, metric="dice", direction="max", methods="auto", rounds=12
+    sites, **code, metric="dice", direction="max", methods="auto", rounds=20
 )
 print(result)

@@ -12,7 +12,7 @@ def loader(count: int) -> DataLoader:
 
 def train(module: nn.Module, batches: DataLoader, _t: int) -> None:
     if not hasattr(module, "optimiser"):
-        module.optimiser = torch.optim.Adam(module.parameters(), lr=0.05)
+        module.optimiser = torch.optim.Adam(module.parameters(), lr=0.1)
         module.schedule = torch.optim.lr_scheduler.StepLR(module.optimiser, 4)
     for x, y in batches:
         module.optimiser.zero_grad()
@@ -21,8 +21,9 @@ def train(module: nn.Module, batches: DataLoader, _t: int) -> None:
     module.schedule.step()
 
 
-sites = {name: (loader(200), loader(100)) for name in ("north", "south", "west")}
+torch.manual_seed(0)
+sites = {name: (loader(48), loader(300)) for name in ("north", "south", "west")}
 result = panmesh.simulate_sites(
-    sites, model=nn.Linear(8, 2), train=train, methods="fedavg", rounds=6
+    sites, model=nn.Linear(8, 2), train=train, methods="fedavg", rounds=8
 )
 print(result)

@@ -376,8 +376,8 @@ def _counted(counts: Mapping[str, Any]) -> str:
     if named := [f"{count} {cause}" for cause, count in causes.items() if count]:
         text += f" ({', '.join(named)})"
     if share := counts.get("from_sums"):
-        text += f". Models from sums have {difference_text.points(share)} % of the weight"
-        text += " in the models in use"
+        text += f". The common models have {difference_text.points(share)} % of the weight"
+        text += " in the sites' ensembles"
     if count := counts.get("optimistic"):
         text += f". At {_peers(count)}, the model was chosen by {_CHOSEN_BY_APP}"
     return text

@@ -120,7 +120,7 @@ def compose(module: nn.Module, manifest: Manifest, shape: Shape, *, mixed: bool 
             continue
         builder = _BUILDERS.get(type(part))
         if builder is None:
-            raise NotStackableError(f"there is no stacked {type(part).__name__}")
+            raise NotStackableError(f"no {type(part).__name__} is trained side by side")
         parameters = {
             key: Parameter(starts[f"{name}{key}"], tuple(tensor.shape))
             for key, tensor in part.state_dict().items()

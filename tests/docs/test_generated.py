@@ -81,7 +81,7 @@ def test_the_files_and_the_status_of_peers_are_as_described(generator, tmp_path,
     app(["status", "--state", str(tmp_path), "--json"], standalone_mode=False)
 
     status = json.loads(capsys.readouterr().out)
-    assert_describes(devices.status(), status, rare="verdicts grouping learn_together")
+    assert_describes(devices.status(), status, rare="verdicts overall grouping learn_together")
     assert_describes(devices.peer_status(), status["peers"][0], rare="verdict")
     card = read_json(tmp_path / "replica-0" / "model.json")
     assert_describes(devices.model_card(), card, rare="calling threshold")

@@ -54,7 +54,9 @@ def test_the_flower_app_learns(tmp_path):
 @pytest.mark.ci
 def test_dice_decides_the_segmentation_without_a_warning(tmp_path):
     printed = run_example("your own metric", tmp_path)
-    assert float(re.search(r"reached a mean dice of ([\d.]+\d)", printed)[1]) > 0.7
+    means = re.search(r"mean dice of ([\d.]+\d), against ([\d.]+\d) alone", printed)
+    federated, alone = map(float, means.groups())
+    assert federated > max(0.7, alone + 0.03)
     assert "Warning" not in printed
 
 

@@ -49,6 +49,7 @@ def assert_same(module, other):
 def test_the_guides_step_learns():
     names = runpy.run_path(str(EXAMPLES / "own_loop" / "train_only.py"))
     assert reported(names["result"]) > 0.9
+    assert names["result"].verdict["outcome"] == "gain"
 
 
 def test_local_is_the_users_loop_over_the_loader():

@@ -38,11 +38,13 @@ def status() -> Record:
         "findings fits peers": "lists, which are described below",
         "metric direction score_mean score_worst": AS_IN_SUMMARY,
         "verdicts": "[the verdicts](#verdicts) of all sites, counted",
+        "overall": 'with `share = "sums"`, the verdict over all sites, in place of `verdicts`; it '
+        "has the keys of their `federation`",
         "grouping learn_together": "[the groups](#groups), if there was a search for them",
     }
     unlisted = (
         "name method n rounds open_rounds pace states accuracy_mean accuracy_worst wire_sent "
-        "wire_received overall"
+        "wire_received"
     )
     return Record("`peer status --json` and `bootstrap status --json` print:", meanings, unlisted)
 

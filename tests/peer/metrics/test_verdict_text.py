@@ -44,7 +44,7 @@ def test_models_from_sums_get_their_credit() -> None:
     first, second, counts = lines(Plan(n=4), told)
     assert first.endswith("learned with all, by common models")
     assert "all, by" not in second
-    assert "Models from sums have 60 % of the weight" in counts
+    assert "The common models have 60 % of the weight" in counts
 
 
 def test_a_smaller_error_is_better() -> None:

@@ -224,7 +224,8 @@ def test_another_model_takes_the_devices_path(caplog: pytest.LogCaptureFixture) 
     with Engine(plan, model=path, workers=HERE) as engine:
         engine.train(1)
         assert [r.message for r in caplog.records if "one peer at a time" in r.message] == [
-            "the model is trained one peer at a time, which is slower: there is no stacked Tanh"
+            "the model is trained one peer at a time, which is slower: "
+            "no Tanh is trained side by side"
         ]
         learners = [prepare(plan, i, model=path)[0] for i in range(plan.n)]
         expected = [learner.fit(learner.initial(), 1) for learner in learners]
@@ -432,7 +433,7 @@ def test_mistakes() -> None:
         Engine(make_plan(n=5000, partition={"train_per_peer": None}), workers=HERE)
     with pytest.raises(UserError, match="device"):
         Engine(make_plan(), device="abacus")
-    with pytest.raises(UserError, match="bfloat16: there is no stacked Tanh"):
+    with pytest.raises(UserError, match="bfloat16: no Tanh is trained side by side"):
         Engine(make_plan(model="custom"), model=f"{__name__}:tanh_factory", precision="bfloat16")
     with pytest.raises(UserError, match="sklearn-sgd has no bfloat16"):
         Engine(make_plan(model="sklearn-sgd"), precision="bfloat16")
