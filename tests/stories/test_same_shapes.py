@@ -100,7 +100,7 @@ async def test_the_old_code_brings_its_model_back(tmp_path):
         await world.until(lambda: a.logged("the module's code has changed"))
         assert a.load_model().is_made_alone
         listed = peer(f"rollback --state {a.state}")
-        assert ("with other code" in listed, "A stand-in" in listed) == (True, True)
+        assert ("with other code" in listed, "A temporary model" in listed) == (True, True)
         await restart(a, is_mirrored=False)
         await world.wait(20)
         assert "with other code" not in peer(f"rollback --state {a.state}")

@@ -158,7 +158,7 @@ def test_the_report_has_the_numbers_of_evaluate():
 @pytest.mark.parametrize(
     ("plan", "arguments", "said"),
     [
-        ({}, {}, 'evaluate returns .*metric = "NAME".*run takes both as arguments'),
+        ({}, {}, "evaluate returns .*by metric='NAME' and direction='max', or in the plan's"),
         ({}, {"metric": "hits"}, "add direction='max' or direction='min'"),
         ({"task": {"metric": "hits"}}, {}, "nothing says whether more hits is better"),
         ({}, {"data": site(0), "dealt": True}, "cannot divide what only your code reads"),

@@ -137,7 +137,7 @@ def test_the_best_network_need_not_be_in_the_blend(monkeypatch):
     result = simulated(sites, normalised, {"task.metric": "loss"})
     model = result.models["north"]
     assert shares_of(model.arrays) == {"federated": 1.0}
-    with pytest.warns(panmesh.PanmeshWarning, match="other models of a blend"):
+    with pytest.warns(panmesh.PanmeshWarning, match="other models of an ensemble"):
         found = score(model.network(), sites["north"][1])
     assert found == pytest.approx(model.network_cost.network, rel=1e-4)
     assert found != pytest.approx(model.network_cost.blend, rel=1e-4)

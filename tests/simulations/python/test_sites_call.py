@@ -114,7 +114,7 @@ def test_only_a_k_that_the_user_has_set_is_warned_of(changes):
 
 def test_a_bare_method_that_loses_gets_the_remedy_unless_the_table_has_it(learned):
     assert "did worse" not in repr(learned[0])
-    assert "blended-fedavg is fedavg with the ending" in repr(learned[0])
+    assert "blended-fedavg is fedavg whose network is then adapted" in repr(learned[0])
     result = simulate_sites(sites(), model=Net, methods=["fedavg", "panm-grad"], rounds=6)
     for text in (repr(result), html.unescape(result.report)):
         assert "fedavg did worse than training alone on average. With plan={'final.blend'" in text
