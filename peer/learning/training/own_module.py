@@ -70,9 +70,9 @@ def _warn_of_doubt(plan: Plan, calling: Calling) -> None:
     """Ask for a measure where the guess is not certain, and name what is idle without one."""
     warn_once(asking_for_evaluate(calling.doubt))
     if plan.traits.chooses_by_loss:
-        warn_once(f"{plan.method} chooses by losses, and without evaluate all of them are equal")
+        warn_once(f"{plan.method} chooses by losses, and without a score all of them are equal")
     if plan.defence.gate and plan.gated:
-        warn_once("defence.gate judges by losses, so without evaluate it refuses no network")
+        warn_once("defence.gate judges by losses, so without a score it refuses no network")
 
 
 def warn_of_privacy(scan: Scan, calling: Calling) -> None:
