@@ -4,5 +4,4 @@ import panmesh
 
 frame = pd.read_csv("ames.csv")
 result = panmesh.simulate_sites(frame, label="price", site="Neighborhood", methods=["auto"])
-prices = result.models["Gilbert"].estimator().predict(frame)
 print(result)
