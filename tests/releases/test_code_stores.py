@@ -37,7 +37,7 @@ RESUMED = [(case, "finished") for case in CASES]
 RESUMED += [(case, "interrupted") for case in CASES if case not in BLENDED]
 
 
-@pytest.fixture(autouse=True, params=["44079994", "4b47d8a9"])
+@pytest.fixture(autouse=True, params=["44079994", "4b47d8a9", "2d1a9388"])
 def answers(request, tmp_path, monkeypatch):
     """The release's answers. The test runs in its own copy of the stores and of the user's code."""
     monkeypatch.chdir(unpack(f"{request.param}-code", tmp_path / "stores"))

@@ -34,7 +34,7 @@ from tests.releases.write_tickets import write_keys
 pytestmark = [pytest.mark.ci, pytest.mark.simulated]
 
 
-@pytest.fixture(params=["44079994", "4b47d8a9"])
+@pytest.fixture(params=["44079994", "4b47d8a9", "2d1a9388"])
 def release(request):
     return request.param
 

@@ -13,7 +13,12 @@ from tests.support.hosted import run
 
 pytestmark = [pytest.mark.ci, pytest.mark.filterwarnings("ignore:every peer trains on all rows")]
 
-RELEASES = ["a03253c9", pytest.param("44079994", marks=pytest.mark.release), "4b47d8a9"]
+RELEASES = [
+    "a03253c9",
+    pytest.param("44079994", marks=pytest.mark.release),
+    pytest.param("4b47d8a9", marks=pytest.mark.release),
+    "2d1a9388",
+]
 """CI has the first release with these stores, and the last."""
 
 

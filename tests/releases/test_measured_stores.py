@@ -1,4 +1,4 @@
-"""The stores of 4b47d8a9 open whole: measures, attributes, a shelf, an algorithm and verdicts."""
+"""The stores since 0.7.0 open whole: measures, attributes, a shelf, an algorithm and verdicts."""
 
 import json
 from pathlib import Path
@@ -27,12 +27,18 @@ from tests.support.registered import forgets_own_methods  # noqa: F401
 pytestmark = [pytest.mark.ci, pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")]
 
 STAGES = ["finished", "interrupted"]
+STATE_FORMATS = {"4b47d8a9": 14, "2d1a9388": 15}
+
+
+@pytest.fixture(params=STATE_FORMATS)
+def release(request):
+    return request.param
 
 
 @pytest.fixture(autouse=True)
-def answers(tmp_path, monkeypatch, forgets_own_methods):  # noqa: F811
+def answers(release, tmp_path, monkeypatch, forgets_own_methods):  # noqa: F811
     """The release's answers. The test runs in its own copy of the stores and of the user's code."""
-    monkeypatch.chdir(unpack("4b47d8a9-measured", tmp_path / "stores"))
+    monkeypatch.chdir(unpack(f"{release}-measured", tmp_path / "stores"))
     monkeypatch.syspath_prepend(Path.cwd())
     monkeypatch.setattr("sys.dont_write_bytecode", True)
     register_algorithm()
@@ -45,13 +51,13 @@ def assert_same_numbers(ours, theirs, place):
         np.testing.assert_allclose(ours[name], numbers, 1e-5, 1e-4, err_msg=f"{name} of {place}")
 
 
-def test_the_archive_has_the_formats_of_its_release():
+def test_the_archive_has_the_formats_of_its_release(release):
     def version_of(file):
         return json.loads(file.read_bytes())["format"]
 
     cards = {case: version_of(Path("finished", case, "replica-0/model.json")) for case in CASES}
     assert cards == dict.fromkeys(CASES, 9) | {"guessed": 8}
-    assert {version_of(file) for file in Path().rglob("identity.json")} == {14}
+    assert {version_of(file) for file in Path().rglob("identity.json")} == {STATE_FORMATS[release]}
     for stage in STAGES:
         assert any(Path(stage, "shelved/replica-0/shelf").iterdir())
 

@@ -28,7 +28,7 @@ pytestmark = pytest.mark.ci
 before_groups = pytest.mark.parametrize("release", ["e5623d9"])
 
 
-@pytest.fixture(params=["e5623d9", "a03253c9", "44079994", "4b47d8a9"])
+@pytest.fixture(params=["e5623d9", "a03253c9", "44079994", "4b47d8a9", "2d1a9388"])
 def release(request):
     return request.param
 
@@ -58,7 +58,7 @@ def test_a_state_exports_the_same_common_model(name):
     assert_same_weights(Path("new.safetensors"), Path(f"exports/{name}-common.safetensors"))
 
 
-@pytest.mark.ci("e5623d9-changed", "e5623d9-noisy", "4b47d8a9-changed", "4b47d8a9-noisy")
+@pytest.mark.ci("e5623d9-changed", "e5623d9-noisy", "2d1a9388-changed", "2d1a9388-noisy")
 @pytest.mark.simulated
 @pytest.mark.usefixtures("small_forests")
 @pytest.mark.parametrize("name", FLOORS)
@@ -126,7 +126,7 @@ def test_a_stored_floor_without_a_model_asks_before_groups():
     agree_after_restarts(plan, "0.csv", "unused")
 
 
-@pytest.mark.ci("e5623d9", "4b47d8a9")
+@pytest.mark.ci("e5623d9", "2d1a9388")
 async def test_the_device_that_has_left_joins_again_with_its_spent_budget():
     folder = Path("noisy")
     write_keys(folder)
