@@ -1,13 +1,12 @@
-"""What earlier releases stored still opens: an archive per release, written by `write.py`.
+"""What any release has stored still opens, and what the last one's manual shows still works.
 
-When you move a documented module, add its old path to `peer/compat.py`. Do the same for a class
-that a pickled estimator, module or card names. `peer/export/modules.py` stays where it is, since
-exported programs name its classes.
+The stores are archives, named by their release's commit. Never write one again with later code.
+When you move a class that a pickled estimator, module or card names, add its path to
+`peer/migrate/pickles.py`. `peer/export/modules.py` stays where it is, since exported programs name
+its classes.
 
-For a new release, save the output of `surface.py` in `surfaces/`. Pack the stores with
-`write_sums.py`, `write_groups.py`, `write_own_code.py`, `write_measured.py` and `write_fleet.py`,
-and with `write.py` and `write_tickets.py` for what those do not cover. Add the archives to the
-matching test of stores, and the commit to `test_wire.py`. Add the release to `programs.py`, and
-record what its short programs answer, with their exit codes. Never regenerate any of them with
-later code.
+For a new release, pack the stores with `write_sums.py`, `write_groups.py`, `write_own_code.py`,
+`write_measured.py`, `write_fleet.py` and `write_studies.py`. Add the archives to the matching test
+of stores. Replace `surface.txt` by the output of `surface.py`, and empty `WITHDRAWN` in
+`test_surface.py` and `CORRECTIONS` in `drawn/`.
 """

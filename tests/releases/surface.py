@@ -1,8 +1,8 @@
-"""Print what programs may rely on, a fact a line: names, parameters, flags, keys and variables.
+"""What programs may rely on, a fact a line: names, parameters, flags, keys and variables.
 
-    PYTHONPATH=../release python tests/releases/surface.py > tests/releases/surfaces/RELEASE.txt
+    PYTHONPATH=../release python tests/releases/surface.py > tests/releases/surface.txt
 
-It runs with every release. A module or name that a release lacks is left out.
+That prints the facts which the release's manual shows.
 """
 
 from __future__ import annotations
@@ -12,72 +12,33 @@ import re
 import typing
 from contextlib import suppress
 from enum import Enum
-from importlib import import_module
-from importlib.util import find_spec
 from pathlib import Path
+from pkgutil import resolve_name
 
 import typer
 from pydantic import BaseModel
 
-_TOP = "Peer PeerSettings Plan Result Task export_model load_model run"
-PUBLIC = {
-    "panmesh": f"{_TOP} held_out simulate_sites SitesResult simulate_topology TopologyResult "
-    "UserError PanmeshWarning Algorithm method similarity",
-    "peer": _TOP,
-    "peer.plan": "Plan",
+import panmesh
+from peer.matching.registry import method_names
+from simulations.scenarios.spec.scenario import Scenario
+
+DOTTED = {
     "peer.algorithms.round": "AlgorithmRound",
-    "peer.catalog": "DATA_SETS",
-    "peer.errors": "PanmeshError UserError StateError NewerReleaseError",
-    "peer.export.model": "LearnedModel",
     "peer.base.logs": "collected_warnings",
-    "peer.metrics": "metric MetricRow",
-    "peer.learning.build": "make_learner",
+    "peer.export.model": "LearnedModel",
     "peer.learning.learner": "Learner Stateful Scores Manifest Entry",
-    "peer.learning.partition": "SKEWS TRANSFORMS",
-    "peer.learning.training.tasks": "Task",
     "peer.learning.trial": "Tried",
     "peer.matching.base": "Choice Evidence Matcher MatcherSettings PulledModels WeighingMatcher",
     "peer.matching.common": "BaseMatcher Round",
     "peer.matching.registry": "method",
     "peer.matching.selection": "check_keys check_round draw most_similar",
-    "peer.rounds.gossip": "Result",
-    "peer.rounds.hooks": "Hooks",
-    "peer.rounds.result": "Result",
-    "peer.runtime.health": "Health",
-    "peer.runtime.node": "Peer",
-    "peer.runtime.runner": "host run",
-    "peer.runtime.settings": "PeerSettings",
-    "peer.storage.export": "LearnedModel export_model load_model predict_file",
-    "bootstrap.server": "BootstrapNode",
-    "simulations.populations.attacks": "Attack View attack",
-    "simulations.reports.partners": "partners",
-    # What the installed commands import.
-    "peer.cli.main": "main",
-    "bootstrap.cli": "main",
-    "simulations.cli.main": "main",
-    # The paths of release f270cb2.
-    "peer.export": "LearnedModel export_model load_model predict_file",
-    "peer.hosting": "host run",
-    "peer.node": "Peer",
-    "peer.rounds": "Result",
-    "peer.settings": "PeerSettings",
-    "peer.surroundings": "Surroundings",
-    "peer.vitals": "Vitals",
+    "peer.metrics": "metric",
+    "simulations.populations.attacks": "attack",
 }
+"""The names that the last release's manual imports from elsewhere than `panmesh`."""
 COMMANDS = {"peer": "peer.cli", "bootstrap": "bootstrap.cli", "simulate": "simulations.cli"}
 PACKAGES = ("panmesh", "peer", "bootstrap", "simulations")
-
-
-def _first(*paths):
-    """Return the first of some `module:name` that this release has, else None."""
-    root = Path(import_module("peer").__file__).parents[1]
-    for path in paths:
-        module, name = path.split(":")
-        with suppress(ImportError, AttributeError):
-            found = import_module(module)
-            if Path(found.__file__).is_relative_to(root):  # not an installed release's
-                return getattr(found, name)
-    return None
+ROOT = Path(panmesh.__file__).parent
 
 
 def _signature(name, function):
@@ -115,22 +76,10 @@ def _callable(name, found):
 
 
 def _names():
-    described = set()
-    for module, names in PUBLIC.items():
+    for module, names in {"panmesh": " ".join(panmesh.__all__), **DOTTED}.items():
         for name in names.split():
-            if (found := _first(f"{module}:{name}")) is not None:
-                yield f"name {module}.{name}"
-                if callable(found) and name not in described:
-                    yield from _callable(name, found)
-                described.add(name)
-
-
-def _programs():
-    """Yield the packages that `python -m` runs."""
-    for package in ("peer", "bootstrap", "simulations"):
-        with suppress(ImportError):
-            if find_spec(f"{package}.__main__") is not None:
-                yield f"command python -m {package}"
+            yield f"name {module}.{name}"
+            yield from _callable(name, resolve_name(f"{module}:{name}"))
 
 
 def _choices(annotation):
@@ -172,23 +121,48 @@ def _keys(name, annotation):
 
 
 def surface():
-    """Return the facts of the release that is imported."""
-    facts = {*_names(), *_programs()}
+    """Return the facts of the panmesh that is imported."""
+    facts = {*_names()}
     for name, module in COMMANDS.items():
-        app = _first(f"{module}.main:app", f"{module}:app")
-        facts |= set(_flags(name, typer.main.get_command(app)))
-    scenarios = ("simulations.scenarios.spec.scenario", "simulations.scenarios.scenario")
-    facts |= set(_keys("scenario", _first(*(f"{module}:Scenario" for module in scenarios))))
-    facts |= set(_keys("plan", _first("peer:Plan")))
-    facts |= {f"method {name}" for name in _first("peer.matching.registry:method_names")()}
-    for name in _first("peer:PeerSettings").model_fields:
+        facts |= set(_flags(name, typer.main.get_command(resolve_name(f"{module}.main:app"))))
+    facts |= {f"command python -m {main.parent.name}" for main in ROOT.glob("*/__main__.py")}
+    facts |= set(_keys("scenario", Scenario))
+    facts |= set(_keys("plan", panmesh.Plan))
+    facts |= {f"method {name}" for name in method_names()}
+    for name in panmesh.PeerSettings.model_fields:
         facts |= {f"setting {name}", f"variable PANMESH_{name.upper()}"}
-    for file in Path(import_module("peer").__file__).parent.rglob("*.py"):
+    for file in (ROOT / "peer").rglob("*.py"):
         text = file.read_text(encoding="utf-8")
         facts |= {f"variable {name}" for name in re.findall(r'"(PANMESH_[A-Z_]+)"', text)}
         facts |= {f"route {route}" for route in re.findall(r'@ui\.page\("(.*?)"', text)}
     return facts
 
 
+def shown_in_manual(facts):
+    """Return the facts that the manual has. Of a class, that is what its section of the API has."""
+    pages = {page.name: page.read_text(encoding="utf-8") for page in ROOT.glob("docs/*/*.md")}
+    words = {*re.findall(r"[\w-]+", " ".join(pages.values()))}
+    sections = re.findall(r"^### `[\w.]*?(\w+)`$(.*?)(?=^##|\Z)", pages["api.md"], re.M | re.S)
+    words_of = {name: set() for name, _ in sections}
+    for name, text in sections:
+        words_of[name] |= {*re.findall(r"\w+", text)}
+
+    def is_shown(fact):
+        kind, subject, *rest = fact.split()
+        owner, _, member = subject.partition(".")
+        if kind in ("name", "parameter", "requires") and member and owner not in PACKAGES:
+            return member in words_of.get(owner, ())
+        if kind == "flag":
+            return next(word for word in rest if word.startswith("-")) in words
+        if kind == "setting":
+            return subject in words or f"--{subject.replace('_', '-')}" in words
+        if kind == "variable":  # the manual gives a rule for those of the settings
+            setting = subject.removeprefix("PANMESH_").lower()
+            return subject in words or is_shown(f"setting {setting}")
+        return True
+
+    return {fact for fact in facts if is_shown(fact)}
+
+
 if __name__ == "__main__":
-    print("\n".join(sorted(surface())))
+    print("\n".join(sorted(shown_in_manual(surface()))))

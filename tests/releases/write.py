@@ -36,7 +36,7 @@ from typer.testing import CliRunner
 import peer
 from bootstrap.server import BootstrapNode
 from panmesh import Peer, PeerSettings, Plan, Result, export_model, load_model
-from peer.storage.export import predict_file
+from peer.export.model import predict_file
 from peer.storage.recorder import OnRound, Recorder
 from simulations.cli.main import app
 from simulations.running.launcher import free_port

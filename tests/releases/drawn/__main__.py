@@ -1,10 +1,9 @@
-"""Runs drawn programs under two commits, and prints what the newer one breaks.
+"""Runs drawn programs under the last release and the checkout, and prints what has broken.
 
 It exits with 1 if it finds a break. After Ctrl-C it prints what it has found so far.
 """
 
 import argparse
-import subprocess
 import sys
 from collections import defaultdict
 from pathlib import Path
@@ -12,13 +11,11 @@ from tempfile import TemporaryDirectory
 
 from tests.releases.drawn.choices import draw
 from tests.releases.drawn.comparing import failure_in
-from tests.releases.drawn.corrections import ROOT, breaks_in, corrections_since
-from tests.releases.drawn.running import started_runner
+from tests.releases.drawn.corrections import CORRECTIONS, ROOT, breaks_in, last_release
+from tests.releases.drawn.running import code_of, started_runner
 from tests.releases.drawn.writing import files_of, write_program
 
 COMMAND = "python -m tests.releases.drawn"
-CHECKOUT = "checkout"
-SIMULATOR = "tests/support/hosted.py"
 INTERRUPTED = 130
 
 
@@ -30,13 +27,13 @@ class Findings:
         self.breaks = defaultdict(dict)
         """By kind and observation, the first difference of each seed."""
         self.refusals = defaultdict(list)
-        """By exception, the seeds whose programs fail under the old commit."""
+        """By exception, the seeds whose programs fail under the release."""
 
     def add(self, seed, choices, outputs, corrections):
         """Judge a seed's outputs, and return the result in a few words."""
         if failure := failure_in(outputs.old):
             self.refusals[failure.splitlines()[0]].append(seed)
-            return "fails under the old commit"
+            return "fails under the release"
         self.compared += 1
         breaks = breaks_in(outputs, choices, corrections)
         for difference in breaks:
@@ -50,7 +47,7 @@ class Findings:
             yield f"\n{kind} in {observation}, with the seeds {_listed(by_seed)}"
             yield f"    seed {seed}, {example.place}: {example.old} became {example.new}"
         for failure, seeds in sorted(self.refusals.items()):
-            yield f"\nnot compared, since the old commit fails: the seeds {_listed(seeds)}"
+            yield f"\nnot compared, since the release fails: the seeds {_listed(seeds)}"
             yield f"    {failure}"
         broken = {seed for by_seed in self.breaks.values() for seed in by_seed}
         yield f"\n{len(broken)} of {self.compared} compared programs break."
@@ -65,13 +62,6 @@ def main(arguments=None):
     if options.show:
         _show(options.seeds)
         return 0
-    if options.old is None:
-        parser.error("name the old commit, such as that of the last release")
-    for commit in (options.old, options.new):
-        if commit != CHECKOUT and _git("cat-file", "-e", f"{commit}^{{commit}}").returncode:
-            parser.error(f"the history lacks {commit}; give a commit of `git log`, or {CHECKOUT}")
-        if commit != CHECKOUT and _git("cat-file", "-e", f"{commit}:{SIMULATOR}").returncode:
-            parser.error(f"{commit} has no {SIMULATOR}, which runs the programs; give a later one")
     if options.out and options.out.is_file():
         parser.error(f"{options.out} is a file; give --out a folder")
     findings = Findings()
@@ -86,10 +76,6 @@ def main(arguments=None):
 
 def _parser():
     parser = argparse.ArgumentParser(COMMAND, description=__doc__)
-    parser.add_argument("old", nargs="?", help="the commit that the programs are written for")
-    parser.add_argument(
-        "new", nargs="?", default=CHECKOUT, help=f"a later commit, or by default {CHECKOUT}"
-    )
     parser.add_argument(
         "--seeds", type=_seeds, default="0:20", help="such as 7,12 or 0:200; by default 0:20"
     )
@@ -120,31 +106,20 @@ def _show(seeds):
 
 
 def _compare(options, findings):
-    corrections = corrections_since("HEAD" if options.old == CHECKOUT else options.old)
-    with TemporaryDirectory() as name, started_runner(Path(name)) as runner:
-        old = _code_of(options.old, Path(name) / "old")
-        new = _code_of(options.new, Path(name) / "new")
+    with (
+        TemporaryDirectory() as release,
+        TemporaryDirectory() as scratch,
+        started_runner(Path(scratch)) as runner,
+    ):
+        released = code_of(last_release(), Path(release))
         for count, seed in enumerate(options.seeds, 1):
             choices = draw(seed)
-            outputs = runner.outputs(choices, old, new)
+            outputs = runner.outputs(choices, released, ROOT)
             if options.out:
                 _keep(choices, outputs, options.out / str(seed))
-            result = findings.add(seed, choices, outputs, corrections)
+            result = findings.add(seed, choices, outputs, CORRECTIONS)
             program = f"{choices.code}, {choices.call}, {choices.method}"
             print(f"{count}/{len(options.seeds)} seed {seed} ({program}): {result}", flush=True)
-
-
-def _code_of(commit, folder):
-    """Do what the fixture `code_of` does for the tests."""
-    if commit == CHECKOUT:
-        return ROOT
-    folder.mkdir()
-    subprocess.run(["tar", "x"], cwd=folder, input=_git("archive", commit).stdout, check=True)
-    return folder
-
-
-def _git(*arguments):
-    return subprocess.run(["git", *arguments], cwd=ROOT, capture_output=True, check=False)
 
 
 def _keep(choices, outputs, folder):

@@ -1,15 +1,14 @@
-"""The differences that a release has made on purpose. Only these do not count as breaks.
+"""The differences from the last release that are intended. Only these do not count as breaks.
 
 Each needs its sentence in CHANGELOG.md. Keep its conditions so narrow that it excuses nothing else.
 """
 
 import re
-import subprocess
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.releases.drawn.comparing import MISSING, SCORE, differences_between
+from tests.releases.drawn.comparing import differences_between
 
 ROOT = Path(__file__).parents[3]
 
@@ -18,8 +17,6 @@ ROOT = Path(__file__).parents[3]
 class Correction:
     """A difference of one `kind`, at the places that the pattern `place` matches as a whole."""
 
-    after: str
-    """The last release that lacks the correction."""
     changelog: str
     """The words of CHANGELOG.md that announce it."""
     kind: str
@@ -35,33 +32,13 @@ class Correction:
         return bool(is_here) and self.concerns(choices) and self.warning in new_output
 
 
-CORRECTIONS = (
-    Correction(
-        after="44079994",
-        changelog="Where it cannot, `result.groups` is empty and warns.",
-        kind=MISSING,
-        place=r"(groups|out\['groups\.json'\]\['groups'\])\[\*\]",
-        # For a step that adds noise to its inputs, 0.6.0 did look, and found the groups.
-        concerns=lambda choices: choices.augmentation != "noise",
-        warning="up to release 0.6.0 it was [[*result.models]]",
-    ),
-    Correction(
-        after="44079994",
-        changelog="A step whose plan leaves its passes open warns that 0.6.0 made two.",
-        kind=SCORE,
-        place=r".*",
-        concerns=lambda choices: (
-            choices.code in ("step", "lightning")
-            and not {"training.epochs", "training.steps"} & choices.keys.keys()
-        ),
-        warning="up to release 0.6.0 it got two",
-    ),
-)
+CORRECTIONS = ()
 
 
-def corrections_since(commit):
-    """Return the corrections that a commit lacks. Those that it has excuse nothing any more."""
-    return [fix for fix in CORRECTIONS if _is_ancestor(commit, fix.after)]
+def last_release():
+    """Return the commit of the last release."""
+    changelog = (ROOT / "CHANGELOG.md").read_text(encoding="utf-8")
+    return re.search(r"^## \S+, commit (\w+)$", changelog, re.MULTILINE)[1]
 
 
 def breaks_in(outputs, choices, corrections):
@@ -71,8 +48,3 @@ def breaks_in(outputs, choices, corrections):
         for difference in differences_between(*outputs)
         if not any(fix.excuses(difference, choices, outputs.new) for fix in corrections)
     ]
-
-
-def _is_ancestor(commit, later_commit):
-    question = ["git", "merge-base", "--is-ancestor", commit, later_commit]
-    return subprocess.run(question, cwd=ROOT, check=False).returncode == 0

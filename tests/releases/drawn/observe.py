@@ -26,8 +26,8 @@ def value(name, read):
     _print("types", name, lambda: types_in(read()))
 
 
-def attributes(name, owner):
-    """Print the type of each public attribute. A class of panmesh's may change its name."""
+def attributes(name, owner, shown):
+    """Print the types of the attributes that the manual has `shown`. Classes may change names."""
 
     def types_of(attribute):
         part = getattr(owner, attribute)
@@ -37,9 +37,8 @@ def attributes(name, owner):
             types["[*]"] = ["entry"]
         return types
 
-    for attribute in dir(owner):
-        if not attribute.startswith("_"):
-            _print("types", f"{name}.{attribute}", partial(types_of, attribute))
+    for attribute in shown.split():
+        _print("types", f"{name}.{attribute}", partial(types_of, attribute))
     value(f"{name} as text", lambda: str(owner))
 
 

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tests.releases.drawn.comparing import failure_in
+from tests.releases.drawn.corrections import ROOT
 from tests.releases.drawn.observe import MARK
 from tests.releases.drawn.writing import write_program
 
@@ -29,6 +30,13 @@ class Outputs(NamedTuple):
 
     old: str
     new: str
+
+
+def code_of(commit, folder):
+    """Unpack the files of a commit into an empty folder, and return the folder."""
+    packed = subprocess.run(["git", "archive", commit], cwd=ROOT, capture_output=True, check=True)
+    subprocess.run(["tar", "x"], cwd=folder, input=packed.stdout, check=True)
+    return folder
 
 
 @contextmanager

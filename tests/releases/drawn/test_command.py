@@ -1,4 +1,4 @@
-"""The command that compares two commits."""
+"""The command that compares the checkout with the last release."""
 
 import json
 import signal
@@ -39,14 +39,11 @@ def test_show_prints_the_choices_and_the_files(capsys):
 @pytest.mark.parametrize(
     ("arguments", "cause"),
     [
-        ("", "name the old commit"),
-        ("no-such-commit", "the history lacks no-such-commit"),
-        ("checkout --seeds 5:5", "names no seed"),
-        ("checkout --seeds many", "names no seed"),
-        ("f270cb2", "give a later one"),
-        ("checkout --out README.md", "give --out a folder"),
+        ("--seeds 5:5", "names no seed"),
+        ("--seeds many", "names no seed"),
+        ("--out README.md", "give --out a folder"),
     ],
-    ids=["no commit", "unknown commit", "empty range", "word", "early commit", "file"],
+    ids=["empty range", "word", "file"],
 )
 def test_bad_arguments_are_refused_with_their_cause(arguments, cause, capsys, monkeypatch):
     monkeypatch.chdir(ROOT)
@@ -65,21 +62,20 @@ def test_the_report_groups_seeds_by_what_they_find():
     report = "\n".join(findings.lines())
     assert "a clearly worse score in reported, with the seeds 1,3\n" in report
     assert "a None in reported, with the seeds 2\n" in report
-    assert "the old commit fails: the seeds 4\n" in report
+    assert "the release fails: the seeds 4\n" in report
     assert "3 of 4 compared programs break" in report
     assert report.endswith("--show --seeds 1")
 
 
 @pytest.mark.release
 def test_an_interrupted_run_reports_its_findings_and_keeps_its_programs(tmp_path):
-    """Under 0.7.0, the program of seed 7 loses its blend."""
-    arguments = ["44079994", "4b47d8a9", "--seeds", "7:1000", "--out", tmp_path]
+    arguments = ["--seeds", "7:1000", "--out", tmp_path]
     command = [sys.executable, "-m", "tests.releases.drawn", *arguments]
     with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, text=True) as process:
         progress = process.stdout.readline()
         process.send_signal(signal.SIGINT)
         report = process.stdout.read()
     assert progress.startswith("1/993 seed 7")
-    assert "a clearly worse score in reported, with the seeds 7" in report
+    assert "0 of 1 compared programs break" in report
     assert process.returncode == 130
     assert {"program.py", "old.txt", "new.txt"} <= {path.name for path in tmp_path.glob("7/*")}

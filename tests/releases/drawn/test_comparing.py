@@ -6,7 +6,7 @@ from dataclasses import dataclass
 import numpy as np
 import pytest
 
-from tests.releases.drawn import corrections, observe
+from tests.releases.drawn import observe
 from tests.releases.drawn.choices import Choices
 from tests.releases.drawn.comparing import (
     EXCEPTION,
@@ -18,11 +18,10 @@ from tests.releases.drawn.comparing import (
     VALUE,
     differences_between,
 )
-from tests.releases.drawn.corrections import CORRECTIONS, ROOT, Correction, breaks_in
+from tests.releases.drawn.corrections import CORRECTIONS, ROOT, Correction, breaks_in, last_release
 from tests.releases.drawn.running import Outputs
 
 LOWER_SCORE = Correction(
-    after="44079994",
     changelog="",
     kind=SCORE,
     place="reported",
@@ -134,17 +133,8 @@ def test_a_correction_excuses_only_its_own(printed):
     assert not is_excused(warning="")
 
 
-@pytest.mark.ci
-def test_a_correction_excuses_nothing_once_it_is_released(monkeypatch):
-    monkeypatch.setattr(corrections, "CORRECTIONS", [LOWER_SCORE])
-    assert corrections.corrections_since("a03253c9") == [LOWER_SCORE]
-    assert corrections.corrections_since("44079994") == [LOWER_SCORE]
-    assert corrections.corrections_since("4b47d8a9") == []
-
-
-def test_the_changelog_announces_each_correction_after_its_release():
+def test_the_changelog_announces_each_correction_after_the_last_release():
     changelog = " ".join((ROOT / "CHANGELOG.md").read_text(encoding="utf-8").split())
-    for correction in CORRECTIONS:
-        later_releases, heading, _ = changelog.partition(f", commit {correction.after}")
-        assert heading
-        assert correction.changelog in later_releases
+    unreleased, heading, _ = changelog.partition(f", commit {last_release()}")
+    assert heading
+    assert [fix for fix in CORRECTIONS if fix.changelog not in unreleased] == []

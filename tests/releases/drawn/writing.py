@@ -4,6 +4,8 @@ A program that is resumed runs twice in one folder, and goes on with the states 
 finds there.
 """
 
+import re
+from collections import defaultdict
 from pathlib import Path
 
 from tests.releases.drawn.app_texts import app_files
@@ -48,20 +50,20 @@ observe.value("predictions", lambda: result.predictions[:5])
 observe.value("verdicts", lambda: [*result.verdicts.values()])
 observe.value("verdict", lambda: result.verdict)
 observe.value("groups", lambda: result.groups)
-observe.attributes("result", result)
+observe.attributes("result", result, {shown[SitesResult]!r})
 """
 TOPOLOGY = """\
 result = panmesh.simulate_topology(nx.cycle_graph(SITES), plan, {arguments})
 observe.value("rows", lambda: result.rows)
 observe.value("summary", lambda: result.summary)
-observe.attributes("result", result)
+observe.attributes("result", result, {shown[TopologyResult]!r})
 """
 RUN = """\
 results = panmesh.run(panmesh.Plan(**plan), state="states", {arguments})
 observe.exactly("rounds", lambda: [peer.rounds for peer in results])
 observe.value("score", lambda: [peer.score for peer in results])
 observe.value("scores", lambda: [peer.scores[:2] for peer in results])
-observe.attributes("peer", results[0])
+observe.attributes("peer", results[0], {shown[Result]!r})
 """
 REPORTED = {
     "simulate_sites": '[row["accuracy"] for row in rows]',
@@ -87,7 +89,7 @@ LOADING = "models = [panmesh.load_model(peer.state{model}) for peer in results]\
 USING = """\
 observe.score("predict", lambda: [model_score(models[site], site) for site in SITES])
 observe.value("answers", lambda: models[0].predict({inputs}))
-observe.attributes("model", models[0])
+observe.attributes("model", models[0], {shown[LearnedModel]!r})
 """
 USING_NETWORKS = """\
 observe.value("class", lambda: models[0].network())
@@ -142,6 +144,15 @@ def write_program(choices, folder):
     for name, text in files.items():
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
         (folder / name).write_text(text, encoding="utf-8")
+
+
+def _shown():
+    """Return the attributes that the last release's manual shows, as words by class."""
+    facts = Path(__file__).parents[1].joinpath("surface.txt").read_text(encoding="utf-8")
+    shown = defaultdict(list)
+    for owner, attribute in re.findall(r"^name (\w+)\.(\w+)$", facts, re.MULTILINE):
+        shown[owner].append(attribute)
+    return {owner: " ".join(attributes) for owner, attributes in shown.items()}
 
 
 def _has_module(choices):
@@ -231,7 +242,9 @@ def _nested(keys):
 def _call(choices):
     template = {"simulate_sites": SITES, "simulate_topology": TOPOLOGY, "run": RUN}[choices.call]
     arguments = ", ".join(_arguments(choices))
-    text = template.format(method=choices.method, rounds=choices.rounds, arguments=arguments)
+    text = template.format(
+        method=choices.method, rounds=choices.rounds, arguments=arguments, shown=_shown()
+    )
     text += _reported(choices)
     if choices.has_out:
         text += 'observe.results("out")\n'
@@ -297,5 +310,5 @@ def _uses_of_models(choices):
     if choices.call == "run":
         text += LOADING.format(model=_model_argument(choices))
     if not _has_module(choices):
-        return text + USING.format(inputs="table(0, TEST)") + USING_ESTIMATOR
-    return text + USING.format(inputs="samples(0, TEST)[0]") + USING_NETWORKS
+        return text + USING.format(inputs="table(0, TEST)", shown=_shown()) + USING_ESTIMATOR
+    return text + USING.format(inputs="samples(0, TEST)[0]", shown=_shown()) + USING_NETWORKS
