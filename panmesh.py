@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from simulations.experiments.sites.python.result import SitesResult
     from simulations.experiments.topology.call import simulate_topology
     from simulations.experiments.topology.result import TopologyResult
+    from simulations.populations.attacks import Attack, View, attack
 
 
 def _import_own(name: str) -> None:
@@ -52,9 +53,20 @@ _SIMULATIONS = {
     "SitesResult": "simulations.experiments.sites.python.result",
     "simulate_topology": "simulations.experiments.topology.call",
     "TopologyResult": "simulations.experiments.topology.result",
+    "attack": "simulations.populations.attacks",
+    "Attack": "simulations.populations.attacks",
+    "View": "simulations.populations.attacks",
 }
 
-__all__ = ["SitesResult", "TopologyResult", "simulate_sites", "simulate_topology"]
+__all__ = [
+    "Attack",
+    "SitesResult",
+    "TopologyResult",
+    "View",
+    "attack",
+    "simulate_sites",
+    "simulate_topology",
+]
 __all__ += peer.__all__
 
 

@@ -42,4 +42,4 @@ def test_the_diagram_has_every_layer_of_the_contracts():
     contracts.read(ROOT / ".importlinter")
     diagram = set(re.findall(r"\w+", TEXT.partition("```text")[2].partition("```")[0]))
     layers = {word for own in contracts.values() for word in own.get("layers", "").split()}
-    assert layers - diagram == {"|", "__main__", "compat"}
+    assert layers - diagram == {"|", "__main__"}

@@ -1,6 +1,6 @@
 import numpy as np
 
-from peer.metrics import metric
+from panmesh import metric
 
 
 @metric("balanced_accuracy")

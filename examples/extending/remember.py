@@ -1,7 +1,4 @@
-from peer.matching.base import Evidence
-from peer.matching.common import BaseMatcher
-from peer.matching.registry import method
-from peer.matching.selection import check_keys, draw, most_similar
+from panmesh import BaseMatcher, Evidence, check_keys, draw, method, most_similar
 
 
 @method("remember")

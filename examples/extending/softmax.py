@@ -2,8 +2,7 @@ import numpy as np
 from scipy.special import log_softmax
 from sklearn.datasets import load_digits
 
-from panmesh import Plan, run
-from peer.learning.learner import Entry, Manifest, Scores
+from panmesh import Entry, Manifest, Plan, Scores, run
 
 
 class Softmax:

@@ -41,7 +41,6 @@ class Selection(NamedTuple):
     """The members that get no description."""
     summarised: Collection[str]
     """The members, or its own name, whose docstrings lose their later paragraphs."""
-    has_examples: bool
 
 
 def described(thing: Any, selection: Selection) -> Iterator[str]:
@@ -57,9 +56,7 @@ def described(thing: Any, selection: Selection) -> Iterator[str]:
     # A list of attributes has the fields already.
     elif "Attributes:" not in docstring and (parameters := constructor_of(thing, node)):
         yield call_block(node.name, parameters)
-    for block in docstring_blocks(docstring):
-        if selection.has_examples or not block.startswith("```pycon"):
-            yield block
+    yield from docstring_blocks(docstring)
     if isinstance(node, ast.ClassDef):
         yield from member_blocks(thing, node, selection)
 
