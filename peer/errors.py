@@ -246,8 +246,8 @@ class StateError(_HintedError):
     """A state directory whose contents cannot be trusted: damaged, of another plan, or in use."""
 
 
-class NewerReleaseError(UserError, StateError):
-    """A file that a newer release wrote, in a version of its format that this one does not know."""
+class NewerFormatError(UserError, StateError):
+    """A file in a later version of its format than this panmesh knows."""
 
 
 class FederationError(PanmeshError):

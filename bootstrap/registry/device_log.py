@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from peer.base.condition import Cause, Ending
-from peer.errors import NewerReleaseError, StateError
+from peer.errors import NewerFormatError, StateError
 from peer.metrics.headline import headline_of
 from peer.network.wire.conditions import RECEIPT_INTERVAL, ToldCondition
 from peer.network.wire.devices import DEVICES, DeviceReport, DeviceState, SavedDevices
@@ -64,7 +64,7 @@ class DeviceLog:
             return
         try:
             saved = SavedDevices.load(self._path)
-        except NewerReleaseError:
+        except NewerFormatError:
             raise
         except StateError as error:
             log.warning("%s", error)

@@ -31,6 +31,7 @@ from peer.data.dataset.schema import Schema
 from peer.errors import StateError
 from peer.learning.learner import Learner, LocalState, Manifest, Vector, digest, local_state
 from peer.learning.trial import other_model
+from peer.migrate import checkpoints
 from peer.network.wire.fields import Index, Round
 from peer.storage.repeated import Slice, slices_of
 from peer.wording import flag
@@ -99,13 +100,13 @@ class _Meta(BaseModel):
     counters: dict[str, int]
     data_schema: Schema | None = None
     frozen: str = ""
-    # Up to version 12, a file had all its tensors in full, and none of these.
     from_before: FromRoundBefore | None = None
     slices: dict[str, Slice] = {}
     lacks_common: bool = False
-    # Since version 14.
     probes: Probes | None = None
     shelved: dict[str, Place] = {}
+    is_bare: bool = False
+    has_plain_split: bool = False
 
 
 @dataclass
@@ -119,21 +120,31 @@ class Checkpoint(PeerState, _Owner):
     """The state of peer `index` of the plan of a digest, with its traffic so far, and what inputs
     and classes mean to the model, None of a learner that does not say.
 
-    `is_version_1`: release f270cb2 wrote it. `has_former_split`: 4d309dc or an earlier one did,
-    which split the data as `#version=3` does. `frozen` is the digest of the model's frozen tensors,
-    which its factory makes again. `from_before` names the vectors that it lacks. If it
-    `lacks_common`, its common models are those of the `USABLE` checkpoint. A user's module has
-    `probes` of its code, unless release 0.6.0 or an earlier one wrote the checkpoint.
+    One that `is_bare` has its vector alone, without a schema or a local state. If it
+    `has_plain_split`, its rows were split without regard to groups, copies and time. `frozen` is
+    the digest of the model's frozen tensors, which its factory makes again. `from_before` names the
+    vectors that it lacks. If it `lacks_common`, its common models are those of the `USABLE`
+    checkpoint. That of a user's module may have `probes` of its code.
     """
 
     counters: dict[str, int]
     schema: Schema | None = None
-    is_version_1: bool = False
+    is_bare: bool = False
     frozen: str = ""
-    has_former_split: bool = False
+    has_plain_split: bool = False
     from_before: FromRoundBefore | None = None
     lacks_common: bool = False
     probes: Probes | None = None
+
+    @property
+    def is_version_1(self) -> bool:
+        """See `is_bare`."""
+        return self.is_bare
+
+    @property
+    def has_former_split(self) -> bool:
+        """See `has_plain_split`."""
+        return self.has_plain_split
 
     def check_frozen(self, manifest: Manifest, path: Path) -> None:
         """Raise StateError when the model in `path` was trained on other frozen tensors."""
@@ -179,6 +190,8 @@ class Checkpoint(PeerState, _Owner):
             lacks_common=self.lacks_common,
             probes=self.probes,
             shelved=shelved,
+            is_bare=self.is_bare,
+            has_plain_split=self.has_plain_split,
         ).model_dump_json()
         metadata = STATE.metadata | {"meta": meta, "sha256": checksum(meta, tensors)}
         return tensor_file(tensors, metadata)
@@ -197,7 +210,7 @@ def file_name_of(t: int) -> str:
 
 def newest_round(path: Path) -> int:
     """Return the newest checkpoint's round, as far as the headers in a state directory tell; 0
-    without any. Raises NewerReleaseError."""
+    without any. Raises NewerFormatError."""
     return max([0, *map(_claimed_round, path.glob(CHECKPOINTS))])
 
 
@@ -218,7 +231,7 @@ def _read_in_state(file: Path) -> Checkpoint | None:
 def newest_checkpoint(path: Path) -> Checkpoint | None:
     """Return the newest whole checkpoint in a state directory; None where there has never been one.
 
-    Raises StateError when there are some and none is whole, when one is of a newer release, or
+    Raises StateError when there are some and none is whole, when one is of a newer format, or
     when the directory lacks the shelf that the newest needs.
     """
     files = sorted(path.glob(CHECKPOINTS), key=_claimed_round, reverse=True)
@@ -262,7 +275,7 @@ class Header(NamedTuple):
 
 def header_of(path: Path) -> Header | None:
     """Return the header of a checkpoint's file, without checking the tensors. None if it is absent
-    or cannot be read. Raises NewerReleaseError."""
+    or cannot be read. Raises NewerFormatError."""
     try:
         with opened_tensors(path) as file:
             metadata = file.metadata() or {}
@@ -306,7 +319,7 @@ def stored_tensors(file: Path, plan: str = "") -> LocalState:
         STATE.check(metadata, file)
         tensors = {name: opened.get_tensor(name) for name in opened.keys()}  # noqa: SIM118
         if metadata.get("sha256") == checksum(plan, tensors):
-            return tensors
+            return checkpoints.converted_tensors(file, tensors, STATE.version_in(metadata))
     fault = "damaged or of another plan, and is not used" if plan else "damaged, and is ignored"
     log.warning("%s is %s", file, fault)
     return {}
@@ -338,18 +351,22 @@ def _whole_checkpoint(path: Path) -> Checkpoint | None:
         with opened_tensors(path) as file:
             metadata = file.metadata() or {}
             tensors = {name: file.get_tensor(name) for name in file.keys()}  # noqa: SIM118
+        version = STATE.version_in(metadata)
+        if checksum(metadata["meta"], tensors) != metadata["sha256"]:
+            version = checkpoints.version_by_checksum(metadata, tensors)
         meta = _Meta.model_validate_json(metadata["meta"])
-        whole = checksum(metadata["meta"], tensors) == metadata["sha256"]
-        version_1 = not whole and is_version_1(metadata["meta"], tensors, metadata["sha256"])
-        tensors |= arrays_at(meta.shelved if whole else {}, path.parent.absolute() / SHELF)
+        tensors |= arrays_at(meta.shelved, path.parent.absolute() / SHELF)
+        tensors |= {name: place.of(tensors[_MODEL]) for name, place in meta.slices.items()}
+        if version < STATE.version:
+            stored = checkpoints.Stored(json.loads(metadata["meta"]), tensors, path.parent)
+            checkpoints.convert(stored, version)
+            meta, tensors = _Meta.model_validate_json(json.dumps(stored.meta)), stored.tensors
         model = tensors[_MODEL]
-        tensors |= {name: place.of(model) for name, place in meta.slices.items() if whole}
-        own, previous = tensors.get(_OWN, model), tensors.get(_PREVIOUS)
-        vectors = [v for v in (model, own, previous, tensors.get(_PERSONAL)) if v is not None]
-        whole = (whole or version_1) and all(v.dtype == np.float32 and v.ndim == 1 for v in vectors)
     except (OSError, SafetensorError, KeyError, TypeError, ValueError):
-        whole = False
-    if not whole:
+        return None
+    own, previous = tensors.get(_OWN, model), tensors.get(_PREVIOUS)
+    vectors = [v for v in (model, own, previous, tensors.get(_PERSONAL)) if v is not None]
+    if not all(v.dtype == np.float32 and v.ndim == 1 for v in vectors):
         return None
     return Checkpoint(
         plan=meta.plan,
@@ -365,12 +382,12 @@ def _whole_checkpoint(path: Path) -> Checkpoint | None:
         previous=previous,
         personal=tensors.get(_PERSONAL),
         packed=tensors.get(_PACKED),
-        is_version_1=version_1,
+        is_bare=meta.is_bare,
         frozen=meta.frozen,
         from_before=meta.from_before,
         lacks_common=meta.lacks_common,
         probes=meta.probes,
-        has_former_split=metadata.get(STATE.key, "1") in map(str, range(8)),
+        has_plain_split=meta.has_plain_split,
     )
 
 
@@ -382,20 +399,9 @@ def _under(prefix: str, tensors: LocalState) -> LocalState:
     }
 
 
-def is_version_1(meta: str, tensors: LocalState, checksum: str) -> bool:
-    """Return whether a file is a whole checkpoint of release f270cb2, which had one tensor, another
-    checksum, no schema and no local state."""
-    if tensors.keys() != {"model"}:
-        return False
-    sha = hashlib.sha256(meta.encode())
-    sha.update(raw(tensors["model"]))
-    return sha.hexdigest() == checksum
-
-
 def completed(checkpoint: Checkpoint, learner: Learner) -> Checkpoint:
-    """Return a checkpoint with a local state: one of version 1 gets that of the unused `learner`,
-    as it did at every restart."""
-    if not checkpoint.is_version_1:
+    """Return a checkpoint with a local state: a bare one gets that of the unused `learner`."""
+    if not checkpoint.is_bare:
         return checkpoint
     return replace(checkpoint, local=local_state(learner))
 

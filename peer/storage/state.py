@@ -42,7 +42,7 @@ from peer.base.files.tensor_file import opened_tensors, tensor_file
 from peer.base.logs import warn_once
 from peer.data.dataset.card import ModelCard, card_fields, read_card
 from peer.data.dataset.splits import Sides
-from peer.errors import NewerReleaseError, StateError
+from peer.errors import NewerFormatError, StateError
 from peer.learning.training.budget import Spent
 from peer.network.swarm.beliefs import STRIDE
 from peer.network.wire.fields import Index, PeerId, PeerRecord
@@ -369,7 +369,7 @@ def stored_card(state: Path) -> ModelCard | None:
         return _CardCopy.load(state / CARD_COPY).card
     except FileNotFoundError:
         pass
-    except NewerReleaseError:
+    except NewerFormatError:
         raise
     except StateError as error:
         log.warning("%s", error)

@@ -18,7 +18,7 @@ from safetensors.numpy import load_file, save_file
 from bootstrap.server import BootstrapNode
 from panmesh import Peer, PeerSettings, Plan, export_model, load_model
 from peer.base.files import formats
-from peer.errors import NewerReleaseError
+from peer.errors import NewerFormatError
 from peer.network.security.membership_file import MembershipFile, found
 from peer.plan.history import former_digests
 from peer.storage.originals import ORIGINAL
@@ -125,7 +125,7 @@ def test_a_file_of_a_newer_release_is_called_that(name, written, tmp_path, caplo
     READERS[name](folder / name)
     make_newer(folder / name)
     before = (folder / name).read_bytes()
-    with pytest.raises(NewerReleaseError, match=r"newer release .* version 99;") as refusal:
+    with pytest.raises(NewerFormatError, match=r"newer panmesh .* version 99;") as refusal:
         READERS[name](folder / name)
     assert str(folder / name) in refusal.value.message
     assert "upgrade panmesh" in refusal.value.hint

@@ -30,4 +30,4 @@ def test_a_state_keeps_its_rows_at_every_later_start_even_without_their_hashes()
             dataset, sides = source.take()
             assert all(map(np.array_equal, stored, sides))
             state.keep_card(card_of(plan, dataset, Sources()))
-            checkpoint.has_former_split = False  # as the next round's is
+            checkpoint.has_plain_split = False  # as the next round's is

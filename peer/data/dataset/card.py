@@ -240,7 +240,7 @@ def card_text(card: ModelCard) -> str:
 def read_card(text: bytes | str, source: Path) -> ModelCard:
     """Return the card in a JSON text of the file `source`.
 
-    Raises NewerReleaseError, and ValidationError for what is no card.
+    Raises NewerFormatError, and ValidationError for what is no card.
     """
     fields = _OBJECT.validate_json(text)
     CARD.check(fields, source)

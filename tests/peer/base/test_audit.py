@@ -13,7 +13,7 @@ from typer.testing import CliRunner
 from peer.base import audit
 from peer.base.audit import FILE, Audit, Entry, read_audit, record
 from peer.cli.main import app
-from peer.errors import NewerReleaseError, StateError, UserError
+from peer.errors import NewerFormatError, StateError, UserError
 from peer.network.wire.contents import contents_of, kind_of
 from peer.network.wire.messages import KINDS
 from tests.support.summed import summed_plan
@@ -108,6 +108,6 @@ def test_the_command_writes_text_csv_and_json(tmp_path):
 
 def test_the_audit_of_a_newer_release_is_left_alone(tmp_path):
     (tmp_path / FILE).write_text('{"format": 2}\n[]\n')
-    with pytest.raises(NewerReleaseError), Audit(tmp_path):
+    with pytest.raises(NewerFormatError), Audit(tmp_path):
         record("a", "model", 5)
     assert (tmp_path / FILE).read_text() == '{"format": 2}\n[]\n'

@@ -1,0 +1,87 @@
+"""A device's checkpoints, and the files of tensors beside them.
+
+| state | release | state | release |
+|---|---|---|---|
+| 0, with another checksum | f270cb2 | 12 | 0.5.0 |
+| 1, which states none | 0.1.0 | 13 | 0.6.0 |
+| 3 | 0.2.0 | 14 | 0.7.0 |
+| 7 | 0.3.0 | 15 | 0.8.0 |
+| 9 | 0.4.0 | | |
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+if TYPE_CHECKING:
+    from numpy.typing import NDArray
+
+    Tensors = dict[str, NDArray[Any]]
+
+_LOCAL: Final = "local/"
+
+
+@dataclass
+class Stored:
+    """A whole checkpoint: its JSON, its tensors by their names in the file, and its `folder`.
+
+    The tensors include those on the shelf. A step may replace them, but cannot write into them.
+    """
+
+    meta: dict[str, Any]
+    tensors: Tensors
+    folder: Path
+
+    def convert_local(self, step: Callable[[Tensors], Tensors]) -> None:
+        """Pass the learner's local state through a `step`, with the names that the learner gave."""
+        names = [name for name in self.tensors if name.startswith(_LOCAL)]
+        local = {name.removeprefix(_LOCAL): self.tensors.pop(name) for name in names}
+        self.tensors |= {_LOCAL + name: tensor for name, tensor in step(local).items()}
+
+
+def version_by_checksum(metadata: Mapping[str, str], tensors: Tensors) -> int:
+    """Return the version of a file that fails today's checksum. Raises ValueError if it is damaged.
+
+    Release f270cb2 had a single tensor, and did not hash its name, type and shape.
+    """
+    if tensors.keys() == {"model"}:
+        content = metadata["meta"].encode() + tensors["model"].tobytes()
+        if hashlib.sha256(content).hexdigest() == metadata["sha256"]:
+            return 0
+    raise ValueError("its checksum does not fit")
+
+
+def _to_1(stored: Stored) -> None:
+    """Release f270cb2 stored neither a schema nor a local state."""
+    stored.meta["is_bare"] = True
+
+
+def _to_8(stored: Stored) -> None:
+    """Up to release 0.3.0, a split ignored groups, copies and time."""
+    stored.meta["has_plain_split"] = True
+
+
+_STEPS: Final[tuple[tuple[int, Callable[[Stored], None]], ...]] = (
+    (1, _to_1),
+    (8, _to_8),
+)
+"""Each step with the version that it leads to, in the order in which they run."""
+
+
+def convert(stored: Stored, version: int) -> None:
+    """Bring a checkpoint of an earlier `version` into today's format.
+
+    A step raises KeyError, TypeError or ValueError for a checkpoint that is damaged.
+    """
+    for target, step in _STEPS:
+        if version < target:
+            step(stored)
+
+
+def converted_tensors(file: Path, tensors: Tensors, version: int) -> Tensors:  # noqa: ARG001
+    """Return the tensors of a `file` beside the checkpoints in today's format."""
+    return tensors
