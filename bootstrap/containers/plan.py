@@ -17,6 +17,7 @@ from peer.base.flower_app import dotted
 from peer.base.sources import LOGGED
 from peer.errors import UserError
 from peer.learning.task_check import measure_keys, task_kind
+from peer.migrate import plans
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM, FLOWER, HUB, OWN
 from peer.plan.module_settings import ROUNDS
@@ -34,7 +35,7 @@ def plan_for(settings: PeerSettings, peers: int) -> Plan:
 def written_keys() -> dict[str, Any]:
     """Return the keys in the plan's file. Raises UserError."""
     try:
-        return parse_toml(text_of(mounts.PLAN, "the plan"))
+        return parse_toml(plans.converted(text_of(mounts.PLAN, "the plan")))
     except ValueError as error:
         raise UserError(f"{mounts.PLAN} is not valid TOML: {error}") from None
 
@@ -137,7 +138,7 @@ def _keys_for(settings: PeerSettings, peers: int) -> dict[str, Any]:
 
 def _plan_of(keys: dict[str, Any]) -> Plan:
     if keys == written_keys():
-        return Plan.load(mounts.PLAN)  # its comments may hold the values that it was founded with
+        return Plan.load(mounts.PLAN)  # so that a mistake names the file
     return Plan.from_toml(tomli_w.dumps(keys), source=os.getenv("PLAN") or "the plan")
 
 

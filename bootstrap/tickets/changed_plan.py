@@ -16,8 +16,10 @@ from peer.base.names import name_key
 from peer.errors import UserError
 from peer.learning.task_check import task_kind
 from peer.metrics.headline import has_known_direction
+from peer.migrate.plans import converted
 from peer.plan import Plan
 from peer.plan.catalog import HUB
+from peer.plan.plan import FOUNDING
 from peer.plan.tables.data import Encoding, TablePlan
 
 _OF_CLASSES = ("class_names", "classes", "task.class_weights")
@@ -52,10 +54,11 @@ def edited(text: str, keys: Mapping[str, Any]) -> str:
 def text_for(plan: Plan, text: str) -> str:
     """Return the TOML of a plan: the operator's `text` with the keys that differ, if that works."""
     with suppress(UserError, ValueError):
+        text = edited(converted(text), {FOUNDING: None})
         before = _dotted(Plan.from_toml(text))
         after = _dotted(plan)
         keys = {key: after.get(key) for key in before | after if before.get(key) != after.get(key)}
-        if Plan.from_toml(changed := plan.commented(edited(text, keys))) == plan:
+        if Plan.from_toml(changed := edited(text, keys)) == plan:
             return changed
     return plan.to_toml()
 
@@ -71,6 +74,7 @@ def next_text(text: str, served: Plan | None, change: Change) -> str:
     Raises UserError. The result is not validated.
     """
     plan, roles = Plan.from_toml(text), change.roles.model_dump(exclude_defaults=True)
+    text = edited(converted(text), {FOUNDING: None})  # a new generation is founded anew
     keys: dict[str, Any] = {"start": None}  # a model to start from would fix the columns again
     keys["module"] = change.module  # it holds for one generation
     if served is not None:
@@ -93,7 +97,7 @@ def next_text(text: str, served: Plan | None, change: Change) -> str:
     if change.metric not in (None, plan.task.metric) or change.direction is not None:
         metric = change.metric or plan.task.metric
         if metric is not None and has_known_direction(metric):
-            keys["task.direction"] = None  # it was that of the former metric
+            keys["task.direction"] = None  # it was that of the metric before
         kind = keys.get("task.kind", plan.task.kind)
         named = metric_keys(metric, change.direction, change.model or plan.model, kind)
         keys |= {f"task.{key}": value for key, value in named.items()}

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import tomli_w
 
+from peer.base.files.formats import PLAN
 from peer.base.names import name_key, shown
 from peer.errors import UserError
 from peer.learning.task_check import TASK_METRICS, measure_keys, task_kind
@@ -25,12 +26,12 @@ if TYPE_CHECKING:
 
 STEPS: Final = 20
 
-HEADER: Final = """\
+HEADER: Final = f"""\
 # The plan of this federation. Devices get it from the bootstrap node, which follows this file.
 # rounds, pace, renew, the time-outs and most of training may change at any time. Once learning has
 # begun, any other edit takes effect when you run bootstrap change, which begins a new model.
 # The manual's page "Keys of a plan" lists every key.
-"""
+{PLAN.comment}"""
 _TEXT: Final = """\
 {header}
 {name}
@@ -104,9 +105,9 @@ probe_timeout = 2.0
 suspicion = 6.0
 request_timeout = 30.0
 """
-_TAILOR: Final = """\
-# Each device fits the keys under tailor to its module, loader and samples. To have a value exactly
-# as it stands here, take its name out of that list.
+_FITTING: Final = """\
+# Each device fits the keys that are "auto" to its module, loader and samples. A number in such a
+# place is used as it stands.
 # A device with --train ignores these keys, but for personal and fine_tune. Without --evaluate,
 # steps, epochs and batch may still shape its loader.
 """
@@ -220,7 +221,7 @@ def _module_lines(wishes: Wishes, roles: dict[str, Any]) -> dict[str, object]:
     lines["tailored"] = "tailored = true  # the rules for a module of your own\n"
     weighting = module_weighting({}, by_sums=wishes.share == "sums")
     lines["matching"] = _method_lines(wishes.method, f'weighting = "{weighting}"\n')
-    lines["training"] = _TAILOR + tomli_w.dumps(module_training({}))
+    lines["training"] = _FITTING + tomli_w.dumps(module_training({}))
     if wishes.rounds == OPEN:
         lines["first"] = ROUNDS
         lines["rounds"] = (

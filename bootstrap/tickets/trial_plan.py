@@ -6,13 +6,13 @@ in any plan of `bootstrap init`, unless the trial's plan says something of its o
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
 import tomli_w
 
 from bootstrap.tickets.first_plan import HEADER, Wishes, plan_text
 from peer.base.logs import warn_once
-from peer.plan import Plan
+from peer.plan import NetworkPlan, Plan
 from peer.plan.periods import OPEN
 from peer.plan.tables.data import Encoding
 
@@ -43,7 +43,7 @@ def fleet_text(trial: Plan, wishes: Wishes) -> str:
 
     usual = Plan.from_toml(plan_text(wishes))
     keys |= {"name": usual.name, "method": trial.method}
-    keys["network"] = usual.network.model_dump(exclude_defaults=True) | keys.get("network", {})
+    keys["network"] = usual.network.model_dump(exclude_defaults=True) | _chosen(trial.network)
     if wishes.pace or not trial.pace:
         keys["pace"] = usual.pace
     if wishes.min_peers is not None:
@@ -56,3 +56,10 @@ def fleet_text(trial: Plan, wishes: Wishes) -> str:
             "epsilon does not cover that: write public ranges and categories there"
         )
     return f"{HEADER}\n{tomli_w.dumps(keys)}"
+
+
+def _chosen(network: NetworkPlan) -> dict[str, Any]:
+    """Return the keys that a trial's plan states. Where it spells out all of them, as `to_toml`
+    does, a default is nobody's choice."""
+    is_spelled_out = network.model_fields_set >= network.model_dump(exclude_none=True).keys()
+    return network.model_dump(exclude_unset=True, exclude_defaults=is_spelled_out)

@@ -7,9 +7,9 @@ remembers the values that the federation was founded with, and its digest is com
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from operator import attrgetter
 from typing import Any, Final, Protocol, TypeVar
 
+from peer.plan.fitted_keys import in_words
 from peer.plan.tables.common import PlanTable
 from peer.plan.tables.protection import PrivacyPlan
 from peer.plan.tables.training import LEAST_IN_ROUND, TrainingPlan
@@ -75,7 +75,9 @@ def obstacle(key: str, founding: _Plan, wanted: _Plan) -> str:
         return _FIXED.get(key) or _FIXED.get(table) or "must stay as the devices began with it"
     toggled = set(founding.training.tailor) ^ set(wanted.training.tailor)
     if key == "training.tailor" and "prior" in toggled:
-        return f'gains or loses "prior", which {_LAYOUT}'
+        return f'gains or loses "prior", as by training.prior = "auto", which {_LAYOUT}'
+    if key == "training.tailor" and not toggled & {"steps", "batch"}:
+        return ""
     if key in _OF_STEPS and founding.privacy.enabled:
         return "enters the count of the epsilon that [privacy] has spent"
     is_only_masked = founding.by_sums and not founding.has_noise
@@ -85,46 +87,68 @@ def obstacle(key: str, founding: _Plan, wanted: _Plan) -> str:
 
 
 def values_of(plan: PlanTable, keys: Iterable[str] = TUNABLE) -> dict[str, Any]:
-    """Return the values of some dotted keys."""
-    return {key: attrgetter(key)(plan) for key in keys}
+    """Return the values of some dotted keys; None for `training.epochs` if it is not given."""
+    return {key: _value_of(plan, key) for key in keys}
+
+
+def _value_of(table: PlanTable, key: str) -> Any:
+    name, _, inner = key.partition(".")
+    if inner:
+        return _value_of(getattr(table, name), inner)
+    if isinstance(table, TrainingPlan) and name == "epochs" and not table.gives_epochs:
+        return None
+    return getattr(table, name)
 
 
 def with_values(table: Table, values: Mapping[str, Any]) -> Table:
-    """Return a plan or a table with other values of some dotted keys. They are not validated."""
+    """Return a plan or a table with other `values_of` some dotted keys. They are not validated."""
     for key, value in values.items():
         name, _, inner = key.partition(".")
-        new = with_values(getattr(table, name), {inner: value}) if inner else value
-        # A key that keeps its value does not come to count as given.
-        is_same = not inner and new == getattr(table, name)
-        table = table.model_copy(update={} if is_same else {name: new})
+        if inner:
+            new = with_values(getattr(table, name), {inner: value})
+            table = table.model_copy(update={name: new})
+        elif value is None:
+            table = table.model_copy(update={name: type(table).model_fields[name].default})
+            table.model_fields_set.discard(name)
+        else:
+            table = table.model_copy(update={name: value})
     return table
 
 
 def changed_keys(before: PlanTable, after: PlanTable) -> list[str]:
     """Return the dotted keys in which two plans differ."""
-    found = []
-    for name, value in before:
-        other = getattr(after, name)
+    changed = []
+    for name in type(before).model_fields:
+        value, other = _value_of(before, name), _value_of(after, name)
         if isinstance(value, PlanTable) and isinstance(other, PlanTable):
-            found += [f"{name}.{key}" for key in changed_keys(value, other)]
+            changed += [f"{name}.{key}" for key in changed_keys(value, other)]
         elif value != other:
-            found.append(name)
-    return found
+            changed.append(name)
+    return changed
 
 
 def changes_text(before: PlanTable, after: PlanTable) -> str:
     """Return the keys that an operator has changed, with both values where those are short."""
+    old, new = _as_written(before), _as_written(after)
+    # A key can turn from "auto" into the very number that it started from.
+    keys = dict.fromkeys([*changed_keys(before, after), *old])
     parts = []
-    for key in changed_keys(before, after):
-        if key in (*TUNABLE, "pace"):
-            value_in = attrgetter(key)
-            parts.append(f"{key} from {_shown(value_in(before))} to {_shown(value_in(after))}")
-        elif key not in ("devices", "generation"):
+    for key in keys:
+        if key in old and old[key] != new[key]:
+            parts.append(f"{key} from {_shown(old[key])} to {_shown(new[key])}")
+        elif key not in (*old, "devices", "generation"):
             parts.append(key)
     return ", ".join(parts)
 
 
+def _as_written(plan: PlanTable) -> dict[str, Any]:
+    """Return the values of the keys that can be adjusted, with "auto" where they are fitted."""
+    values = values_of(plan, (*TUNABLE, "pace")) | {"training.tailor": ()}
+    words = in_words(vars(_value_of(plan, "training")))
+    return {key: words.get(key.removeprefix("training."), value) for key, value in values.items()}
+
+
 def _shown(value: object) -> str:
-    if isinstance(value, tuple):
+    if isinstance(value, tuple | list):
         return f"[{', '.join(value)}]"
     return f"{value:g}" if isinstance(value, float) else str(value).lower()

@@ -1,15 +1,19 @@
-"""The identity of plans across releases.
+"""The hash by which a plan is known.
 
-The digest of a plan covers the keys of release 5db6c07, and a later key only where it differs from
-its default. So a new key needs no entry here: the two lists are final.
+Stores and signed member lists hold digests, so what is hashed of a plan must never change. A digest
+covers the core keys always, and any other key only where it differs from its default. So a new key
+needs no entry here.
 """
 
 from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Collection, Mapping
-from typing import Any
+from collections.abc import Mapping
+from typing import Any, Final
+
+from peer.plan.fitted_keys import DECAY
+from peer.plan.tables.training import TrainingPlan
 
 
 def _dotted(top: str, **tables: str) -> frozenset[str]:
@@ -17,25 +21,20 @@ def _dotted(top: str, **tables: str) -> frozenset[str]:
     return frozenset((*top.split(), *tables, *nested))
 
 
-_KEYS_1 = _dotted(
-    "name n min_peers seed rounds method model model_digest data classes",
-    matching="l k t1 tau alpha fade evidence sketch_buckets loss_samples weighting",
-    partition="kind clusters skew concentration train_per_peer test_per_peer",
+_CORE_KEYS: Final = _dotted(
+    "name n min_peers seed rounds method model model_digest data classes class_names",
+    matching="l k t1 tau alpha fade evidence sketch_buckets loss_samples weighting merge "
+    "merge_rounds outer_momentum ema proximal",
+    partition="kind clusters sizes skew concentration train_per_peer test_per_peer",
     central="clusters fraction redraws quorum",
     cfl="rule eps1 eps2 scale gamma contrast level level_both patience min_half permute",
-    defence="gate gate_samples gate_ratio gate_margin clip rule byzantine radius steps",
+    defence="gate gate_samples gate_share gate_ratio gate_margin clip rule byzantine radius steps",
     training="epochs batch lr lr_decay momentum weight_decay statistics",
     privacy="noise clip delta epsilon repeatable",
-    network="staleness precision history request_timeout round_timeout probe_interval "
-    "probe_timeout suspicion linger norm_limit ban_score",
+    network="staleness precision quantisation history request_timeout round_timeout "
+    "probe_interval probe_timeout suspicion linger norm_limit ban_score",
 )
-_KEYS_2 = _KEYS_1 | _dotted(
-    "class_names",
-    matching="merge merge_rounds outer_momentum ema proximal",
-    partition="sizes",
-    defence="gate_share",
-    network="quantisation",
-)
+_USUALLY_FITTED_DECAY: Final = 0.15
 
 
 def digest_of(table: Mapping[str, Any]) -> str:
@@ -44,26 +43,31 @@ def digest_of(table: Mapping[str, Any]) -> str:
     return hashlib.sha256(canonical.encode()).hexdigest()[:32]
 
 
-def without_new_defaults(table: dict[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a plan's `table` with the keys that 5db6c07 knows, and of the others those `given`."""
-    return _only(table, _KEYS_2, given)
-
-
-def _only(
-    table: dict[str, Any], keys: Collection[str], given: Mapping[str, Any], prefix: str = ""
+def core_and_given(
+    table: dict[str, Any], given: Mapping[str, Any], prefix: str = ""
 ) -> dict[str, Any]:
+    """Return a plan's `table` with the core keys, and of the others those that are `given`."""
     kept = {}
     for key, value in table.items():
-        if prefix + key not in keys:
+        if prefix + key not in _CORE_KEYS:
             if key in given:
                 kept[key] = given[key]
         elif isinstance(value, dict):
-            kept[key] = _only(value, keys, given.get(key, {}), f"{key}.")
+            kept[key] = core_and_given(value, given.get(key, {}), f"{key}.")
         else:
             kept[key] = value
     return kept
 
 
-def first_keys(table: dict[str, Any]) -> dict[str, Any]:
-    """Return a plan's `table` with only the keys that release f270cb2 knows."""
-    return _only(table, _KEYS_1, {})
+def hashed_training(written: Mapping[str, Any], training: TrainingPlan) -> dict[str, Any]:
+    """Return the `written` keys of [training] as they are hashed: with the values that the fitted
+    keys start from, and the list of those keys."""
+    table = {**written, **{key: getattr(training, key) for key in training.tailor}}
+    others = [key for key in training.tailor if key != DECAY]
+    table["tailor"] = others or None
+    # Like a key at its default, the usual choice adds nothing to the hash.
+    is_usual_decay = training.optimiser == "adamw" and table[DECAY] == _USUALLY_FITTED_DECAY
+    is_fitted = DECAY in training.tailor
+    if is_fitted != (is_usual_decay and bool(others)):
+        table["fits_weight_decay"] = is_fitted
+    return {key: value for key, value in table.items() if value is not None}

@@ -1,4 +1,4 @@
-"""How a federation's plan stays the same one when it is edited, and across releases.
+"""How a federation's plan stays the same one when it is edited.
 
 A federation is known by the plan that it was founded with. Later rounds are stated beside that
 plan (`until`), so raising them changes no digest, and every state stays valid. The same holds
@@ -7,9 +7,8 @@ for the keys of `peer.plan.adjustment`.
 
 from __future__ import annotations
 
-from peer.plan.adjusted_text import ADJUSTED, with_comment
+from peer.migrate.plans import first_digests
 from peer.plan.adjustment import changed_keys, obstacle, values_of
-from peer.plan.digests import digest_of, first_keys
 from peer.plan.periods import OPEN
 from peer.plan.plan import ADJUSTABLE, Plan
 
@@ -19,20 +18,19 @@ def adjusted(wanted: Plan, before: Plan) -> Plan:
 
     Where `wanted` has `obstacles` other than its rounds, it is returned as it is.
     """
-    plan = wanted.founded_as(before.founding)
+    plan = _with_epochs_of(before, wanted).founded_as(before.founding)
     is_same = plan.model_copy(update={"rounds": before.rounds}).digest == before.digest
     return plan if is_same else wanted
 
 
 def served_text(plan: Plan) -> str:
-    """Return the TOML of a plan that devices of every release can follow."""
-    in_use = values_of(plan, plan.adjusted_keys)
-    return with_comment(plan.founding.to_toml(), plan.digest, ADJUSTED, in_use)
+    """Return the TOML of a plan."""
+    return plan.to_toml()
 
 
 def obstacles(wanted: Plan, before: Plan) -> dict[str, str]:
     """Return the keys that keep `wanted` from continuing `before`, each with the reason."""
-    founding = before.founding
+    founding, wanted = before.founding, _with_epochs_of(before, wanted)
     free = {*ADJUSTABLE, "final.verdict"}
     if wanted.last >= before.rounds or before.until is not None:
         free.add("rounds")
@@ -76,26 +74,19 @@ def continued(wanted: Plan, before: Plan, t: int) -> Plan:
 
 
 def _with_epochs_of(before: Plan, wanted: Plan) -> Plan:
-    """Return a plan that states the default of `training.epochs` if the stored one does.
+    """Return a plan that states the default of `training.epochs` if the federation began so.
 
-    Earlier releases gave a user's step that many passes, and its schedule counts on them.
+    With and without that line, it has one digest. But the schedule of a user's step counts on the
+    passes that it has had, so only another number changes them.
     """
-    stored, training = before.training, wanted.training
+    stored, training = before.founding.training, wanted.training
     if not stored.gives_epochs or stored.epochs != training.epochs:
         return wanted
     training = training.model_copy(update={"epochs": stored.epochs})
     return wanted.model_copy(update={"training": training})
 
 
-def former_digests(plan: Plan) -> tuple[str, ...]:
-    """Return the digest that release f270cb2 gave a plan; none if that release had no such plan."""
-    explicit = plan.founding.model_copy(update={"defence": plan.defence_in_use})
-    table = first_keys(explicit.model_dump(mode="json"))
-    try:
-        same = plan.model_validate(table).digest == plan.digest
-    except ValueError:  # a value that needs a later key
-        same = False
-    return (digest_of(table),) if same else ()
+former_digests = first_digests
 
 
 def is_digest_of(digest: str, plan: Plan) -> bool:

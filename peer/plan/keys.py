@@ -193,6 +193,15 @@ class PlanKeys(PlanTable):
                 given["matching"] = {"weighting": app_weighting(dotted(given))} | matching
         return given
 
+    @model_validator(mode="before")
+    @classmethod
+    def _alike_under_privacy(cls, given: object) -> object:
+        """Epsilon holds only if all peers train alike, so "auto" is the value it starts from."""
+        match given:
+            case {"privacy": {"noise": noise}, "training": {**training}} if noise:
+                return {**given, "training": {"tailor": (), **training}}
+        return given
+
     @field_validator("n")
     @classmethod
     def _several(cls, n: int) -> int:

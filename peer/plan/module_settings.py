@@ -1,7 +1,7 @@
 """The settings of new plans for a user's module, for a trial and for a fleet alike.
 
 They depend on neither the module nor the data, which a bootstrap node never sees. Each peer fits
-the keys of `training.tailor` to its own; see `peer.learning.training.tailoring`.
+the keys that are "auto" to its own; see `peer.learning.training.tailoring`.
 """
 
 from __future__ import annotations
@@ -9,19 +9,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
+from peer.plan.fitted_keys import BATCH, FITTABLE, FITTED, FOR_ADAMW, FOR_SGD, STEPS
 from peer.plan.methods import ALONE
 
 ROUNDS: Final = 30
-BATCH: Final = 32
-STEPS: Final = range(12, 101)
-"""[choice] A round is an epoch, within these numbers of steps. The cap bounds a round's time, and
-costs about 2 % more errors at sites of 10,000 samples."""
-WEIGHT_DECAY: Final = 0.15
-_TAILORED: Final = {"lr": 0.02, "lr_decay": 1.0, "weight_decay": WEIGHT_DECAY}
-"""[choice] For AdamW only: under SGD, so much weight decay would stop the learning. They suit a
-small site, whose samples fill no more than the shortest round."""
-_FOR_SGD: Final = {"lr": 0.003, "lr_decay": 0.97, "weight_decay": 0.01}
-"""[choice] For SGD and for DP-SGD, whose rate no peer fits to its module."""
 BASELINE: Final = "fedavg"
 """It means one network for all, so it has no ending unless the plan asks for one."""
 
@@ -42,15 +33,14 @@ def module_training(given: Mapping[str, Any]) -> dict[str, Any]:
         named.add("steps")
         del training["steps"]
     if given.get("privacy.noise"):  # its epsilon holds only if all peers train alike
-        return training | _FOR_SGD
+        return training | FOR_SGD
     if given.get("training.optimiser") == "sgd":
-        named |= {"lr", "lr_decay"}
-        training |= _FOR_SGD
+        named |= {*FOR_SGD}
+        training |= FOR_SGD
     else:
-        training |= _TAILORED
+        training |= FOR_ADAMW
     training["cosine"] = "lr_decay" not in named
-    training["tailor"] = [key for key in ("lr", "steps", "batch", "prior") if key not in named]
-    return training
+    return training | {key: FITTED for key in FITTABLE if key not in named}
 
 
 def has_ending(method: str) -> bool:

@@ -13,13 +13,13 @@ from typing import Any, Self
 import tomli_w
 from pydantic import ValidationError, model_validator
 
-from peer.base.files.formats import RUN
+from peer.base.files.formats import PLAN, RUN
 from peer.base.files.user_files import parse_toml, text_of
 from peer.errors import UserError
-from peer.plan.adjusted_text import FOUNDED, read_comment, with_comment
+from peer.migrate import plans
 from peer.plan.adjustment import changed_keys, obstacle, values_of, with_values
 from peer.plan.catalog import OWN
-from peer.plan.digests import digest_of, without_new_defaults
+from peer.plan.digests import core_and_given, digest_of, hashed_training
 from peer.plan.keys import OPEN_PLACES
 from peer.plan.meaning import PlanMeaning
 from peer.plan.methods import BY_SUMS, USUAL_GATE, MethodTraits
@@ -33,7 +33,10 @@ _OPTIONAL_KEYS = (
     ("matching", "proximal"),
     ("network", "quantisation"),
 )
-"""Keys that are no part of a plan's digest while they are off: older plans keep their digests."""
+"""Keys that are no part of a plan's digest while they are off."""
+FOUNDING = "founding"
+"""The table of an adjusted plan's text that has the federation's `digest`, and each table that has
+been adjusted as it was at first."""
 
 
 _DIGESTS: dict[tuple[int, MethodTraits], str] = {}
@@ -125,9 +128,13 @@ class Plan(PlanMeaning):
         return self
 
     def _dump(self, *, exclude_none: bool = False) -> dict[str, Any]:
-        """Return the plan's keys, of those after release 5db6c07 only the ones not at a default."""
+        """Return the plan's core keys, and those others that are not at their defaults."""
         table = self.model_dump(mode="json", exclude_none=exclude_none)
-        return without_new_defaults(table, self.model_dump(mode="json", exclude_defaults=True))
+        return core_and_given(table, self.model_dump(mode="json", exclude_defaults=True))
+
+    def _hashed(self, *, exclude_none: bool = False) -> dict[str, Any]:
+        table = self._dump(exclude_none=exclude_none)
+        return table | {"training": hashed_training(table["training"], self.training)}
 
     @property
     def adjusted_keys(self) -> list[str]:
@@ -159,12 +166,20 @@ class Plan(PlanMeaning):
             weakref.finalize(self, _DIGESTS.pop, key, None)
         return _DIGESTS[key]
 
+    @property
+    def fingerprint(self) -> str:
+        """A hash of all that the plan's file states, which a new key of plans does not change.
+
+        The digest alone would miss whether it gives its `epochs`, or asks for a verdict.
+        """
+        return digest_of({"digest": self.digest, "keys": self._hashed(exclude_none=True)})
+
     def _digest(self) -> str:
-        table = {key: own for key, own in self._dump().items() if key not in ADJUSTABLE}
+        table = {key: own for key, own in self._hashed().items() if key not in ADJUSTABLE}
         if final := table.pop("final", None):  # a verdict changes no model
             final.pop("verdict", None)
             table |= {"final": final} if final else {}
-        if self.partition.sizes is None:  # plans from before this key keep their digest
+        if self.partition.sizes is None:
             del table["partition"]["sizes"]
         # What the method decides counts as if the plan said it.
         table["matching"] |= {
@@ -180,43 +195,56 @@ class Plan(PlanMeaning):
             table[part][key] = getattr(self, key)
             if not table[part][key]:
                 del table[part][key]
-        # A module's finer steps are the sender's affair, and releases with the method's read them.
+        # A module's finer steps are the sender's affair: a receiver reads any.
         if self.quantisation and self.network.quantisation is None:
             table["network"]["quantisation"] = self.traits.quantisation
         return digest_of(table)
 
     def to_toml(self) -> str:
         """Return the plan as TOML that `from_toml` reads back."""
-        return self.commented(tomli_w.dumps(self._dump(exclude_none=True)))
+        table = self._dump(exclude_none=True)
+        # Unmarked, a list of fitted keys would be taken for one that is still to be converted.
+        mark = PLAN.comment if "tailor" in table["training"] else ""
+        if self._founding_values:
+            founded = self.founding._dump(exclude_none=True)
+            names = dict.fromkeys(key.partition(".")[0] for key in self.adjusted_keys)
+            table[FOUNDING] = {"digest": self.digest} | {name: founded[name] for name in names}
+        return mark + tomli_w.dumps(table)
 
-    def commented(self, text: str) -> str:
-        """Return a TOML text of this plan's keys, with its founding values if it was adjusted."""
-        digest = self.digest if self._founding_values else ""
-        return with_comment(text, digest, FOUNDED, dict(self._founding_values))
-
-    def _as_commented(self, text: str) -> Self:
-        if (stated := read_comment(text, self)) is None:
-            return self
-        digest, founding, in_use = stated
-        plan = in_use.founded_as(founding)
-        # The stated digest is never taken over. It only voids the comment in a file that has since
+    @classmethod
+    def _of_table(cls, table: dict[str, Any], source: str) -> Self:
+        """Return the plan of a text's keys. Raises ValidationError and UserError."""
+        founded = table.pop(FOUNDING, None)
+        in_use = cls.model_validate(table)
+        if founded is None:
+            return in_use
+        if not isinstance(founded, dict):
+            raise UserError(f"{source}: {FOUNDING} must be a table", "panmesh writes it by itself")
+        digest = founded.pop("digest", None)
+        # The stated digest is never taken over. It only voids the table in a file that has since
         # become another plan, as by bootstrap change.
-        return plan if plan.digest == founding.digest == digest else self
+        try:
+            founding = cls.model_validate(table | founded)
+        except ValidationError:
+            return in_use
+        plan = in_use.founded_as(founding)
+        return plan if plan.digest == founding.digest == digest else in_use
 
     @classmethod
     def from_toml(cls, text: str, *, source: str = "the plan") -> Self:
         """Parse a plan. Raises UserError that names the key and what is wrong with it."""
         RUN.check_text(text, source)
+        PLAN.check_text(text, source)
         try:
-            table = parse_toml(text)
+            table = parse_toml(plans.converted(text))
         except ValueError as error:
             raise UserError(f"{source} is not valid TOML: {error}") from None
         try:
-            return cls.model_validate(table)._as_commented(text)
+            return cls._of_table(table, source)
         except ValidationError as error:
             hint = 'the manual\'s "Keys of a plan" lists every key'
             if any(item["type"] == "extra_forbidden" for item in error.errors()):
-                hint += "; for a key of a newer release, upgrade panmesh on this machine"
+                hint += "; for a key of a newer panmesh, upgrade it on this machine"
             if meant := meant_key(error, cls):
                 hint = f"{meant} {hint}"
             raise UserError(f"{source}: " + describe(error), hint) from None

@@ -60,9 +60,8 @@ def test_files_and_changes_keep_whether_epochs_are_given(training, tmp_path):
     (tmp_path / "s.toml").write_text(checked({"plan": plan}).changed({"links.loss": 0.1}).to_toml())
     copies = [Plan.from_toml(plan.to_toml()), changed(plan, {"seed": 0})]
     copies.append(load(tmp_path / "s.toml").plan)
-    if "lr" in training:  # as a trial writes its plan for the devices
-        short = plan.model_dump(mode="json", exclude_defaults=True)
-        copies.append(Plan.from_toml(tomli_w.dumps(short)))
+    short = plan.model_dump(mode="json", exclude_defaults=True)  # as a trial writes it for devices
+    copies.append(Plan.from_toml(tomli_w.dumps(short)))
     for copy in copies:
         assert copy.training.gives_epochs == ("epochs" in training)
         assert copy.digest == plan.digest

@@ -10,7 +10,7 @@ from torch import nn
 import panmesh
 from bootstrap.cli.tickets import init
 from peer.plan import Plan
-from peer.plan.module_settings import module_training
+from peer.plan.fitted_keys import FOR_ADAMW
 from peer.plan.tables.data import TablePlan
 from peer.runtime.python.objects import sources_of
 from simulations.experiments.sites.experiment import Experiment
@@ -21,7 +21,7 @@ from tests.own_code.made_up import clouds, loaders
 
 pytestmark = [pytest.mark.ci, pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")]
 DECAY = "training.weight_decay"
-USUAL = module_training({})
+USUAL = FOR_ADAMW
 SHORT = {"rounds": 20, "training.steps": 4}
 
 
@@ -62,6 +62,7 @@ def test_a_rate_that_is_far_too_high_is_lowered_and_a_fleet_takes_that_over(tmp_
         sites, model=Touchy, methods="auto", plan=SHORT, out=tmp_path / "trial"
     )
     assert result.plan.training.lr < USUAL["lr"] / 5
+    assert f'lr = "auto from {result.plan.training.lr}"' in result.plan.to_toml()
     init(tmp_path / "fleet", listen="127.0.0.1:7700", plan=tmp_path / "trial" / "plan.toml")
     assert Plan.load(tmp_path / "fleet" / "plan.toml").training == result.plan.training
 

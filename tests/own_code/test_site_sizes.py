@@ -44,11 +44,11 @@ def test_a_large_site_takes_the_users_value_exactly(key):
     assert bool(tensor_share(plan, sizes_of(5000))) == (key != "lr")
 
 
-def test_a_given_decay_that_equals_the_default_is_not_lowered_in_silence():
+def test_a_given_decay_that_equals_the_usual_one_is_not_lowered():
     sites = {name: (*clouds(40), *clouds(20)) for name in "ab"}
     plan = {"training.weight_decay": 0.15}
-    with pytest.warns(panmesh.PanmeshWarning, match="over 384 samples gets less; .* write 0.1501"):
-        panmesh.simulate_sites(sites, model=plain, methods="local", rounds=1, plan=plan)
+    result = panmesh.simulate_sites(sites, model=plain, methods="local", rounds=1, plan=plan)
+    assert tailored(result.plan, sizes_of(5000)).training.weight_decay == 0.15
 
 
 def test_a_large_site_begins_nearer_to_the_mean():
@@ -66,7 +66,7 @@ def test_a_long_round_hardly_moves_the_weights_of_an_absent_class():
     x, y = clouds(6000, spread=1.0)
     fitted = fleet_plan(n=2, classes=3)
     same_rate = tailored(fitted, sizes_of(3200)).training.lr
-    exact = changed(fitted, {"training.lr": same_rate, "training.tailor": ["steps", "prior"]})
+    exact = changed(fitted, {"training.lr": same_rate, "training.batch": 32})
     moves = []
     for plan in fitted, exact:
         learner = innermost(learner_of(plan, 0, (x[y < 2], y[y < 2]), linear))

@@ -19,8 +19,8 @@ from bootstrap.server import BootstrapNode
 from panmesh import Peer, PeerSettings, Plan, export_model, load_model
 from peer.base.files import formats
 from peer.errors import NewerFormatError
+from peer.migrate.plans import first_digests
 from peer.network.security.membership_file import MembershipFile, found
-from peer.plan.history import former_digests
 from peer.storage.originals import ORIGINAL
 from peer.storage.run_directory import read_json, read_plan
 from peer.storage.runs.rows import read_metrics, read_topology
@@ -167,12 +167,12 @@ def test_a_new_key_at_its_default_does_not_change_a_plans_identity(table):
     later = create_model("Later", __base__=Plan, **added)
     plan, same = Plan(n=4), later(n=4)
     assert (same.digest, same.to_toml()) == (plan.digest, plan.to_toml())
-    assert former_digests(same) == former_digests(plan) != ()
+    assert first_digests(same) == first_digests(plan) != ()
     assert Scenario(plan=same).digest == Scenario(plan=plan).digest
     changed = later(n=4, **({table: {"novel": 8}} if table else {"novel": 8}))
     assert changed.digest != plan.digest
     assert later.from_toml(changed.to_toml()).digest == changed.digest
-    assert former_digests(changed) == ()
+    assert first_digests(changed) == ()
 
 
 def test_a_plan_with_later_keys_has_no_former_digest():
@@ -181,7 +181,7 @@ def test_a_plan_with_later_keys_has_no_former_digest():
         {"matching": {"ema": 0.5}},
         {"task": {"metric": "f1"}},
     ):
-        assert former_digests(Plan(n=4, **keys)) == ()
+        assert first_digests(Plan(n=4, **keys)) == ()
 
 
 def test_a_federation_file_has_no_key_that_earlier_releases_refuse(written):

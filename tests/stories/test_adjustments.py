@@ -81,7 +81,7 @@ async def test_a_tailored_module_trains_by_the_new_values(tmp_path):
         await world.until(lambda: all(site.has_model for site in sites))
         keys = {"lr": 0.017, "lr_decay": 1.0, "cosine": False, "optimiser": "sgd", "fine_tune": 1}
         keys = {f"training.{key}": value for key, value in keys.items()}
-        await edit(world, keys | {"training.tailor": [*{"lr", *world.plan.training.tailor}]})
+        await edit(world, keys)
         await learn_by(world, keys, sites)
         await world.wait(70)
         assert 0.017 in rates
@@ -101,8 +101,7 @@ async def test_an_own_step_gets_the_new_batches(tmp_path):
             site.start()
         await world.until(lambda: all(site.has_model for site in sites))
         keys = {"training.steps": 3, "training.batch": 7}
-        tailor = [key for key in world.plan.training.tailor if key != "steps"]
-        await edit(world, keys | {"training.tailor": tailor})
+        await edit(world, keys)
         await learn_by(world, keys, sites)
         assert [7, 7, 7] in rounds
 

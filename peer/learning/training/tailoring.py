@@ -1,4 +1,4 @@
-"""What a peer makes of the keys in `training.tailor`, by its own module, loader and samples."""
+"""What a peer makes of the keys that are "auto", by its own module, loader and samples."""
 
 from __future__ import annotations
 
@@ -14,7 +14,8 @@ from peer.learning.training.schedule import samples_per_round
 from peer.plan import Plan
 from peer.plan.adjustment import OF_OPTIMISER, with_values
 from peer.plan.catalog import FLOWER
-from peer.plan.module_settings import STEPS, WEIGHT_DECAY, share_of_small_site
+from peer.plan.fitted_keys import STEPS
+from peer.plan.module_settings import share_of_small_site
 
 FULL_RATE_UP_TO: Final = 10_000
 """[choice] Beyond so many trained weights, the learning rate falls with the third root of their
@@ -50,9 +51,8 @@ def tailored(plan: Plan, sizes: Sizes) -> Plan:
         # AdamW's steps are all about as long, so their noise grows with the root of their number.
         by_steps = math.sqrt(_share_of_short_round(plan, sizes.samples))
         update["lr"] = training.lr * by_size * by_task * by_steps
-    # Earlier releases refuse a further word in `tailor`, so the value tells that it is panmesh's.
-    if training.weight_decay == WEIGHT_DECAY and training.optimiser == "adamw":
-        update["weight_decay"] = WEIGHT_DECAY * share_of_small_site(sizes.samples)
+    if "weight_decay" in training.tailor:
+        update["weight_decay"] = training.weight_decay * share_of_small_site(sizes.samples)
     return plan.model_copy(update={"training": training.model_copy(update=update)})
 
 
@@ -104,7 +104,7 @@ def warn_of_idle_adjustments(plan: Plan, sizes: Sizes) -> None:
     """Warn of each adjusted key whose value does not decide this peer's training."""
     wanted = plan.training
     in_use = tailored(plan, sizes).training
-    remedy = 'training.tailor replaces it; take "{}" out of that list'
+    remedy = 'each device fits it; write a number, and have no "{}" in training.tailor'
     idle = {}
     if in_use.steps != wanted.steps:
         idle["training.steps"] = remedy.format("steps")

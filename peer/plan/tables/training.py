@@ -10,8 +10,10 @@ from pydantic import (
     SerializerFunctionWrapHandler,
     field_validator,
     model_serializer,
+    model_validator,
 )
 
+from peer.plan.fitted_keys import from_words, in_words
 from peer.plan.tables.common import PlanTable
 
 LEAST_IN_ROUND: Final = 10
@@ -19,14 +21,19 @@ LEAST_IN_ROUND: Final = 10
 
 
 class TrainingPlan(PlanTable):
-    """Local training: momentum SGD or AdamW, a fresh optimiser every round."""
+    """Local training: momentum SGD or AdamW, a fresh optimiser every round.
+
+    A number is used as it stands. With "auto" in its place, each peer fits the key to its torch
+    module and samples, and "auto from 0.005" also gives the value to start from.
+    """
 
     optimiser: Literal["sgd", "adamw"] = Field(default="sgd", description="the optimiser")
     steps: int | None = Field(
         default=None,
         ge=1,
         le=1_000_000,
-        description="batches per round, whatever a peer's size; whole epochs if not given",
+        description="batches per round, whatever a peer's size; whole epochs if not given; "
+        '"auto": an epoch, but from 12 to 100',
     )
     epochs: int = Field(
         default=2,
@@ -34,19 +41,24 @@ class TrainingPlan(PlanTable):
         le=1000,
         description="epochs per round; if not given, a training step of your own gets one",
     )
-    batch: int = Field(default=50, ge=1, description="batch size")
-    lr: float = Field(default=0.05, gt=0, description="learning rate of round 1")
+    batch: int = Field(
+        default=50, ge=1, description='batch size; "auto": that of your DataLoader, else 32'
+    )
+    lr: float = Field(
+        default=0.05,
+        gt=0,
+        description='learning rate of round 1; "auto": 0.02 (with SGD 0.003), and less for over '
+        "10,000 weights, for over 12 steps and for a regression",
+    )
     lr_decay: float = Field(default=0.99, gt=0, le=1, description="factor on lr after each round")
     cosine: bool = Field(
         default=False, description="let lr fall along a cosine until each usable model"
     )
-    tailor: tuple[Literal["lr", "steps", "batch", "prior"], ...] = Field(
+    tailor: tuple[Literal["lr", "steps", "batch", "prior", "weight_decay"], ...] = Field(
         default=(),
-        max_length=4,
-        description="keys that each peer fits to its torch module and samples: lr falls for over "
-        "10,000 weights, for over 12 steps and for a regression, steps grow to an epoch or 100, "
-        "batch is the DataLoader's, and evenly spread classes get no prior; with any of them, "
-        "AdamW's weight_decay of 0.15 falls for over 384 samples",
+        max_length=5,
+        description='another way to write "auto from": the keys that each peer fits, starting from '
+        'their values; if not given, those that are "auto"',
     )
     momentum: float = Field(default=0.9, ge=0, lt=1, description="momentum")
     eps: float | None = Field(
@@ -56,7 +68,11 @@ class TrainingPlan(PlanTable):
         description="AdamW's eps; if not given, 1e-8 for your own module on arrays or loaders "
         "that it takes as they are, and otherwise 0.001",
     )
-    weight_decay: float = Field(default=0.0, ge=0, description="L2 penalty")
+    weight_decay: float = Field(
+        default=0.0,
+        ge=0,
+        description='L2 penalty; "auto": 0.15 (with SGD 0.01), and less for over 384 samples',
+    )
     statistics: Literal["average", "local"] = Field(
         default="average",
         description="whether BatchNorm's running statistics are averaged like weights, or stay "
@@ -71,7 +87,7 @@ class TrainingPlan(PlanTable):
     prior: bool | None = Field(
         default=None,
         description="correct each peer's classifier for its own class shares, in training and "
-        "prediction; the method decides if not given",
+        'prediction; the method decides if not given; "auto": only where the classes are uneven',
     )
     fine_tune: int = Field(
         default=0,
@@ -88,18 +104,33 @@ class TrainingPlan(PlanTable):
         listed = given if isinstance(given, list | tuple) else [given]
         return [str(item) if type(item) is int else item for item in listed]
 
+    @model_validator(mode="before")
+    @classmethod
+    def _fitted_keys(cls, given: object) -> object:
+        return from_words(given) if isinstance(given, dict) else given
+
     @model_serializer(mode="wrap")
-    def _keeping_whether_epochs_are_given(
+    def _as_written(
         self, dump: SerializerFunctionWrapHandler, info: SerializationInfo[Any]
     ) -> dict[str, Any]:
-        """A user's step trains otherwise if a plan says `epochs = 2` than if it says nothing. So
-        the shortened dumps, of which files and changed plans are made, neither add nor drop it."""
+        """Dump the keys as a user writes them, so that a number which replaces one is used."""
         table: dict[str, Any] = dump(self)
+        # The shortened dumps, of which files and changed plans are made, neither add nor drop it.
         if self.gives_epochs and info.exclude_defaults:
             table["epochs"] = self.epochs
         if not self.gives_epochs and info.exclude_none:
             table.pop("epochs", None)
-        return table
+        table.pop("tailor", None)
+        return table | in_words(vars(self))
+
+    def __eq__(self, other: object) -> bool:
+        """A user's step trains otherwise if a plan says `epochs = 2` than if it says nothing."""
+        if not isinstance(other, TrainingPlan):
+            return NotImplemented
+        return vars(self) == vars(other) and self.gives_epochs == other.gives_epochs
+
+    def __hash__(self) -> int:
+        return hash(tuple(vars(self).values()))
 
     @property
     def gives_epochs(self) -> bool:

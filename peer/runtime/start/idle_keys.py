@@ -15,6 +15,7 @@ from peer.matching.registry import is_algorithm
 from peer.plan import Plan
 from peer.plan.adjustment import OF_OPTIMISER
 from peer.plan.catalog import FLOWER
+from peer.plan.fitted_keys import FOR_ADAMW, FOR_SGD
 from peer.plan.methods import TABLE_TRAINING
 from peer.plan.module_settings import module_training
 from peer.plan.safety import EFFECTS, dotted_keys, set_keys
@@ -22,12 +23,8 @@ from peer.plan.safety import EFFECTS, dotted_keys, set_keys
 OwnCode = Literal["none", "step", "loop"]
 """What the user's code does in training: nothing, the step, or also all choices of batches."""
 
-_WRITTEN_TRAINING: Final = (
-    TABLE_TRAINING,
-    module_training({}),
-    {"lr": 0.003, "lr_decay": 0.97, "weight_decay": 0.01},
-)
-"""The values that panmesh writes into plans. The last are those of earlier releases."""
+_WRITTEN_TRAINING: Final = (TABLE_TRAINING, module_training({}), FOR_ADAMW, FOR_SGD)
+"""The values that panmesh writes into plans."""
 _FITTED: Final = dotted_keys(training="steps batch tailor", matching="weighting", final="groups")
 _LIKE_THE_APP: Final = dotted_keys(matching="weighting", defence="rule byzantine")
 _BY_METHOD: Final = "with the method {method}"

@@ -10,6 +10,7 @@ from typing import Any
 
 import tomli_w
 
+from peer.base.files import formats
 from peer.base.files.spreadsheet import csv_text
 from peer.base.files.user_files import write_output
 from peer.base.logs import warn_once
@@ -33,7 +34,7 @@ from simulations.experiments.sites.measured.results import MeasuredResults
 from simulations.experiments.sites.measured.trial import MeasuredTrial
 from simulations.experiments.sites.outputs import OutputResults
 from simulations.experiments.sites.page import write_report
-from simulations.experiments.sites.pilots import chosen_settings
+from simulations.experiments.sites.pilots import chosen_settings, with_settings
 from simulations.experiments.sites.planning import plan_sites, read_sites, with_public_ranges
 from simulations.experiments.sites.results import Results
 from simulations.experiments.sites.samples import SiteData
@@ -137,7 +138,7 @@ class Experiment:
             trial = replace(trial, lines=self._lines_of(self.seeds[0]))
         audience.introduce(self._checked_results(trial, data).introduction)
         settings = chosen_settings(trial, workers(trial)) if isinstance(trial, Trial) else {}
-        self.lines = replace(self.lines, common=changed(self.lines.common, settings))
+        self.lines = replace(self.lines, common=with_settings(self.lines.common, settings))
         trial = replace(trial, lines=self._lines_of(self.seeds[0]), settings=settings)
         results = self._checked_results(trial, data)
         reused = [] if folder is None else folder.begin(self._runs_like(trial))
@@ -208,14 +209,20 @@ class Experiment:
         ]
         spec = trial.compute.sources.texts.data
         write_json(out / SITES, {"version": 1, "data": spec, "sites": sites})
-        named = plan.model_dump(include={"method", "model", "rounds", "seed"})
+        keys = plan.model_dump(include={"method", "model", "rounds", "seed"})
+        keys |= plan.model_dump(mode="json", exclude_defaults=True)
+        # bootstrap init chooses the time-outs that the user has not, so even a default is written.
+        network = plan.network.model_dump(exclude_none=True)
+        if given := [key for key in network if f"network.{key}" in trial.lines.changes]:
+            keys["network"] = keys.get("network", {}) | {key: network[key] for key in given}
         flags = self._flags_of_devices(trial)
         write_output(
             out / PLAN,
             "# Serve it:      bootstrap --plan plan.toml --listen HOST:PORT\n"
             f"# At each site:  peer --bootstrap HOST:PORT --index I --state DIR {flags}\n"
             f"# I is the site's place in partition.names, from 0; {SITES} lists them.\n"
-            + tomli_w.dumps(named | plan.model_dump(mode="json", exclude_defaults=True)),
+            + formats.PLAN.comment
+            + tomli_w.dumps(keys),
         )
 
     def _flags_of_devices(self, trial: BaseTrial) -> str:

@@ -7,7 +7,7 @@ a lower one is clearly better. No test sample has a part in this.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from itertools import cycle, islice
 from typing import Final
@@ -27,8 +27,8 @@ from peer.learning.blend.stage import BlendStage
 from peer.learning.ending.network import Network
 from peer.plan import FinalPlan, Plan
 from peer.plan.catalog import HEAD
+from peer.plan.fitted_keys import STEPS, fitted_from
 from peer.plan.methods import AUTO
-from peer.plan.module_settings import STEPS
 from simulations.experiments.sites.jobs import Trial
 from simulations.running.run import changed
 from simulations.running.workers import Workers, with_notes
@@ -77,6 +77,13 @@ def chosen_settings(trial: Trial, workers: Workers) -> dict[str, float]:
                 break
             best = rate
     return {} if best == first else {RATE: best}
+
+
+def with_settings(plan: Plan, settings: Mapping[str, float]) -> Plan:
+    """Return a plan with the `chosen_settings`. A key that the sites fit then starts from them."""
+    fitted = {f"training.{name}" for name in plan.training.tailor}
+    values = {key: fitted_from(own) if key in fitted else own for key, own in settings.items()}
+    return changed(plan, values)
 
 
 def _can_choose(trial: Trial, plan: Plan) -> bool:
@@ -156,7 +163,7 @@ def _pilots(trial: Trial, plan: Plan, rates: Sequence[float]) -> dict[float, Arr
     for rate in rates:
         network = sites[0].alone.networks(None).initial()
         if rate != _UNTRAINED:
-            network = _trained(in_turn, changed(short, {RATE: rate}), plan)
+            network = _trained(in_turn, with_settings(short, {RATE: rate}), plan)
         found[rate] = np.concatenate([_errors(site, network) for site in sites])
     return found
 

@@ -18,15 +18,9 @@ from peer.learning.task_check import measure_keys, task_kind
 from peer.learning.training.tasks import task_for
 from peer.plan import MatchingPlan, PartitionPlan, Plan, TrainingPlan
 from peer.plan.catalog import CUSTOM, OWN
+from peer.plan.fitted_keys import BATCH, STEPS
 from peer.plan.methods import AUTO, TABLE_TRAINING
-from peer.plan.module_settings import (
-    BATCH,
-    ROUNDS,
-    STEPS,
-    WEIGHT_DECAY,
-    module_training,
-    module_weighting,
-)
+from peer.plan.module_settings import ROUNDS, module_training, module_weighting
 from peer.plan.tables.data import Encoding, TablePlan
 from peer.wording import flag
 from simulations.experiments.sites.samples import SampleData, SiteData
@@ -142,12 +136,6 @@ def _keys_of_sites(names: Sequence[str]) -> dict[str, Any]:
 
 def _with_module_training(plan: Plan, changes: Mapping[str, Any]) -> Plan:
     training = TrainingPlan.model_validate(module_training(changes))
-    if changes.get("training.weight_decay") == WEIGHT_DECAY:  # no plan can tell who wrote it
-        warn_once(
-            f"training.weight_decay = {WEIGHT_DECAY} is the default, of which a site with over "
-            f"{STEPS[0] * BATCH} samples gets less; to keep it fixed, "
-            f"write {WEIGHT_DECAY + 0.0001:g}"
-        )
     weighting = module_weighting(changes, by_sums=plan.by_sums)
     return changed(
         plan.model_copy(update={"training": training}), {"matching.weighting": weighting}

@@ -1,17 +1,19 @@
 """An adjusted plan keeps its digest, and hides nothing behind it."""
 
-import json
 import logging
 import tomllib
 
 import pytest
+import tomli_w
 
 from bootstrap.tickets.changed_plan import edited
 from peer.errors import UserError
 from peer.learning.training.tailoring import Sizes, warn_of_idle_adjustments
+from peer.migrate.plans import first_digests
 from peer.plan import Plan
-from peer.plan.adjusted_text import ADJUSTED, FOUNDED
-from peer.plan.history import adjusted, former_digests, obstacles, resumed, served_text
+from peer.plan.adjustment import changes_text
+from peer.plan.history import adjusted, obstacles, resumed
+from peer.plan.module_settings import module_training
 from peer.runtime.owner.floors import Floors
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import CHECKPOINTS
@@ -38,12 +40,11 @@ def test_both_texts_keep_the_digest_and_the_values(plan, keys):
     wanted = with_edits(plan, keys)
     new = adjusted(wanted, plan)
     assert new.digest == plan.digest != wanted.digest
-    assert former_digests(new) == former_digests(plan)
+    assert first_digests(new) == first_digests(plan)
     assert new.model_dump() == wanted.model_dump()
-    assert Plan.from_toml(new.to_toml()) == Plan.from_toml(served_text(new)) == new
-    # An earlier release reads only the keys.
-    assert tomllib.loads(served_text(new)) == tomllib.loads(plan.to_toml())
-    assert served_text(adjusted(plan, new)) == plan.to_toml()
+    assert Plan.from_toml(new.to_toml()) == new
+    assert Plan.from_toml(tomli_w.dumps(tomllib.loads(new.to_toml()))) == new  # without comments
+    assert adjusted(plan, new).to_toml() == plan.to_toml()
     assert not Plan.from_toml(edited(new.to_toml(), {"generation": 2})).adjusted_keys
 
 
@@ -59,16 +60,37 @@ def test_both_texts_keep_the_digest_and_the_values(plan, keys):
         (PRIVATE, "privacy.noise", 0.5, "what may leave"),
     ],
 )
-def test_other_keys_make_another_plan_whatever_a_comment_says(plan, key, value, reason):
+def test_other_keys_make_another_plan_whatever_its_text_claims(plan, key, value, reason):
     wanted = with_edits(plan, {key: value, "training.lr": 0.5})
     assert adjusted(wanted, plan).digest != plan.digest
     ((named, why),) = obstacles(wanted, plan).items()
     assert named == key
     assert reason in why
-    comment = f"# The plan {plan.digest} {ADJUSTED} {json.dumps({key: value})}\n"
-    assert Plan.from_toml(comment + plan.to_toml()) == plan
-    comment = f'# The plan {plan.digest} {FOUNDED} {{"training.lr": 0.05}}\n'
-    assert Plan.from_toml(comment + wanted.to_toml()) == wanted
+    claim = {"founding": {"digest": plan.digest, **tomllib.loads(plan.to_toml())}}
+    assert Plan.from_toml(wanted.to_toml() + tomli_w.dumps(claim)) == wanted
+
+
+@pytest.mark.parametrize("table", ["[founding]", "[founding.training]\nlr = -1", "[founding.x]"])
+def test_a_damaged_founding_table_is_void(table):
+    assert Plan.from_toml(PLAIN.to_toml() + table) == PLAIN
+
+
+def test_founding_must_be_a_table():
+    with pytest.raises(UserError, match="founding must be a table"):
+        Plan.from_toml("n = 4\nfounding = 1")
+
+
+@pytest.mark.parametrize(
+    ("key", "value", "told"),
+    [("weight_decay", 0.15, "auto"), ("lr", 0.02, "auto"), ("epochs", 2, "none")],
+)
+def test_the_usual_number_is_an_edit_like_any_other(key, value, told):
+    plan = Plan(n=4, training=module_training({}))
+    new = adjusted(with_edits(plan, {f"training.{key}": value}), plan)
+    assert new != plan
+    assert (new.digest, new.founding) == (plan.digest, plan)
+    assert Plan.from_toml(new.to_toml()) == new
+    assert changes_text(plan, new) == f"training.{key} from {told} to {value}"
 
 
 def test_a_floor_refuses_an_edit_back_to_few_rows(tmp_path):
@@ -93,10 +115,10 @@ def test_a_finished_run_takes_other_values_only_with_more_rounds():
 
 def test_a_device_says_which_edits_do_not_apply_to_it(caplog):
     plan = Plan(n=4, training={"steps": 20, "tailor": ["lr", "steps"]})
-    new = adjusted(with_edits(plan, {"training.lr": 0.5, "training.steps": 5}), plan)
+    new = adjusted(with_edits(plan, {"training.lr": 0.5, "training.steps": "auto from 5"}), plan)
     with caplog.at_level(logging.WARNING):
         warn_of_idle_adjustments(new, Sizes(50_000, 4000, 1, has_step=False))
-        assert 'take "steps" out of that list' in caplog.text
+        assert "each device fits it; write a number" in caplog.text
         assert "training.lr" not in caplog.text
         warn_of_idle_adjustments(new, Sizes(50_000, 4000, 1, has_step=True))
         assert "training.lr does not apply" in caplog.text
