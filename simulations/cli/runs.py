@@ -273,15 +273,10 @@ def run_one_scenario(
 
 
 def _suits_laboratory(scenario: Scenario) -> bool:
-    """Tell whether the laboratory can run a scenario, and warn either way. Up to 0.6.0 every
-    scenario ran on the virtual network, so one that it cannot run is no error."""
+    """Tell whether the laboratory can run a scenario, and warn if it cannot."""
     if (cause := beyond_laboratory(scenario)) is not None:
         warn_once(f"the laboratory cannot run {cause}: this scenario runs on the virtual network")
         return False
-    warn_once(
-        "the laboratory has no time and loses no message, so summary.json gets no virtual_s; up to "
-        "0.6.0 this command used the virtual network, which --backend virtual still does"
-    )
     return True
 
 

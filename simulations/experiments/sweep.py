@@ -35,7 +35,7 @@ from simulations.running.study import CELLS, OVER_SAMPLES, check_collection, lin
 from simulations.running.study_runs import make_runs
 from simulations.scenarios.run_scenario import check_virtual, graph_digest
 from simulations.scenarios.scenario_task import ScenarioTask
-from simulations.scenarios.spec.scenario import SCENARIO, Scenario, load
+from simulations.scenarios.spec.scenario import Scenario
 
 COLUMNS = (
     "accuracy_mean", "accuracy_worst", "precision", "recall", "bytes_received", "virtual_s",
@@ -43,7 +43,7 @@ COLUMNS = (
 )  # fmt: skip
 """Figures of a summary that the table has."""
 AGREEMENT = ("common_mean", "common_worst", "consensus_distance", "spectral_gap")
-"""Further figures, which the runs of earlier releases lack."""
+"""Further figures, which not every run has."""
 BELOW_LOCAL = "below_local"
 USUAL_OPTIONS = ComputeOptions()
 
@@ -88,18 +88,12 @@ def make_cells(
     Peers are evaluated in every `evaluate_every`-th round (by default a fiftieth of all) and in the
     last. Raises UserError when a combination makes no scenario.
     """
-    # By content: the digests in the names differ between releases.
-    kept = {
-        (load(file.with_name(SCENARIO)).digest, read_json(file).get("compute", "")): file.parent
-        for file in sorted((out / CELLS).glob(f"*/{SUMMARY}"))
-        if file.with_name(SCENARIO).is_file()
-    }
     cells = []
     for labels, changes in combinations(grid):
         varied = scenario.changed(changes, home)
         label = compute.label(varied.plan)
         name = "-".join(filter(None, (varied.plan.method, varied.digest, label)))
-        folder = kept.get((varied.digest, label), out / CELLS / name)
+        folder = out / CELLS / name
         every = evaluate_every or max(1, varied.plan.rounds // 50)
         cells.append(SweepCell(varied.plan, folder, compute, every, scenario=varied, labels=labels))
     return cells

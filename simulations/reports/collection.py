@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 import os
+import re
 import tomllib
 from collections.abc import Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass, replace
@@ -23,8 +24,8 @@ from peer.errors import UserError
 from peer.matching.registry import method_names
 from peer.metrics.headline import Headline, common_headline, headline_of
 from peer.metrics.rows import MetricRow, TopologyRow
+from peer.migrate import studies
 from peer.plan import Plan
-from peer.plan.history import former_digests
 from peer.plan.methods import ALONE, METHODS, central_methods
 from peer.storage.run_directory import PLAN, SUMMARY, read_json
 from peer.storage.runs.rows import read_metrics, read_topology
@@ -186,10 +187,10 @@ def read_collection(path: Path) -> Collection:
 
 
 def _once_each(runs: Sequence[Run]) -> list[Run]:
-    """Return the runs without repetitions: release 5db6c07 ran those of f270cb2 again."""
-    latest_last = sorted(runs, key=lambda run: run.plan.digest[:12] in run.folder.name)
-    kept = {frozenset(run.keys.items()): run for run in latest_last}
-    return sorted(kept.values(), key=lambda run: run.folder)
+    """Return the runs without repetitions."""
+    settings = {run.folder: run.keys for run in runs}
+    kept = studies.without_repetitions(settings, {run.folder: run.plan.digest for run in runs})
+    return [run for run in runs if run.folder in kept]
 
 
 def _with_short_paths(runs: Sequence[Run]) -> list[Run]:
@@ -221,20 +222,18 @@ def _name_of(folder: Path, plan: Plan) -> str:
 
 def _read(folder: Path) -> Run:
     plan = Plan.load(folder / PLAN)
-    # Whether a file spells out the gate's defaults, as those of f270cb2 do, is no setting.
+    # Whether a file spells out the defaults of the gate and of the epochs is no setting.
     explicit = plan.model_copy(update={"defence": plan.defence_in_use})
     keys = _flat(tomllib.loads(explicit.to_toml()))
-    keys["training.epochs"] = str(plan.training.epochs)  # earlier releases wrote out its default
+    keys["training.epochs"] = str(plan.training.epochs)
     if (folder / SCENARIO).is_file():
         table = _scenario_table(folder)
         table["churn"] = Churn().model_dump(exclude_none=True) | table.get("churn", {})
         table["compute"] = read_json(folder / SUMMARY).get("compute", "")
         return Run(folder, plan, keys | _flat({k: v for k, v in table.items() if k != "plan"}))
     # What the laboratory was told beside the plan is in the directory's name, and in the summary.
-    compute = folder.name
-    for digest in (plan.digest, *former_digests(plan)):
-        compute = compute.removeprefix(f"{_name_of(folder, plan)}-{digest[:12]}")
-    compute = compute.removeprefix("-")
+    name_and_digest = rf"^{re.escape(_name_of(folder, plan))}-[0-9a-f]{{12}}-?"
+    compute = re.sub(name_and_digest, "", folder.name)
     attack = read_json(folder / SUMMARY).get("attack")
     if attack is not None:
         compute = compute.removesuffix(attack).removesuffix("-")

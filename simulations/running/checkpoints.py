@@ -1,7 +1,7 @@
 """The checkpoint of a long run in the laboratory, from which the same command resumes.
 
-It is only a saving of time. One that is damaged, or of other inputs or another release, is ignored,
-and the run starts anew. A finished run has none.
+It is only a saving of time. One that is damaged, or of other inputs or another version of panmesh,
+is ignored, and the run starts anew. A finished run has none.
 
 A user's code may remember something that no checkpoint holds. So a checkpoint counts only once the
 next round has ended, and is named after the digest of that round's models. A resumed run repeats

@@ -176,7 +176,7 @@ class ComputeOptions:
 
     def label(self, plan: Plan) -> str:
         """Return what tells results by other options apart in names; empty for the default."""
-        # Such a plan has the digest of one with `epochs = 2`, and earlier releases ran it so.
+        # Such a plan has the digest of one with `epochs = 2`, which gives a step two passes.
         training = plan.training
         leaves_passes_open = not training.gives_epochs and training.steps is None
         has_bare_step = self.sources.step is not None and not self.needs_learners

@@ -1,48 +1,35 @@
 """The one rule by which a finished run is reused: it has the same plan, code and data.
 
 Each run directory records the fingerprints of its inputs. panmesh's own version is none of them,
-since a study that one release began must go on under the next.
+since a study must go on after an upgrade.
 """
 
 from __future__ import annotations
 
-import tomllib
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
-from functools import cached_property
 from pathlib import Path
 from typing import Self
 
-from peer.base.logs import warn_once
 from peer.base.progress import tell
 from peer.errors import UserError
 from peer.learning.from_samples import forget_shared
 from peer.matching.registry import own_methods
+from peer.migrate import studies
 from peer.plan import Plan
 from peer.plan.digests import digest_of
-from peer.storage.run_directory import (
-    MODELS,
-    SUMMARY,
-    panmesh_version,
-    read_json,
-    read_plan,
-    write_json,
-)
+from peer.storage.run_directory import MODELS, SUMMARY, panmesh_version, read_json, write_json
 from peer.wording import flag, for_python
 from simulations.running.checkpoints import discard_checkpoint
-from simulations.running.fingerprints import fingerprint
 from simulations.running.maker import ComputeOptions
-from simulations.running.own_parts import DATA, fingerprints, method_part, own_parts
+from simulations.running.own_parts import fingerprints, method_part, own_parts
 from simulations.running.run import check_out, is_finished
 
 INPUTS = "inputs.json"
 """The file of a run directory that has the fingerprints of all that the run was made of."""
 _PLAN = "the plan"
-_RELEASED_METHODS = "methods.json"
-"""Up to release 4b47d8a9, this file of a study had the fingerprints of own methods, by name."""
 _VERSION = "the version of panmesh"
 _FORMAT = "format"
-"""The records that `simulate_topology` wrote up to release 4b47d8a9 lack this key."""
 
 Inputs = Mapping[str, str | None]
 """Fingerprints by the names that messages use; None for what cannot be looked into."""
@@ -56,6 +43,7 @@ class Wanted:
         further: texts for all else that decides its results, by the names that messages use.
         needs_models: whether a finished run that has left no models is made again.
         needs_record: whether a run without a record is refused, as its folder's name says little.
+            Otherwise it is made again.
     """
 
     plan: Plan
@@ -93,6 +81,8 @@ class StudyFolder:
         """
         for folder in wanted:
             check_out(folder, overwrite=True)
+        for cells in {folder.parent for folder in wanted}:
+            check_open(self.out, cells, replaced=wanted if self._overwrite else ())
         for folder in wanted if self._overwrite else ():
             discard_checkpoint(folder)
         pending = [
@@ -102,7 +92,7 @@ class StudyFolder:
         ]
         code = self._parts_of({run.plan.method for run in wanted.values()})
         for folder in sorted(set(others).difference(wanted)):
-            if is_finished(folder) and (changed := _changed(self._stored(folder), code)):
+            if is_finished(folder) and (changed := _changed(_stored(folder), code)):
                 if not self._overwrite:
                     raise _refusal(folder, f"which differs in {changed}")
                 self._outdated.add(folder)
@@ -143,7 +133,7 @@ class StudyFolder:
 
     def _inputs_of(self, run: Wanted) -> Inputs:
         return {
-            _PLAN: _plan_fingerprint(run.plan),
+            _PLAN: run.plan.fingerprint,
             **self._parts_of([run.plan.method]),
             **run.further,
             "device": self._compute.device,
@@ -153,45 +143,19 @@ class StudyFolder:
         """Tell whether a folder has the run. Raises UserError if it has another finished one."""
         if not is_finished(folder):
             return False
-        stored = self._stored(folder)
-        inputs = self._inputs_of(run)
-        if _has_record(folder):
-            if opaque := [name for name, digest in inputs.items() if digest is None]:
-                unknown = f"whether {opaque[0]} has changed cannot be told"
-                raise _refusal(folder, f"and {unknown}, as it cannot be pickled")
-            # A part that only one of the two has is a difference, too.
-            absent: dict[str, str | None] = dict.fromkeys([*inputs, *stored])
-            changed = _changed({**absent, **stored}, {**absent, **inputs})
-        elif run.needs_record:
-            raise _refusal(folder, "whose inputs were not recorded")
-        elif read_plan(folder).digest != run.plan.digest:
-            changed = _PLAN
-        else:
-            changed = _changed(stored, inputs)
-        if changed:
+        if not _has_record(folder):
+            if run.needs_record:
+                raise _refusal(folder, "whose inputs were not recorded")
+            return False
+        stored, inputs = _stored(folder), self._inputs_of(run)
+        if opaque := [name for name, digest in inputs.items() if digest is None]:
+            unknown = f"whether {opaque[0]} has changed cannot be told"
+            raise _refusal(folder, f"and {unknown}, as it cannot be pickled")
+        # A part that only one of the two has is a difference, too.
+        absent: dict[str, str | None] = dict.fromkeys([*inputs, *stored])
+        if changed := _changed({**absent, **stored}, {**absent, **inputs}):
             raise _refusal(folder, f"which differs in {changed}")
         return not run.needs_models or (folder / MODELS).is_dir()
-
-    def _stored(self, folder: Path) -> Inputs:
-        """Return what is known of the inputs of a finished run, in today's terms."""
-        if not _has_record(folder):
-            method = read_json(folder / SUMMARY).get("method", "")
-            methods = read_json(self.out / _RELEASED_METHODS)
-            return {method_part(method): methods[method]} if method in methods else {}
-        stored = read_json(folder / INPUTS)
-        stored.pop(_VERSION, None)
-        if stored.pop(_FORMAT, None) is None:
-            # That fingerprint of the plan changed with every key that plans have got since.
-            stored[_PLAN] = _plan_fingerprint(read_plan(folder))
-            if DATA in stored and stored[DATA] == self._data_as_released:
-                stored[DATA] = self._parts.get(DATA)
-        return stored
-
-    @cached_property
-    def _data_as_released(self) -> str | None:
-        """The data's fingerprint with the absolute paths of their files."""
-        parts = own_parts(self._compute.sources, (), home=Path.cwd())
-        return fingerprint(parts.get(DATA), reads_files=True)
 
     def _tell_reuse(self, reused: Collection[Path], runs: int) -> None:
         if not reused:
@@ -199,19 +163,20 @@ class StudyFolder:
         remedy = flag("overwrite", True) + " runs them again"
         line = f"Reused from {self.out}: {len(reused)} of {runs} runs. " + remedy + "."
         tell(for_python(line, self._arguments))
-        if not all(map(_has_record, reused)):
-            warn_once(
-                f"{self.out} has runs of an earlier release, which did not record their code and "
-                "data. They count as they are; " + remedy
-            )
 
 
-def _plan_fingerprint(plan: Plan) -> str:
-    """Return hex digits of what a plan's file states, which a new key of plans does not change.
+def check_open(study: Path, cells: Path, replaced: Collection[Path] = ()) -> None:
+    """Raise UserError if a run in `cells` that is not to be `replaced` allows no further one."""
+    for summary in sorted(cells.glob(f"*/{SUMMARY}")):
+        run = summary.parent
+        if run not in replaced and studies.is_closed(read_json(summary), read_json(run / INPUTS)):
+            raise studies.refusal(study, run)
 
-    The plan's digest alone would miss whether it gives its `epochs`, or asks for a verdict.
-    """
-    return digest_of({"digest": plan.digest, "keys": tomllib.loads(plan.to_toml())})
+
+def _stored(folder: Path) -> Inputs:
+    """Return the recorded inputs of a finished run."""
+    record = read_json(folder / INPUTS)
+    return {name: digest for name, digest in record.items() if name not in (_VERSION, _FORMAT)}
 
 
 def _changed(stored: Inputs, inputs: Inputs) -> str:

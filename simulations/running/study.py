@@ -21,7 +21,6 @@ from peer.matching.registry import method_names
 from peer.metrics import app_text
 from peer.metrics.headline import ACCURACY, Headline, headline_in
 from peer.plan import CentralPlan, CflPlan, MatchingPlan, Plan
-from peer.plan.history import former_digests
 from peer.plan.methods import ALONE, central_methods
 from peer.plan.tables.protection import UNDEFENDED
 from peer.storage.run_directory import PLAN, SUMMARY, read_json
@@ -314,15 +313,9 @@ def check_collection(out: Path) -> None:
 
 
 def cell_folder(out: Path, plan: Plan, compute: ComputeOptions) -> Path:
-    """Return the run directory of a plan in the study that is kept in `out`.
-
-    A finished run of an earlier release keeps the name that it has.
-    """
-    folders = [
-        out / CELLS / "-".join(filter(None, (plan.method, digest[:12], compute.label(plan))))
-        for digest in (plan.digest, *former_digests(plan))
-    ]
-    return next((folder for folder in folders if (folder / SUMMARY).is_file()), folders[0])
+    """Return the run directory of a plan in the study that is kept in `out`."""
+    parts = plan.method, plan.digest[:12], compute.label(plan)
+    return out / CELLS / "-".join(filter(None, parts))
 
 
 def _alone(plan: Plan) -> Plan:

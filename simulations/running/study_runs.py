@@ -12,10 +12,8 @@ from typing import Any
 
 from rich.console import Console
 
-from peer.base.sources import Sources
 from peer.metrics.headline import headline_in, scores_in
 from peer.storage.run_directory import SUMMARY, read_json
-from simulations.running.earlier_studies import warn_of_former_rules, with_earlier_inputs
 from simulations.running.jobs import on_ctrl_c, progress_bar, resuming_in
 from simulations.running.maker import ComputeOptions
 from simulations.running.reuse import StudyFolder
@@ -44,12 +42,6 @@ def make_runs(
         wanted = {folder: task.wanted for folder, task in by_folder.items()}
         pending = [by_folder[folder] for folder in kept.pending(wanted, _runs_of(cells, compute))]
         pending = [replace(task, inputs=kept.fingerprint_of(task.wanted)) for task in pending]
-        warn_of_former_rules(cells)
-        if pending:
-            sources = _as_begun(compute, cells)
-            pending = [
-                replace(task, compute=replace(task.compute, sources=sources)) for task in pending
-            ]
         total = sum(task.rows for task in pending)
         with on_ctrl_c(lambda: resuming_in(out)), progress_bar(console, total) as update:
             tally = _Tally(pending, console, update)
@@ -67,16 +59,6 @@ def _runs_of(cells: Path, compute: ComputeOptions) -> list[Path]:
     """Return the finished runs whose sources have these names; without sources, all."""
     runs = (file.parent for file in cells.glob(f"*/{SUMMARY}"))
     return [run for run in runs if compute.inputs_digest in run.name]
-
-
-def _as_begun(compute: ComputeOptions, cells: Path) -> Sources:
-    """Return the sources that give new runs the inputs of the finished runs in `cells`."""
-    texts = compute.sources.texts
-    if texts.data is None or texts.evaluate is not None:  # no earlier release had evaluate
-        return compute.sources
-    runs = _runs_of(cells, compute)
-    data = with_earlier_inputs(texts.data, runs, cells.parent, task=texts.task, model=texts.model)
-    return compute.sources.changed(data=data)
 
 
 class _Tally:

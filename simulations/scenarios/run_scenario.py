@@ -191,10 +191,7 @@ def refuse_threat(compute: ComputeOptions) -> None:
 
 
 def graph_digest(scenario: Scenario) -> str:
-    """Return 12 hex digits of a graph that has directions or attributes, and "" of any other.
-
-    Earlier releases dropped both, so a run whose summary lacks this digest has used neither.
-    """
+    """Return 12 hex digits of a graph that has directions or attributes, and "" of any other."""
     if len(scenario.graphs) > 1:
         return digest_of({"graphs": [sorted(own.edges(data=True)) for own in scenario.graphs]})[:12]
     graph = scenario.graph

@@ -84,7 +84,6 @@ OUT_OF_REACH = (
     "peer/export/serving/json_server.py",
     "peer/runtime/health/diagnosis.py",
     "simulations/running/jobs.py",
-    "simulations/running/earlier_studies.py",
     "simulations/running/study.py",
     "simulations/running/launcher.py",
     "simulations/running/ray_",

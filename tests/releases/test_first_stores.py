@@ -17,7 +17,7 @@ from panmesh import Plan, export_model, load_model
 from peer.errors import StateError, UserError
 from peer.export.model import predict_file
 from peer.learning.build import prepare
-from peer.plan.history import former_digests
+from peer.migrate.plans import first_digests
 from peer.runtime.node import Peer
 from peer.storage.originals import ORIGINAL
 from peer.storage.run_directory import read_json
@@ -33,7 +33,7 @@ from tests.releases.archives import (
     unpack,
 )
 from tests.releases.write import simulate
-from tests.releases.write_first import CASES, compare, federate, plan_of, settings_of, sweep
+from tests.releases.write_first import CASES, federate, plan_of, settings_of
 from tests.support.kill_moments import distinct, left_by_kills
 
 pytestmark = pytest.mark.simulated
@@ -62,7 +62,7 @@ def copy_of(stage, case, folder):
 
 
 def test_plans_are_known_by_their_former_digests(answers):
-    found = {file.name: former_digests(Plan.load(file)) for file in Path("plans").iterdir()}
+    found = {file.name: first_digests(Plan.load(file)) for file in Path("plans").iterdir()}
     assert found == {name: (digest,) for name, digest in answers["digests"].items()}
 
 
@@ -235,37 +235,11 @@ def test_a_run_is_reported(tmp_path):
     assert_same_table(run / "rounds.csv", Path("run/rounds.csv"))
 
 
-def assert_goes_on(out, whole, go_on):
-    """The half-done study in `out` keeps its runs, and ends as the study `whole` did."""
-    kept = {file: file.read_bytes() for file in out.glob("cells/*/*")}
-    go_on(str(out), "0,1")
-    assert kept == {file: file.read_bytes() for file in kept} != {}
-    assert len(list(out.glob("cells/*/summary.json"))) == len(list(whole.glob("cells/*/summ*")))
-    ours, theirs = (read_collection(folder).groups for folder in (out, whole))
-    assert [(g.name, g.labels, len(g.runs)) for g in ours] == [(g.name, {}, 2) for g in theirs]
-    accuracies = [[group.line.accuracy_mean for group in groups] for groups in (ours, theirs)]
-    assert accuracies[0] == pytest.approx(accuracies[1])
-
-
-@pytest.mark.ci
-def test_a_comparison_goes_on_with_the_same_inputs(tmp_path):
-    out = shutil.copytree("half-comparison", tmp_path / "comparison")
-    assert_goes_on(out, Path("comparison"), compare)
-    assert_same_table(out / "comparison.csv", Path("comparison/comparison.csv"))
-
-
-@pytest.mark.ci
-@pytest.mark.parametrize("release", ["f270cb2", "5db6c07-sweep"])
-def test_a_sweep_goes_on(release, tmp_path):
-    unpack(release, tmp_path)
-    assert_goes_on(tmp_path / "half-sweep", tmp_path / "sweep", sweep)
-
-
 def test_runs_that_the_second_release_repeated_count_once(tmp_path):
     out = shutil.copytree("comparison", tmp_path / "comparison")
     for cell in list(out.glob("cells/*")):
         plan = Plan.load(cell / "plan.toml")
-        name = cell.name.replace(former_digests(plan)[0][:12], plan.digest[:12])
+        name = cell.name.replace(first_digests(plan)[0][:12], plan.digest[:12])
         shutil.copytree(cell, cell.with_name(name))
     groups = read_collection(out).groups
     assert [(group.labels, len(group.runs)) for group in groups] == [({}, 2)] * 3

@@ -18,13 +18,10 @@ from typer.testing import CliRunner
 from bootstrap.cli.main import app as bootstrap_app
 from panmesh import Plan, export_model, load_model
 from peer.data.dataset.card import ModelCard
-from peer.data.dataset.partition import deal
 from peer.export.model import predict_file
-from peer.learning.from_samples import load_data
 from peer.storage.run_directory import read_json
 from peer.storage.runs.rows import read_metrics
 from peer.storage.state import PEERS, StateDirectory
-from simulations.running.earlier_studies import warn_of_former_rules, with_earlier_inputs
 from tests.releases.archives import (
     assert_originals_kept,
     assert_same_table,
@@ -38,7 +35,6 @@ from tests.releases.write import (
     COMPARISONS,
     DEALT,
     PROGRAMS,
-    compare,
     federate,
     inputs_of,
     plan_of,
@@ -150,25 +146,6 @@ def test_a_state_exports_the_same_program(
     torch.testing.assert_close(torch.export.load(tmp_path / "new.pt2").module()(rows), old)
 
 
-def test_a_study_of_uneven_classes_keeps_its_balanced_test_samples(tmp_path: Path) -> None:
-    np.savez(tmp_path / "uneven.npz", x=np.eye(200), y=(np.arange(200) < 50).astype(int))
-    spec, runs = f"npz:{tmp_path / 'uneven.npz'}", list(Path("comparison/cells").iterdir())
-    plan = Plan.load(runs[0] / "plan.toml")
-    shares = [
-        deal(load_data(plan, data, dealt=True), plan, 0, own=False).test_y.mean()
-        for data in (with_earlier_inputs(spec, runs, tmp_path), spec)
-    ]
-    assert shares == pytest.approx([0.5, 0.25], abs=0.06)
-
-
-@pytest.mark.parametrize(("summary", "warns"), [({}, True), ({"format": 3}, False)])
-def test_runs_of_pfedgraphs_earlier_rule_are_named(summary, warns, tmp_path, caplog) -> None:
-    (tmp_path / "pfedgraph-0").mkdir()
-    (tmp_path / "pfedgraph-0" / "summary.json").write_text(json.dumps(summary))
-    warn_of_former_rules(tmp_path)
-    assert ("now pfedgraph-panm" in caplog.text) is warns
-
-
 def test_the_tree_of_a_coordinator_is_drawn(tmp_path: Path) -> None:
     out = tmp_path / "tree.svg"
     arguments = ["tree", "finished/cfl/bootstrap", "--out", str(out)]
@@ -212,13 +189,7 @@ def test_the_command_of_a_run_gives_the_same_run(tmp_path: Path) -> None:
 
 @pytest.mark.ci
 @pytest.mark.parametrize("name", COMPARISONS)
-def test_a_comparison_resumes_and_keeps_its_finished_runs(name: str, tmp_path: Path) -> None:
-    out = shutil.copytree(f"half-{name}", tmp_path / name)
-    kept = {file: file.read_bytes() for file in out.glob("cells/*/*")}
-    compare(str(out), "0,1")
-    assert kept == {file: file.read_bytes() for file in kept} != {}
-    cells = [{cell.name for cell in folder.glob("cells/*")} for folder in (out, Path(name))]
-    assert cells[0] == cells[1]
-    assert_same_table(out / "comparison.csv", Path(name, "comparison.csv"))
+def test_a_comparison_is_reported(name: str, tmp_path: Path) -> None:
+    out = shutil.copytree(name, tmp_path / name)
     simulate("report", str(out))
     assert "panm-grad" in (out / "report.html").read_text(encoding="utf-8")

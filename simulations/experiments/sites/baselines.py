@@ -25,7 +25,7 @@ OWN_ESTIMATORS = [
 class Scored(NamedTuple):
     """A model's `scores` of its site's test rows, and then of those of the sites without a peer.
 
-    A custom task's verdict needs the raw `outputs` of the former, which its scores may not tell.
+    A custom task's verdict needs the raw `outputs` of its own rows, which its scores may not tell.
     A user's module alone has its `trainings`: the raw outputs that a device's verdict goes by, and
     then those after other trainings. A blend alone has the `kind` of model that it is.
     """

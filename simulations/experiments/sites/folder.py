@@ -11,7 +11,7 @@ from peer.errors import UserError
 from peer.storage.run_directory import MODELS, PLAN
 from peer.wording import flag
 from simulations.reports.html import PLOTS, SITES_PAGE
-from simulations.running.reuse import INPUTS, StudyFolder
+from simulations.running.reuse import INPUTS, StudyFolder, check_open
 from simulations.running.run import SITES, is_finished
 from simulations.running.run_tasks import RunTask
 from simulations.running.study import CELLS
@@ -21,8 +21,7 @@ VERDICTS, GROUPS = "verdicts.json", "groups.json"
 
 
 def check_out(out: Path, *, overwrite: bool) -> None:
-    """Raise UserError unless `out` is new, empty, or an experiment that may go on or be replaced.
-    One of a release that did not record the inputs of its runs cannot go on."""
+    """Raise UserError unless `out` is new, empty, or an experiment to go on or to replace."""
     if out.exists() and not (out / SITES).is_file() and (out.is_file() or any(out.iterdir())):
         raise UserError(
             f"{out} exists and is not of simulate sites", "name another with " + flag("out")
@@ -30,6 +29,8 @@ def check_out(out: Path, *, overwrite: bool) -> None:
     has_records = any((out / CELLS).glob(f"*/{INPUTS}"))
     if (out / REPORT).exists() and not (overwrite or has_records):
         raise _finished(out)
+    if not overwrite:
+        check_open(out, out / CELLS)
 
 
 def _finished(out: Path, which: str = "") -> UserError:

@@ -13,7 +13,6 @@ import numpy as np
 import pytest
 
 from panmesh import TopologyResult, UserError, simulate_topology
-from peer.base.logs import collected_warnings
 from peer.base.sources import Sources
 from peer.learning import from_samples
 from peer.matching import registry
@@ -24,7 +23,6 @@ from peer.storage.runs.rows import read_metrics
 from peer.system.children import python_command
 from simulations.engine import children
 from simulations.experiments.sweep import make_cells, run_sweep
-from simulations.running.fingerprints import fingerprint
 from simulations.running.maker import ComputeOptions
 from simulations.running.reuse import INPUTS, StudyFolder, Wanted
 from simulations.running.study import Study, StudySetting, Variant, run_studies
@@ -57,13 +55,6 @@ METHODS = ("local", "random", "panm-grad", "fedavg")
 MODEL = "edited_net:make"
 DATA = "rows.csv#label=y"
 COMPUTE = ComputeOptions(sources=Sources(data=DATA, model=MODEL))
-RELEASED = {
-    "the graph": "aaa2016111ac8d0f4e11f584a914487e",
-    "the plan": "6fb83782f24b7ab45e5b80da01e2e1cf",
-    "events, churn, links or peers": "88fe49a5532d30ed3b39ec6304d7f1cb",
-    "the version of panmesh": "0.6.0",
-}
-"""What release 4b47d8a9 recorded of `topology` with local, but with an older version."""
 
 
 @dataclass(frozen=True)
@@ -196,18 +187,11 @@ def pending_in(out, methods, *, overwrite=False):
     return [folder.name for folder in pending]
 
 
-@pytest.mark.parametrize("is_released", [False, True])
-def test_an_edited_method_is_refused_and_spares_the_others(monkeypatch, is_released):
+def test_an_edited_method_is_refused_and_spares_the_others(monkeypatch):
     out = Path("out")
     monkeypatch.setitem(registry._methods, "mine", type("Mine", (BaseMatcher,), {"gamma": 1}))
     assert pending_in(out, ["mine", "local"]) == ["mine", "local"]
-    if is_released:
-        write_json(out / "methods.json", {"mine": fingerprint(registry._methods["mine"])})
-        for name in ("mine", "local"):
-            (out / name / INPUTS).unlink()
-    with collected_warnings() as notes:
-        assert pending_in(out, ["mine", "local"]) == []
-    assert any("did not record" in note for note in notes) == is_released
+    assert pending_in(out, ["mine", "local"]) == []
     monkeypatch.setitem(registry._methods, "mine", type("Mine", (BaseMatcher,), {"gamma": 2}))
     with pytest.raises(UserError, match="differs in the method mine"):
         pending_in(out, ["mine", "local"])
@@ -215,7 +199,7 @@ def test_an_edited_method_is_refused_and_spares_the_others(monkeypatch, is_relea
     assert pending_in(out, ["mine", "local"]) == []
 
 
-def test_a_run_that_was_never_recorded_does_not_pass_for_a_released_one():
+def test_a_run_that_was_never_recorded_is_made_again():
     folder = Path("out/local")
     with StudyFolder(Path("out"), ComputeOptions(), overwrite=False) as kept:
         kept.pending({folder: Wanted(PLAN)})
@@ -225,19 +209,23 @@ def test_a_run_that_was_never_recorded_does_not_pass_for_a_released_one():
     assert pending_in(Path("out"), ["local"]) == ["local"]
 
 
-def test_the_record_of_a_released_topology_study_is_honoured():
+def test_a_run_that_was_killed_before_its_record_is_made_again():
+    assert pending_in(Path("out"), ["local", "random"]) == ["local", "random"]
+    write_json(Path("out/local", SUMMARY), {"format": 4})
+    Path("out/local", INPUTS).unlink()
+    assert pending_in(Path("out"), ["local", "random"]) == ["local"]
+
+
+def test_a_topology_study_with_a_record_of_no_format_is_only_replaced():
     topology(["local"], Path("out"))
     (file,) = Path("out").rglob(INPUTS)
-    files = [Path("rows.csv").absolute()]
-    released = read_json(file) | RELEASED
-    del released["format"]
-    released["data"] = fingerprint((DATA, files), reads_files=True)
-    write_json(file, released)
-    topology(["local"], Path("out"))
-    assert read_json(file) == released
-    Project(data_seed=1).write()
-    with pytest.raises(UserError, match="differs in data;"):
-        topology(["local"], Path("out"))
+    write_json(file, {name: own for name, own in read_json(file).items() if name != "format"})
+    write_json(file.with_name(SUMMARY), read_json(file.with_name(SUMMARY)) | {"format": 3})
+    with pytest.raises(UserError, match="gets no further runs"):
+        topology(["local", "random"], Path("out"))
+    assert [*Path("out").rglob(SUMMARY)] == [file.with_name(SUMMARY)]
+    topology(["local"], Path("out"), overwrite=True)
+    assert "format" in read_json(file)
 
 
 @pytest.mark.parametrize("processes", ["1", pytest.param("2", marks=pytest.mark.release)])

@@ -98,8 +98,7 @@ class SitesResult:
         """Warn only the programs that read `groups`, and keep it a field for all others."""
         value = super().__getattribute__(name)
         if name == "groups" and not value:
-            note = self._why_no_groups
-            note += " So groups is empty; up to release 0.6.0 it was [[*result.models]]."
+            note = f"{self._why_no_groups} So groups is empty."
             warnings.warn(note, PanmeshWarning, stacklevel=2)
         return value
 
