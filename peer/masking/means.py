@@ -21,17 +21,12 @@ _AT_ONCE = 2**18
 """Values in one sum. So a collector holds 2 MB of each member, and large models take turns."""
 
 
-def mean_of(
-    parts: Mapping[int, Part], members: tuple[int, ...], *, is_wide: bool = True
-) -> Program[Mean | None]:
+def mean_of(parts: Mapping[int, Part], members: tuple[int, ...]) -> Program[Mean | None]:
     """Return the mean of the members' values of the most usual size. This program has the `parts`
     of some of them, by member.
 
     There is none if fewer than three give to it. Nor is there one if a member drops out: the same
     sum without that member would differ by exactly its values.
-
-    Unless the mean `is_wide`, which older peers cannot take, a network's statistics are bounded as
-    its weights are. Values within that bound have the same mean either way, bit by bit.
     """
     sizes, _, _, manifest = next(iter(parts.values()))
     given = [(own.values, own.weight) for own in parts.values() if own.values is not None]
@@ -44,7 +39,7 @@ def mean_of(
     if isinstance(weighed, Regrouped) or (whole := int(weighed.large[0])) < givers:
         return None
     mean = np.empty(size, np.float32)
-    narrow = manifest.trainable if manifest and is_wide else size
+    narrow = manifest.trainable if manifest else size
     for start in range(0, size, _AT_ONCE):
         place = slice(start, start + _AT_ONCE)
         count = len(mean[place])
@@ -76,6 +71,4 @@ def _warn_of_clipping(place: int, bound: float, manifest: Manifest | None) -> No
         warn_once(f"a figure of this site {clipped}, so the verdict over all sites is unreliable")
         return
     remedy = STANDARDISE + ', or set share = "models"'
-    if place >= manifest.trainable and bound == _LARGEST:
-        remedy = "a member has an older release: upgrade it, or " + STANDARDISE
     warn_once(f"the model's tensor {tensor_at(place, manifest)} {clipped}; " + remedy)

@@ -35,8 +35,6 @@ class Regrouped(NamedTuple):
 class Meeting:
     """What a member knows of the others in its sums. A live member renews it at each meeting."""
 
-    counts_inputs: bool = True
-    """Whether all members begin a fit by counting rare inputs. Those of release 0.4.0 do not."""
     trusted: int | None = None
     """How many members of its group the owner's floor lists, itself included; None without one."""
     listed: frozenset[int] | None = None

@@ -17,11 +17,6 @@ from peer.plan.tables.common import LEAST_MEMBERS
 
 OFFER_BYTES = 1024
 LIST_BYTES = MOST_MEMBERS * OFFER_BYTES
-COUNTS_INPUTS = sha256(b"panmesh counts rare inputs").digest()
-"""The `before` of a first offer whose maker counts rare inputs. Release 0.4.0 has zeros there, and
-would refuse an offer with a new field."""
-WIDE = sha256(b"panmesh sums wide statistics").digest()
-"""Likewise, that of an offer for a mean whose maker can send statistics in two parts."""
 _Hash = Annotated[str, Field(pattern=r"^[0-9a-f]{64}$")]
 
 
@@ -93,19 +88,6 @@ class Roster(NamedTuple):
         if [*offers] != sorted(offers) or len({own.key for own in offers.values()}) != len(lines):
             raise ProtocolError("a list for the sums with a member or a key twice")
         return cls(offers, sha256(content).digest())
-
-    @property
-    def counts_inputs(self) -> bool:
-        """Whether all members that are yet to take their first step count rare inputs."""
-        return self._all_begin_with(COUNTS_INPUTS)
-
-    @property
-    def is_wide(self) -> bool:
-        """Whether all those members can send the statistics of a mean in two parts."""
-        return self._all_begin_with(WIDE)
-
-    def _all_begin_with(self, mark: bytes) -> bool:
-        return all(own.steps or own.before == mark.hex() for own in self.offers.values())
 
 
 def is_enough(listed: int, present: int) -> bool:

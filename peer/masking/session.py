@@ -23,10 +23,8 @@ from peer.errors import ProtocolError
 from peer.masking.masks import Masks, opened, size_of, words_of
 from peer.masking.requests import LARGEST_GROUP, Meeting, Program, Regrouped, Sum
 from peer.masking.roster import (
-    COUNTS_INPUTS,
     LIST_BYTES,
     OFFER_BYTES,
-    WIDE,
     Offer,
     Roster,
     collectors_of,
@@ -94,11 +92,9 @@ class Session:
     """A fit as `member` takes part in it. `serial` is above that of every fit that it knows of.
 
     `is_trusted` tells whether the owner's floor lists the maker of an offer. With it, the member
-    gives only to groups with three such members. A member that `counts_inputs` says so to the
-    others, and `meeting` tells its program whether all do. Only members that have the same
-    `resumes`, the digest of what an earlier session has left, meet. `laggards()` returns those
-    that were far slower than the rest in the last `Read`. In a mean, a member `offers_wide` sums of
-    statistics, and `is_wide` tells its program whether all do.
+    gives only to groups with three such members. Only members that have the same `resumes`, the
+    digest of what an earlier session has left, meet. `laggards()` returns those that were far
+    slower than the rest in the last `Read`, who then do not collect; all members give it, or none.
     """
 
     def __init__(
@@ -108,10 +104,8 @@ class Session:
         serial: int,
         *,
         is_trusted: Callable[[Offer], bool] | None = None,
-        counts_inputs: bool = False,
-        offers_wide: bool = False,
         resumes: bytes = b"",
-        laggards: Callable[[], Collection[int]] = tuple,
+        laggards: Callable[[], Collection[int]] | None = None,
     ) -> None:
         self._member = member
         self._company = company
@@ -121,8 +115,7 @@ class Session:
         self.steps = 0  # totals so far
         self._total = b""  # the last of them
         self._history = sha256(b"panmesh" + resumes).digest()
-        self._before = COUNTS_INPUTS if counts_inputs else WIDE if offers_wide else bytes(32)
-        self.is_wide = False
+        self._before = bytes(32)
         self._missed: set[int] = set()
         self._key = ""
         self._laggards = laggards
@@ -148,12 +141,8 @@ class Session:
                 return None
             self.meeting.listed = listed
             self.meeting.trusted = None if listed is None else len(listed)
-            agreed = self.meeting.counts_inputs, self.is_wide
-            is_other_fit = not ahead.steps and (roster.counts_inputs, roster.is_wide) != agreed
-            if program is None or is_other_fit:
+            if program is None:
                 self.serial = median_high(offer.serial for offer in roster.offers.values())
-                self.meeting.counts_inputs = roster.counts_inputs
-                self.is_wide = roster.is_wide
                 program = begin(members, self.serial)
                 asked_of = grouping
                 question = next(program)
@@ -293,9 +282,12 @@ class Session:
             words += np.frombuffer(part, "<u4")
         total = words.tobytes()
         # A total comes with one byte for each member, which says whether it is spared from now on.
-        # Only the collector of a single group sees all, and release 0.4.0 knows no such bytes.
-        marked = groups[0] if len(groups) == 1 and self.meeting.counts_inputs else []
-        slow = self._spared.union(self._laggards())
+        # Only the collector of a single group sees all.
+        marked: list[int] = []
+        slow = self._spared
+        if self._laggards is not None and len(groups) == 1:
+            marked = groups[0]
+            slow = slow.union(self._laggards())
         marks = bytes(member in slow for member in marked)
         marks = marks and marks.ljust(LARGEST_GROUP, b"\0")  # of one size in every list
         if above is not None:

@@ -110,11 +110,3 @@ def test_an_input_that_a_dropout_makes_rare_is_hidden_from_then_on(summed_inputs
     program = program_of(dealt(frames, 1)[1])
     assert can_be_read(summed_inputs(program), slice(1, 4), slice(5))
     assert not can_be_read(summed_inputs(program, Regrouped((0, 1, 2)))[:3], slice(1, 3), slice(5))
-
-
-@pytest.mark.parametrize("column", ["weight", "ward"])
-def test_beside_an_earlier_release_a_site_hides_its_own_few_rows(column, summed_inputs):
-    frames = tables()
-    frames[0].loc[7, column] = None
-    x = summed_inputs(program_of(dealt(frames, 1)[1], counts_inputs=False))
-    assert not can_be_read(x, 0, 7)

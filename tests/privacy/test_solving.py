@@ -19,6 +19,7 @@ from peer.tables.common import trees
 from peer.tables.common.common import common_models
 from peer.tables.common.levels import site_rows_of
 from peer.tables.common.linear import linear_model
+from peer.tables.common.rare import Hidden
 from peer.tables.common.rows import FOLDS, SITE_ROWS, X_UNIT, Rows
 from tests.privacy.drawn import seeds
 from tests.support.summed import site, summed_plan
@@ -128,10 +129,15 @@ def test_the_census_tells_no_mean_label(seed, monkeypatch):
         yield from ()
         return np.full((FOLDS, 1, 5), 0.1, np.float32)
 
+    def no_rare_inputs(sites, members):
+        yield from ()
+        return Hidden()
+
     monkeypatch.setattr(trees, "_counts", noted_counts)
+    monkeypatch.setattr("peer.tables.common.common.rare_inputs", no_rare_inputs)
     monkeypatch.setattr("peer.tables.common.common.linear_model", same_linear_model)
     for sites in two_federations(seed):
-        next(common_models(sites, seed, tuple(range(len(sites))), 1, counts_inputs=False))
+        next(common_models(sites, seed, tuple(range(len(sites))), 1))
     one, other = censuses
     assert np.array_equal(one.large, other.large)
 

@@ -142,9 +142,6 @@ def _posted(content):
         return parts - {"edition", "common", "paid"}
     if bytes(16) in (content[-16:], content[-48:-32]):  # its masks have cancelled
         return set()
-    if b'"fit"' in content[:1000]:
-        models = {"fit", "linear", "start", "feature", "threshold", "values"}
-        return safetensors.numpy.load(content).keys() - models
     bits = np.unpackbits(np.frombuffer(content, np.uint8)).reshape(-1, 32)
     # Small numbers have 8 like bits at the top of their words; masked ones do so by chance alone.
     alike = (bits[:, 24:].min(axis=1) == bits[:, 24:].max(axis=1)).sum()

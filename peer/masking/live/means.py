@@ -94,10 +94,8 @@ class MaskedMeans(Bystander):
             if Quorum(LEAST_MEMBERS).is_met(len(ready) + 1):
                 company = LiveCompany(self._context, among=ready)
                 serial = request.number % (2**31 - 1) + 1
-                session = company.session(index, serial, offers_wide=True)
-                steps = session.run(
-                    lambda members, _: mean_of({index: part}, members, is_wide=session.is_wide)
-                )
+                session = company.session(index, serial)
+                steps = session.run(lambda members, _: mean_of({index: part}, members))
                 mean = await answered(steps, self._means_board, company)
         finally:
             self._stand_at(request.number, is_adding=False)

@@ -4,23 +4,19 @@ from __future__ import annotations
 
 from peer.base.condition import Cause
 from peer.errors import RefusedError
-from peer.network.wire.coding import split
 from peer.network.wire.fields import Reason
-from peer.network.wire.messages import Collect, Posted, Response
+from peer.network.wire.messages import Collect, Response
 from peer.rounds.live.context import PeerContext
 from peer.rounds.live.service import Service
 
-EDITION = "edition"
-"""The topic by which a member asks which common models another one holds."""
 WAITS_FOR_FIT = (Cause.AWAITS_THREE, Cause.AWAITS_CONTRIBUTORS, Cause.BUDGET_SPENT)
-_NO_EDITION = b"{}"
 
 
 class Bystander(Service):
     """Tells the members who fit common models not to count on the peer of a `context`.
 
-    Its data get no such models, as images do not. Those of other members may, and they would take a
-    peer that names no edition for one of release 0.4.0.
+    Its data get no such models, as images do not. Those of other members may, and they would wait
+    for a peer that did not refuse them.
     """
 
     def __init__(self, context: PeerContext) -> None:
@@ -38,7 +34,4 @@ class Bystander(Service):
         return await self._answer_of_fit(request)
 
     async def _answer_of_fit(self, request: Collect) -> Response:
-        kind, *words = request.topic.split()
-        if kind == EDITION and words:
-            return Posted(), split(_NO_EDITION)
-        raise RefusedError(Reason.GONE, f"no such {kind}")
+        raise RefusedError(Reason.GONE, f"no such {request.topic.split()[0]}")

@@ -18,7 +18,7 @@ from peer.tables.common.groups.models import GroupModels
 from peer.tables.common.groups.search import Division
 from peer.tables.common.levels import FEWEST_SITE_ROWS, site_rows_of
 from peer.tables.common.linear import linear_model
-from peer.tables.common.rare import Hidden, rare_at_site, rare_inputs
+from peer.tables.common.rare import Hidden, rare_inputs
 from peer.tables.common.rows import FOLDS, SITE_ROWS, Rows, Site, outputs_of
 from peer.tables.common.stored import check_tensors, rounds_in
 from peer.tables.common.trees import LEAVES, TREES, Trees, boosted_trees, census_of
@@ -147,14 +147,13 @@ def common_models(
     members: tuple[int, ...],
     serial: int,
     *,
-    counts_inputs: bool = True,
     adaptive: bool = False,
     grouped: Meeting | None = None,
 ) -> Program[Common]:
     """Fit the common models of the `members`, of whose `sites` this program has the rows.
 
-    Rare inputs stay out: see `peer.tables.common.rare`, and `Meeting.counts_inputs`. After a
-    dropout they are counted again, and if more have become rare, the fit begins anew.
+    Rare inputs stay out: see `peer.tables.common.rare`. After a dropout they are counted again,
+    and if more have become rare, the fit begins anew.
     `adaptive` is the plan's key. Groups are looked for if the members' meeting is given as
     `grouped`, and then the program may raise ForgedChoiceError.
     """
@@ -165,8 +164,6 @@ def common_models(
 
     if sites[0].pretrained:  # every row has all features
         return (yield from fitted(sites))
-    if not counts_inputs:
-        return (yield from fitted([rare_at_site(site).applied_to(site) for site in sites]))
     fit: Program[Common] | None = None
     hidden = Hidden()
     while True:

@@ -66,5 +66,5 @@ def _rough(squared_mean: float, secret: np.random.Generator) -> float:
     from a quadratic equation."""
     # [choice] The shrinkage needs no finer steps.
     level = round(math.log(max(squared_mean, 1 / 16), 16))
-    # Among round numbers, the exact square of a member with release 0.5.0 would stand out.
+    # A sum of bare powers would show each of them. The factor hides the smaller ones.
     return 16.0**level * secret.uniform(0.5, 1.5)

@@ -121,21 +121,6 @@ def rare_inputs(sites: Sequence[Site], members: Sequence[int]) -> Program[Hidden
     return _hidden(is_hidden, [columns[at] for at in np.flatnonzero(is_merged)])
 
 
-def rare_at_site(site: Site) -> Hidden:
-    """Return what a site hides by itself, among members that cannot count with it: whatever sets a
-    few of its own rows apart. It cannot know which inputs no other site has."""
-
-    def is_few(rows: Numbers) -> Numbers:
-        return np.asarray((rows > 0) & (rows < LEAST_ROWS))
-
-    inputs = _Inputs(site)
-    rows = inputs.marks(site.x).sum(axis=0)
-    is_hidden = np.logical_or.reduce(is_few(rows).reshape(3, -1))
-    columns = _remaining(inputs, is_hidden, rows)
-    merged = [kept for kept in columns if is_few(_without_category(site.x, [kept]).sum())]
-    return _hidden(is_hidden, merged)
-
-
 def _counted(
     sites: Sequence[Site], members: Sequence[int], marks: Callable[[Numbers], Numbers]
 ) -> Program[_Counts | Regrouped]:

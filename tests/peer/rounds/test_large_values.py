@@ -12,7 +12,6 @@ from peer.base.sources import Sources
 from peer.errors import ProtocolError
 from peer.learning.learner import Entry, Manifest
 from peer.masking import means
-from peer.masking.live.company import LiveCompany
 from peer.masking.means import Part, mean_of
 from peer.masking.requests import in_one_place
 from peer.network.wire.vectors import decode_vector, encode_vector
@@ -88,22 +87,9 @@ def test_live_peers_share_a_large_variance(keys, tmp_path, caplog):
     assert "the model's tensor" not in caplog.text
 
 
-def test_beside_an_older_member_the_clipped_tensor_is_named(tmp_path, monkeypatch, caplog):
-    session = LiveCompany.session
-
-    def older(company, member, serial, **options):
-        return session(company, member, serial, **({} if member == 1 else options))
-
-    monkeypatch.setattr(LiveCompany, "session", older)
-    found = variances_of_live_peers(plan_of(rounds=1, share="sums"), tmp_path)
-    assert found == [2**20] * 3
-    assert "'0.running_var' is clipped at 1.05e+06" in caplog.text
-    assert "older release" in caplog.text
-
-
-def mean(rows, **options):
-    parts = {i: Part((5,), np.float32(row), i + 1, LAYOUT) for i, row in enumerate(rows)}
-    return in_one_place(mean_of(parts, (*parts,), **options)).values
+def mean(rows, layout=LAYOUT):
+    parts = {i: Part((5,), np.float32(row), i + 1, layout) for i, row in enumerate(rows)}
+    return in_one_place(mean_of(parts, (*parts,))).values
 
 
 @pytest.mark.parametrize("at_once", [2, 3, 5])
@@ -113,7 +99,7 @@ def test_a_wide_mean_keeps_large_statistics_and_the_bits_of_small_ones(
     monkeypatch.setattr(means, "_AT_ONCE", at_once)
     rows = np.random.default_rng(0).normal(size=(3, 5))
     small = rows * [1, 1e-7, 1e5, 1e-7, 1]
-    assert mean(small).tobytes() == mean(small, is_wide=False).tobytes()
+    assert mean(small).tobytes() == mean(small, layout=None).tobytes()
     large = np.float32(rows * [1, 1, 1e7, 1e-2, 1e14])
     np.testing.assert_allclose(mean(large), np.average(large, 0, [1, 2, 3]), rtol=1e-6)
     assert not caplog.messages

@@ -67,9 +67,11 @@ class Fitting:
         paid = holding.paid_so_far()
         company = LiveCompany(self._context)
         session = company.session(
-            site.member, last_serial % (2**31 - 1) + 1, counts_inputs=not plan.epsilon,
-            resumes=paid.digest, laggards=lambda: self._board.laggards,
-        )  # fmt: skip
+            site.member,
+            last_serial % (2**31 - 1) + 1,
+            resumes=paid.digest,
+            laggards=lambda: self._board.laggards,
+        )
 
         def begin(members: tuple[int, ...], serial: int) -> Program[Common | Outcome]:
             self._founders = members
@@ -102,11 +104,6 @@ class Fitting:
             "fitted the common models among %d members, in %d masked sums; %s sent",
             len(common.members), session.steps, human_bytes(self._board.sent - sent_before),
         )  # fmt: skip
-        if not (session.meeting.counts_inputs or budgets or site.pretrained):
-            log.warning(
-                "a member runs release 0.4.0, so this fit could not hide the categories and gaps "
-                "that only one or two sites have; upgrade all devices"
-            )
         for spent in budgets.values():
             log.info("%.2f of epsilon = %g is spent", spent.epsilon, plan.epsilon)
         return Outcome.TAKEN

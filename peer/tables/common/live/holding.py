@@ -107,7 +107,7 @@ class Holding:
             since = stored["since"].item()
         candidates = self._candidates
         if self.models is None and candidates and (common := candidates.common):
-            # Release 0.4.0 kept them in the checkpoints alone.
+            # The file is missing or damaged, and the checkpoint has a copy of the models.
             self.models = self.described(common)
             self.given = self.given._replace(checksum=candidates.progress.checksum)
         self._show(since)

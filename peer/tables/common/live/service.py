@@ -31,14 +31,14 @@ from peer.network.security.limits import TokenBucket
 from peer.network.wire.fields import Reason
 from peer.network.wire.messages import Collect, Response
 from peer.plan.tables.common import LEAST_MEMBERS
-from peer.rounds.live.bystander import EDITION, WAITS_FOR_FIT
+from peer.rounds.live.bystander import WAITS_FOR_FIT
 from peer.rounds.live.context import LOOK, PeerContext
 from peer.rounds.live.pace import Pace
 from peer.tables.common.editions import GROWN
 from peer.tables.common.live.fitting import Fitting, Outcome
 from peer.tables.common.live.holding import Holding
 from peer.tables.common.live.retries import Retries
-from peer.tables.common.live.spreading import COMMON, HELD, Position, Spreading
+from peer.tables.common.live.spreading import EDITION, HELD, Position, Spreading
 from peer.tables.common.rows import Site
 from peer.wording import flag
 
@@ -77,7 +77,7 @@ class _Origin(NamedTuple):
 
     def is_outdated_by(self, later: _Origin) -> bool:
         """Tell whether later models are worth rounds without pauses. The first ones are, and those
-        without a former member. The rows of one more member can wait for the next renewal."""
+        without a past member. The rows of one more member can wait for the next renewal."""
         only_adds = bool(self.members) and self.members < later.members
         keeps_all = self.dropped <= later.dropped and self.lacking == later.lacking
         return self != later and not (only_adds and keeps_all)
@@ -402,10 +402,8 @@ class LiveSums(MaskedMeans):
             steps = 0 if fitting is None else fitting.steps
             position = Position(edition=self.holding.edition, age=age, steps=steps)
             return position.model_dump_json(exclude_defaults=True).encode()
-        if fitting is not None and (
-            kind in (OFFER, LIST, COMMON) or words[:1] == [self._board.key]
-        ):
+        if fitting is not None and (kind in (OFFER, LIST) or words[:1] == [self._board.key]):
             return None
-        if kind in (HELD, COMMON):
-            return self._spreading.content(kind, *words[:1])
+        if kind == HELD:
+            return self._spreading.content()
         raise RefusedError(Reason.GONE, f"no such {kind}")

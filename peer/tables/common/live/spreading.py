@@ -21,16 +21,16 @@ from peer.errors import ProtocolError, RefusedError, UnreachableError
 from peer.network.security.offences import Offence
 from peer.network.wire.fields import PeerRecord, Reason
 from peer.network.wire.messages import Collect
-from peer.rounds.live.bystander import EDITION
 from peer.rounds.live.context import PeerContext
-from peer.tables.common.common import LARGEST, Common
+from peer.tables.common.common import LARGEST
 from peer.tables.common.editions import Edition
 from peer.tables.common.live.holding import Holding, Models
 from peer.tables.common.rows import Site
 
+EDITION = "edition"
+"""The topic by which a member asks which common models another one holds."""
 HELD = "held"
-COMMON = "common"
-"""The topic by which release 0.4.0 asks for the models of a later fit than its own."""
+"""The topic by which it asks for those models."""
 _ASKED = 3
 """[choice] The members with which one compares."""
 _POSITION_BYTES = 2**17
@@ -69,7 +69,6 @@ class Spreading:
         self._compared: tuple[str, list[PeerRecord]] = ("0", [])  # which edition, and with whom
         self._differing: set[int] = set()  # members that have named another edition since
         self._declined: dict[int, tuple[str, str]] = {}  # a member's edition, and for which one
-        self._old_serials: dict[int, int] = {}  # of what members of release 0.4.0 have sent
         self._pause = _FIRST_PAUSE
 
     @property
@@ -86,18 +85,16 @@ class Spreading:
         if self._declined.get(member) != (name, self._name):
             self._differing.add(member)
 
-    def content(self, kind: str, serial: str = "0") -> bytes:
-        """Return the answer to the topic `HELD` or `COMMON`. Raises RefusedError."""
+    def content(self) -> bytes:
+        """Return the answer to the topic `HELD`. Raises RefusedError."""
         models = self._holding.models
-        if models is None or models.common.serial <= int(serial, 16):
-            raise RefusedError(Reason.GONE, f"no such {kind}")
-        if kind == COMMON and models.edition.is_partial:  # release 0.4.0 would take them for whole
-            raise RefusedError(Reason.GONE, "the fit is not over")
+        if models is None:
+            raise RefusedError(Reason.GONE, "no common models")
         # The library's own `save` scrambles an array whose values are not in C order.
-        return b"".join(tensor_file((models if kind == HELD else models.common).tensors()))
+        return b"".join(tensor_file(models.tensors()))
 
     async def position_of(self, member: int) -> Position | None:
-        """Return where a member stands; None if it is of release 0.4.0, or tells nonsense. Raises
+        """Return where a member stands; None if it joins no fit, or tells nonsense. Raises
         UnreachableError if it gives no answer for now."""
         patience = self._plan.network.request_timeout / 2
         content = await self._ask(member, f"{EDITION} {self._name}", _POSITION_BYTES, patience)
@@ -135,7 +132,7 @@ class Spreading:
         better = None
         for member in self._sources(positions):
             try:
-                models = await self._fetch(member, site, is_old=positions[member] is None)
+                models = await self._fetch(member, site)
             except UnreachableError:
                 silent.append(member)
                 continue
@@ -157,7 +154,7 @@ class Spreading:
         return [member.record for member in map(self._swarm.member, ring[:_ASKED]) if member]
 
     def _sources(self, positions: dict[int, Position | None]) -> list[int]:
-        """Return the members that may have better models: those with the best first, and among
+        """Return the members that have better models: those with the best first, and among
         them those that were quick to answer."""
         better = {
             member: position.edition
@@ -165,30 +162,19 @@ class Spreading:
             if position and position.edition and self._holding.prefers(position.edition)
         }
         best = self._holding.rules.best(better.values()).name if better else ""
-        untold = [member for member, position in positions.items() if position is None]
-        return sorted(better, key=lambda member: better[member].name != best) + untold
+        return sorted(better, key=lambda member: better[member].name != best)
 
-    async def _fetch(self, member: int, site: Site, *, is_old: bool) -> Models | None:
+    async def _fetch(self, member: int, site: Site) -> Models | None:
         """Return a member's models, if it gives any. Raises UnreachableError."""
-        held = self._holding.edition
-        serial = max(self._old_serials.get(member, 0), 0 if held is None else held.serial)
-        topic = f"{COMMON} {serial:x}" if is_old else HELD
-        content = await self._ask(
-            member, topic, 3 * LARGEST, 4 * self._plan.network.request_timeout
-        )
+        patience = 4 * self._plan.network.request_timeout
+        content = await self._ask(member, HELD, 3 * LARGEST, patience)
         if content is None:
             return None
         try:
-            tensors = safetensors.numpy.load(content)
-            if not is_old:
-                return Models.of(tensors, site)
-            common = Common.of(tensors, site.x.shape[1], site.classes)
+            return Models.of(safetensors.numpy.load(content), site)
         except (SafetensorError, ValueError, KeyError, TypeError):
             self._swarm.misbehaved(member, "common models that fit nothing", Offence.MALFORMED)
             return None
-        self._old_serials[member] = common.serial
-        self.last_serial = max(self.last_serial, common.serial)
-        return self._holding.described(common)
 
     async def _ask(self, index: int, topic: str, size: int, patience: float) -> bytes | None:
         """Return what a member has under a topic; None if it has nothing. Raises UnreachableError

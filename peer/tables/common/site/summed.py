@@ -86,7 +86,6 @@ def common_program(
         plan.seed,
         members,
         serial,
-        counts_inputs=meeting.counts_inputs,
         adaptive=plan.adaptive,
         grouped=meeting if plan.finds_groups else None,
     )

@@ -1,4 +1,4 @@
-"""A peer that gives to no sum answers as a member without common models does."""
+"""A peer that gives to no sum says so at once."""
 
 from types import SimpleNamespace
 
@@ -6,9 +6,8 @@ import pytest
 
 from peer.errors import RefusedError
 from peer.network.transport.router import Router
-from peer.network.wire.messages import Collect, Posted, Reason
+from peer.network.wire.messages import Collect, Reason
 from peer.rounds.live.bystander import Bystander
-from peer.tables.common.live.spreading import Position
 
 
 @pytest.fixture
@@ -18,13 +17,7 @@ def router():
     return router
 
 
-async def test_it_holds_no_edition(router):
-    reply, chunks = await router.answer(Collect(topic="edition 0", wait=0))
-    assert reply == Posted()
-    assert b"".join(chunks) == Position().model_dump_json(exclude_defaults=True).encode()
-
-
-@pytest.mark.parametrize("topic", ["offer", "list 1f", "held", "common 0", "edition"])
+@pytest.mark.parametrize("topic", ["offer", "list 1f", "held", "edition 0"])
 async def test_nobody_is_kept_waiting_for_it(router, topic):
     with pytest.raises(RefusedError) as refusal:
         await router.answer(Collect(topic=topic, wait=5))
