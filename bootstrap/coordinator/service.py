@@ -203,7 +203,7 @@ class Coordinator:
         if task is not None and task.work is Work.CLOSE:
             chunks, pooled = tuple(split(self._assignment)), self._summaries.pooled(task.round)
         port = self._transport.ports[-1]
-        return Assignment(data_port=port, task=task, **to_wire(pooled, request)), chunks
+        return Assignment(data_port=port, task=task, **to_wire(pooled)), chunks
 
     async def fetch(self, request: Fetch) -> Response:
         """Return a model. Raises RefusedError."""

@@ -24,9 +24,8 @@ from peer.rounds.finisher import Finisher, Step
 _MOST_ROWS, _LARGEST_ERROR = 300, 10.0
 """[choice] No site's errors count for more rows, or are larger for a row: nobody can see in a sum
 that a site is far off."""
-ERROR_SIZES = tuple(count**2 for count in range(2, 12))
-"""Of the summaries of release 0.4.0, whose peers count the same list. This is a format."""
-_ERROR_SIZES_WITH_GROUPS = (*ERROR_SIZES, 12**2, 13**2, 14**2)
+_ERROR_SIZES = tuple(count**2 for count in range(2, 15))
+"""The sizes that a summary can have in a sum: those of 2 to 14 candidates."""
 
 
 class BlendFinisher(Finisher):
@@ -39,7 +38,6 @@ class BlendFinisher(Finisher):
     adopted = staticmethod(access.adopted)
     experience = staticmethod(access.summary_of)
     pool = staticmethod(pool)
-    wait_to_send = staticmethod(summary_messages.marked_wait)
     to_wire = staticmethod(summary_messages.to_wire)
     from_wire = staticmethod(summary_messages.from_wire)
 
@@ -53,14 +51,14 @@ class BlendFinisher(Finisher):
             steps.append(partial(access.concluded, advice=Advice(pooled, own_only), t=t))
         return steps
 
-    def part(self, plan: Plan, learner: Learner, bag: Collection[int], of: Of) -> Part:
+    def part(self, learner: Learner, bag: Collection[int], of: Of) -> Part:
         """Return the errors of the peer's verdict, or those of its candidates."""
         if of is Of.VERDICTS:
             errors = _verdict_errors(learner, bag)
             return Part((TERMS,), None if errors is None else np.array(terms_of(errors)))
         own = access.summary_of(learner)
         summary = own and (own if of is Of.ERRORS else own.folds)
-        return errors_part(summary, with_groups=plan.finds_groups)
+        return errors_part(summary)
 
     def borrowed(
         self, learner: Learner, errors: Mean | None, folds: Mean | None
@@ -83,16 +81,15 @@ def _verdict_errors(learner: Learner, bag: Collection[int]) -> Errors | None:
     return None if verdict is None else counted_errors(with_partners(verdict, tuple(bag)))
 
 
-def errors_part(summary: ErrorSummary | None, *, with_groups: bool) -> Part:
+def errors_part(summary: ErrorSummary | None) -> Part:
     """Return what a site gives of the summary of its candidates' errors."""
-    sizes = _ERROR_SIZES_WITH_GROUPS if with_groups else ERROR_SIZES
     if summary is None or not summary.is_possible():
-        return Part(sizes)
+        return Part(_ERROR_SIZES)
     g = summary.products
     # One factor for each candidate, so that it stays the product of some errors.
     factors = np.sqrt(_LARGEST_ERROR / g.diagonal().clip(_LARGEST_ERROR))
     weight = min(int(summary.rows), _MOST_ROWS)
-    return Part(sizes, (g * np.outer(factors, factors)).ravel(), weight)
+    return Part(_ERROR_SIZES, (g * np.outer(factors, factors)).ravel(), weight)
 
 
 def pooled_errors(mean: Mean | None, own: ErrorSummary | None) -> ErrorSummary | None:

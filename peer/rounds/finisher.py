@@ -18,7 +18,7 @@ from typing import Any, TypeAlias
 from peer.base.logs import warn_once
 from peer.learning.learner import Learner, Vector, after_mean, innermost, step_failure
 from peer.metrics.difference import Overall
-from peer.network.wire.messages import Assignment, Consult, Report, Summary
+from peer.network.wire.messages import Assignment, Summary
 from peer.network.wire.vectors import is_sound
 from peer.plan import Plan
 from peer.rounds.addends import Mean, Of, Part
@@ -108,7 +108,7 @@ class Finisher:
 
     # Where only masked sums leave a peer.
 
-    def part(self, plan: Plan, learner: Learner, bag: Collection[int], of: Of) -> Part:
+    def part(self, learner: Learner, bag: Collection[int], of: Of) -> Part:
         """Return what a peer gives to a mean that is not of the networks."""
         return Part((), None)
 
@@ -122,15 +122,9 @@ class Finisher:
 
     # On the wire.
 
-    def wait_to_send(self, plan: Plan, wait: float) -> float:
-        """Return the `wait` [s] of a request for the experience of others."""
-        return wait
-
-    def to_wire(
-        self, experience: Experience, last: Consult | Report | Assignment | None, /
-    ) -> dict[str, Any]:
-        """Return the fields that carry an experience to the node whose `last` message this is."""
-        return {"summary": ()}
+    def to_wire(self, experience: Experience, /) -> dict[str, Any]:
+        """Return the fields of a message that carry an experience."""
+        return {}
 
     def from_wire(self, message: Summary | Assignment) -> Experience:
         """Return the experience in a message. Raises ProtocolError."""

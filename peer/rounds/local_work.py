@@ -343,7 +343,7 @@ class LocalWork:
         if of is Of.NETWORKS:
             weight = self.learner.samples if self.plan.matching.weighting == "samples" else 1
             return Part((self.initial.size,), self.state.own, weight, self.learner.manifest)
-        return self.finisher.part(self.plan, self.learner, self.matcher.bag, of)
+        return self.finisher.part(self.learner, self.matcher.bag, of)
 
     def _take(self, t: int, mean: Mean | None) -> bool:
         state = self.state

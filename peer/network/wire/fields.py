@@ -41,15 +41,17 @@ Indices = Annotated[tuple[Index, ...], Field(max_length=MAX_UPDATES, strict=Fals
 Proof = Annotated[str, Field(pattern=r"^([0-9a-f]{192})?$")]
 Round = Annotated[int, Field(ge=0, le=10**9)]
 _Product = Annotated[float, Field(ge=-1e30, le=1e30)]
-SummaryValues = Annotated[tuple[_Product, ...], Field(max_length=37, strict=False)]
-"""The part of a blend's summary that every release reads: that of the first six candidates."""
 FoldValues = Annotated[tuple[_Product, ...], Field(max_length=82, strict=False)]
 """The summary on the folds. It has more than six candidates only in a plan that finds groups."""
-NamedProducts = Annotated[
-    dict[PartName, Annotated[tuple[_Product, ...], Field(max_length=6 + 32, strict=False)]],
-    Field(max_length=32),
+_MOST_CANDIDATES = 32
+ErrorsByCandidate = Annotated[
+    dict[
+        PartName, Annotated[tuple[_Product, ...], Field(max_length=_MOST_CANDIDATES, strict=False)]
+    ],
+    Field(max_length=_MOST_CANDIDATES),
 ]
-"""The part of up to 32 further candidates. `peer.rounds.summary_messages` says who gets it."""
+"""For each candidate of a blend, the mean products of its residuals with those of the candidates
+before it, and last with its own."""
 
 
 class Reason(StrEnum):

@@ -32,11 +32,11 @@ from peer.network.wire.fields import (
     Address,
     Buffer,
     Digest,
+    ErrorsByCandidate,
     FoldValues,
     Index,
     Indices,
     ModelNumber,
-    NamedProducts,
     Part,
     Piece,
     Proof,
@@ -44,7 +44,6 @@ from peer.network.wire.fields import (
     Round,
     Standing,
     Status,
-    SummaryValues,
     Task,
     Unanswered,
     Update,
@@ -266,13 +265,18 @@ class Pull(Request[Model]):
     wanted: Annotated[Wanted | None, OMITTED_IF_NONE] = None
 
 
-class Summary(Reply):
-    """Reply to `Consult`; `summary` is empty if the sender gives none."""
+class _WithSummary(Message):
+    """The errors of a blend's candidates on so many validation `rows`, and on the `folds`."""
+
+    rows: Annotated[Annotated[float, Field(ge=0, le=1e30)] | None, OMITTED_IF_NONE] = None
+    errors_by_candidate: Annotated[ErrorsByCandidate | None, OMITTED_IF_NONE] = None
+    folds: Annotated[FoldValues | None, OMITTED_IF_NONE] = None
+
+
+class Summary(_WithSummary, Reply):
+    """Reply to `Consult`; it has no `errors_by_candidate` if the sender gives none."""
 
     kind: Literal["summary"] = "summary"
-    summary: SummaryValues = ()
-    named: Annotated[NamedProducts | None, OMITTED_IF_NONE] = None
-    folds: Annotated[FoldValues | None, OMITTED_IF_NONE] = None
 
 
 class Consult(Request[Summary]):
@@ -342,20 +346,13 @@ class AwaitAll(Request[AllReached]):
     excused: Indices = ()
 
 
-class _WithSummary(Message):
-    # Release 5db6c07 refuses the key, even if it is empty.
-    summary: Annotated[SummaryValues, Field(exclude_if=lambda values: not values)] = ()
-    named: Annotated[NamedProducts | None, OMITTED_IF_NONE] = None
-    folds: Annotated[FoldValues | None, OMITTED_IF_NONE] = None
-
-
 class Assignment(_WithSummary, Reply):
     """Reply to `Report`: the receiver's task, None while there is none. `data_port`: where the
     coordinator serves its models, on the same host.
 
     A task to close a round has one chunk: for each of the n peers the number of its model, then for
     each the number of the model that it trained in this round (int32, little-endian, -1: none).
-    That of the last round comes with the peers' pooled `summary`, if they have given any.
+    That of the last round comes with the peers' pooled summary, if they have given any.
     """
 
     kind: Literal["assignment"] = "assignment"
@@ -369,7 +366,7 @@ class Report(_WithSummary, Request[Assignment]):
     `size` and `trainable`: numbers of values of the sender's model; `samples`: of its training
     samples; `fingerprint`: of its permutation, "" without one. `done`: the last finished task;
     `choice`: the model that it chose; `failed`: there is nothing to fetch. The answer may wait up
-    to `wait` seconds for a task. `summary`: that of the candidates of its blend, once it has one.
+    to `wait` seconds for a task. It has the summary of its blend's candidates, once there is one.
     """
 
     kind: Literal["report"] = "report"

@@ -28,7 +28,7 @@ from peer.network.security.limits import Allowance
 from peer.network.wire.address import HostPort, key_of, parse_address, shown_address, with_key
 from peer.network.wire.counters import Fault
 from peer.network.wire.fields import Reason, Status, Task, Work
-from peer.network.wire.messages import Assignment, Fetch, Parcel, Report, Response
+from peer.network.wire.messages import Fetch, Parcel, Report, Response
 from peer.network.wire.vectors import WIDTH
 from peer.plan.tables.common import MAX_PEERS
 from peer.rounds.assignment import ClusterAssignment
@@ -95,7 +95,6 @@ class Coordinated(LiveRounds):
         self._model = self._initial
         self._assignment = ClusterAssignment({})
         self._pooled: Experience = None
-        self._last_reply: Assignment | None = None
         self._result: TaskResult[Offer] | None = None
         self._parcels = Parcels(plan, context.state.condition)
         self._feedback = ErrorFeedback(plan, self.learner.manifest.trainable)
@@ -239,8 +238,6 @@ class Coordinated(LiveRounds):
     async def _report(self, wait: float) -> Task | None:
         """Report to the coordinator and return its task. Raises like a request."""
         result, manifest = self._result, self.learner.manifest
-        # After a failure the coordinator may have been restarted with another release.
-        last_reply, self._last_reply = self._last_reply, None
         reply, chunks = await self._transport.request(
             self._coordinator,
             Report(
@@ -252,15 +249,15 @@ class Coordinated(LiveRounds):
                 done=result.task if result is not None else None,
                 choice=result.choice if result is not None else None,
                 failed=result is not None and result.choice is None and result.vector is None,
-                wait=self.finisher.wait_to_send(self.plan, wait),
-                **self.finisher.to_wire(self.finisher.experience(self.learner), last_reply),
+                wait=wait,
+                **self.finisher.to_wire(self.finisher.experience(self.learner)),
             ),
             timeout=self.plan.network.request_timeout + (wait if wait > PATIENCE else 0),
             max_payload=8 * self.plan.places,
         )
         data = HostPort(parse_address(self._coordinator).host, reply.data_port)
         self._data = with_key(data.url, key_of(self._coordinator))
-        self._coordinator_id, self._last_reply = reply.sender, reply
+        self._coordinator_id = reply.sender
         if reply.task is not None:
             self._check(reply.task)
             if reply.task.work is Work.CLOSE:

@@ -276,7 +276,7 @@ class SnapshotExchange:
 
     async def _answer_consult(self, request: Consult) -> Summary:
         snapshot = await self._snapshot_for(request)
-        return Summary(**self._finisher.to_wire(snapshot.summary, request))
+        return Summary(**self._finisher.to_wire(snapshot.summary))
 
     async def gather(
         self, indices: Iterable[int], fetch: Callable[[int], Awaitable[Item | None]]
@@ -341,8 +341,7 @@ class SnapshotExchange:
         """Return the summary of peer `index` in round `t` if it gives one; None without a reply."""
 
         async def ask() -> list[Experience]:
-            wait = self._finisher.wait_to_send(self._plan, self._wait)
-            request = Consult(round=t, staleness=self._staleness, wait=wait)
+            request = Consult(round=t, staleness=self._staleness, wait=self._wait)
             reply, _ = await self._ask(index, "control", request, 0)
             return [] if (summary := self._finisher.from_wire(reply)) is None else [summary]
 

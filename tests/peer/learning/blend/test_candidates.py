@@ -2,7 +2,6 @@
 
 from dataclasses import replace
 
-import msgpack
 import numpy as np
 import pandas as pd
 import pytest
@@ -13,12 +12,11 @@ from peer.errors import ProtocolError
 from peer.learning.blend.candidates import CANDIDATES
 from peer.learning.blend.summary import UNNAMED, pool, summarise
 from peer.learning.blend.weighing import weights
-from peer.metrics.verdict import Verdict
 from peer.metrics.verdict_figures import PeerVerdict
 from peer.metrics.verdict_text import details
 from peer.network.wire.coding import decode, encode
-from peer.network.wire.messages import Assignment, Consult, Summary
-from peer.rounds.summary_messages import from_wire, marked_wait, to_wire
+from peer.network.wire.messages import Assignment, Summary
+from peer.rounds.summary_messages import from_wire, to_wire
 from peer.storage.runs.rows import read_metrics
 from peer.tables.models.estimators import RECIPES
 from tests.peer.learning.blend.seventh import RECIPE, SQUARES
@@ -39,8 +37,8 @@ def summary(seed, names=SEVEN, rows=30, last=1.0):
     return summarise(dict(zip(names, errors, strict=True)))
 
 
-def consult(plan=AUTO):
-    return decode(encode(Consult(round=1, staleness=0, wait=marked_wait(plan, 0.15))))
+def received(message):
+    return from_wire(decode(encode(message)))
 
 
 @pytest.fixture
@@ -110,31 +108,19 @@ def test_the_table_begins_with_the_candidates_that_summaries_list_by_position():
     assert (*CANDIDATES,)[:6] == UNNAMED
 
 
-def test_without_further_candidates_messages_and_verdicts_are_those_of_4d309dc():
-    assert consult().wait == 0.15
-    for own in (None, summary(0, UNNAMED)):
-        values = [] if own is None else own.values.tolist()
-        fields = {"v": 2, "id": 0, "sender": "", "plan": "", "kind": "summary", "summary": values}
-        assert encode(Summary(**to_wire(own, consult()))) == msgpack.packb(fields)
-    assert "own_parts" not in Verdict(rows=0, federated=0, alone=0, alone_model="a").model_dump()
+@pytest.mark.parametrize("names", [UNNAMED, SEVEN])
+def test_a_message_names_every_candidate_of_its_summary(names):
+    own = summary(0, names)
+    for message in (Summary(**to_wire(own)), Assignment(data_port=1, **to_wire(own))):
+        assert (message.rows, *message.errors_by_candidate) == (30, *names)
+        found = received(message)
+        assert (found.names, found.values.tolist()) == (names, own.values.tolist())
 
 
 @pytest.mark.usefixtures("seventh")
-def test_only_a_node_that_has_shown_that_it_reads_names_gets_them():
-    own = summary(0)
-    for last in (consult(), Assignment(data_port=1, **to_wire(None, consult()))):
-        found = from_wire(decode(encode(Summary(**to_wire(own, decode(encode(last)))))))
-        assert (found.names, found.values.tolist()) == (SEVEN, own.values.tolist())
-    old = Consult(round=1, staleness=0, wait=5.0)
-    for last in (None, old, Assignment(data_port=1, **to_wire(None, old))):
-        assert to_wire(own, last) == {"summary": tuple(own.only(UNNAMED).values.tolist())}
-    assert consult(Plan(n=2)).wait == 0.15
-
-
-@pytest.mark.usefixtures("seventh")
-def test_a_summary_of_38_candidates_travels():
-    own = summary(0, (*UNNAMED, *("z" * length for length in range(32, 0, -1))), rows=60)
-    found = from_wire(decode(encode(Summary(**to_wire(own, consult())))))
+def test_a_summary_of_32_candidates_travels():
+    own = summary(0, (*UNNAMED, *("z" * length for length in range(32, 6, -1))), rows=60)
+    found = received(Summary(**to_wire(own)))
     assert (found.names, found.values.tolist()) == (own.names, own.values.tolist())
 
 
@@ -165,8 +151,9 @@ def test_a_peer_with_six_uses_its_part_of_a_summary_of_seven():
     ],
 )
 def test_false_named_parts_are_refused(named):
+    six = to_wire(summary(0, UNNAMED))["errors_by_candidate"]
     with pytest.raises(ProtocolError):
-        from_wire(Summary(**to_wire(summary(0), None), named=named))
+        from_wire(Summary(rows=30, errors_by_candidate=six | named))
 
 
 def test_a_huge_named_error_hides_no_false_summary_of_six():

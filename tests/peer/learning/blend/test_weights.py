@@ -84,14 +84,19 @@ def test_a_fifth_of_liars_hardly_moves_the_weights(seed, scale):
 
 def test_impossible_summaries_are_dropped():
     good = summary(np.random.default_rng(0), 5)
-    assert np.array_equal(from_wire(Summary(**to_wire(good, None))).values, good.values)
-    assert from_wire(Summary(**to_wire(None, None))) is None
+    assert np.array_equal(from_wire(Summary(**to_wire(good))).values, good.values)
+    assert from_wire(Summary(**to_wire(None))) is None
     negative, askew, few = (good.values.copy() for _ in range(3))
     negative[1], askew[2], few[0] = -5, 7, 1
     for bad in (negative, askew, few, good.values[:-1], good.values * np.nan, good.values[:1]):
         assert pool([ErrorSummary(good.names, bad)]) is None
+    sent = [to_wire(ErrorSummary(good.names, bad)) for bad in (negative, few, good.values * np.nan)]
+    errors = to_wire(good)["errors_by_candidate"]
+    too_short = errors | {good.names[-1]: errors[good.names[-1]][:-1]}
+    sent += [{"rows": 5, "errors_by_candidate": bad} for bad in (too_short, {})]
+    for fields in (*sent, {"errors_by_candidate": errors}):
         with pytest.raises(ProtocolError):
-            from_wire(Summary.model_construct(summary=tuple(bad.tolist())))
+            from_wire(Summary.model_construct(**fields))
     smaller = summary(np.random.default_rng(0), 5, (1, 1))
     assert pool([good, smaller, good]).names == good.names
 
@@ -99,5 +104,6 @@ def test_impossible_summaries_are_dropped():
 @pytest.mark.parametrize(("rows", "error"), [(1e30, 1.0), (10, 1e30)])
 def test_a_summary_that_could_not_be_passed_on_is_refused(rows, error):
     # In float32, 1e30 is rounded to above the limit of a message.
+    errors = {"federated": (error,), "tuned-lightly": (0.0, error)}
     with pytest.raises(ProtocolError):
-        from_wire(Summary(summary=(float(rows), error, 0.0, 0.0, error)))
+        from_wire(Summary(rows=rows, errors_by_candidate=errors))
