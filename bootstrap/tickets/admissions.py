@@ -207,8 +207,7 @@ class Admissions(Entrance):
             told = f"{visit.host} is no member, so it was refused"
             told += "; a member that a restored node has forgotten gets back in by itself"
             self.overlay.transport.blame(Fault.UNLISTED, ("gateway", visit.host, ""), told)
-            # A device of release 0.4.0 would take STRANGER for its revocation, and end.
-            raise DeniedError(Denial.UNLISTED)
+            raise DeniedError(Denial.STRANGER)
         if not self._serials.issuperset(call.arguments[1:2]):
             raise DeniedError(Denial.BEHIND)
 
@@ -266,18 +265,13 @@ class Admissions(Entrance):
         await self.overlay.gateway.answer(visit, str(self._card), invitation.name)
 
     def _admit(self, visit: Visit, card: Card) -> Invitation | None:
-        """List a card by the caller's ticket; return None if the device is to say its name first.
-
-        By an empty name, a device offers to say it. One of release 0.5.0 sends only its card.
-        """
+        """List a card by the caller's ticket; return None if the device must say its name."""
         invitations = self.directory.invitations
         ticket = visit.call.caller
         if self.saved.fleet_of(ticket) is None:
             return invitations.redeem(ticket, card, self._card)
-        names = visit.call.arguments[1:2]
-        if names == [""]:
-            return None
-        return redeem_fleet(invitations, ticket, card, self._card, "".join(names))
+        name = "".join(visit.call.arguments[1:2])
+        return redeem_fleet(invitations, ticket, card, self._card, name) if name else None
 
     async def _let_go(self, visit: Visit) -> None:
         """End the caller's membership. A revoked caller is answered too: it may be trying again."""

@@ -15,21 +15,20 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from itertools import count
 from pathlib import Path
-from typing import Annotated, Final
+from typing import Final
 
-from pydantic import BaseModel, ConfigDict, Field
+from pydantic import BaseModel, ConfigDict, Field, model_validator
 
 from bootstrap.registry.device_log import DeviceLog
 from peer.base.files.atomic import open_lock, storing
 from peer.base.files.checksummed import Checksummed
 from peer.base.names import shown
 from peer.errors import DeniedError, StateError, UserError
-from peer.metrics.verdict import OMITTED_IF_NONE
+from peer.migrate import member_lists
 from peer.network.reach.calls import Denial
 from peer.network.security.member_list import (
     Device,
     FleetTicket,
-    FleetTickets,
     Lineage,
     MemberList,
     generation_in,
@@ -60,7 +59,7 @@ class Invitation(BaseModel):
     changed: float
     card: Card | None = None
     revoked: bool = False
-    has_left: Annotated[bool | None, OMITTED_IF_NONE] = None
+    has_left: bool | None = None
     """True where the device itself has asked to be revoked."""
 
     def is_spare(self, now: float) -> bool:
@@ -103,14 +102,16 @@ class Saved(Checksummed):
     invitations: tuple[Invitation, ...] = ()
     expelled: tuple[PeerId, ...] = ()
     lineage: Lineage = Lineage()
-    complete_after: int | None = None
+    complete_after: int = 0
     signed: tuple[int, ...] = ()
     """The serials of the earlier lists of which nothing is forgotten."""
     revoked_names: dict[str, float] = Field(default_factory=dict)
     """The Unix time at which the operator last revoked a name, by its case-folded form."""
     recovered: ServedPlan | None = None
     """A plan that was recovered from the devices, and is not served yet."""
-    fleets: FleetTickets = ()
+    fleets: tuple[FleetTicket, ...] = ()
+
+    _convert = model_validator(mode="before")(member_lists.converted_invitations)
 
     @property
     def served(self) -> ServedPlan:
@@ -319,7 +320,6 @@ class Invitations:
             # By the clock, a restored node does not give a lost list's serial to another list.
             "serial": max(signed[-1] + 1, time.time_ns() // 1_000_000),
             "signed": tuple(signed),
-            "complete_after": saved.member_list().horizon,
         }
         saved.model_copy(update=update).write(self.path)
 

@@ -46,7 +46,7 @@ def merged_members(saved: Saved, lost: MemberList, places: int) -> Saved:
     update = {
         "invitations": tuple(sorted(seated, key=lambda entry: entry.index)),
         "expelled": tuple(sorted(revoked)),
-        "complete_after": max(saved.member_list().horizon, lost.horizon),
+        "complete_after": max(saved.complete_after, lost.complete_after),
     }
     return saved.model_copy(update=update)
 
@@ -69,7 +69,7 @@ def _joined_after_withdrawal(ours: MemberList, lost: MemberList) -> set[str]:
     found = set()
     for withdrawing, admitting in ((ours, lost), (lost, ours)):
         holders = {fleet.ticket: fleet.holders for fleet in admitting.fleets}
-        joined = {device.card.peer: device.changed or 0.0 for device in admitting.devices}
+        joined = {device.card.peer: device.changed for device in admitting.devices}
         for fleet in withdrawing.fleets:
             if fleet.withdrawn is not None:
                 unknown = {*holders.get(fleet.ticket, ())} - {*fleet.holders}
@@ -79,12 +79,12 @@ def _joined_after_withdrawal(ours: MemberList, lost: MemberList) -> set[str]:
 
 def _revoked_by(lost: MemberList, saved: Saved) -> set[str]:
     """Return the ids that a lost list shows to be revoked."""
-    horizon = saved.member_list().horizon
+    horizon = saved.complete_after
     if lost.serial <= horizon:
-        return set()  # release 0.4.0 may have admitted a revoked key again since
+        return set()  # an incomplete list since then may have admitted a revoked key again
     revoked = lost.revoked_ids()
-    if lost.horizon > horizon:
-        # That release went on after the backup, and dropped the revoked from its lists.
+    if lost.complete_after > horizon:
+        # The lists stayed incomplete after the backup, so the revoked may have vanished.
         members = (entry for entry in saved.invitations if int(entry.changed * 1000) <= horizon)
         revoked |= {entry.card.peer for entry in members if entry.card} - lost.present().keys()
     return revoked
@@ -95,9 +95,9 @@ def _with_device(
 ) -> list[Invitation]:
     """Return the entries with a forgotten device, in place of an unused ticket for its name."""
     name = device.card.name
-    changed = device.changed or lost.serial / 1000
+    changed = device.changed
     ticket = device.ticket or device.card.peer
-    was_dropped = lost.serial <= saved.member_list().horizon and any(
+    was_dropped = lost.serial <= saved.complete_after and any(
         entry.index == device.index and entry.changed > changed for entry in saved.invitations
     )
     # The operator may have revoked the name while the node knew it by an earlier ticket or key.
@@ -178,8 +178,7 @@ def merged_plan(
     """
     ours = Plan.from_toml(served.text)
     theirs = Plan.from_toml(lost.plan)
-    # A list of release 0.4.0 does not say when the plan was changed.
-    lineage = lost.lineage or Lineage(changed=lost.serial / 1000 if theirs.generation > 1 else 0.0)
+    lineage = lost.lineage
     is_same = ours.digest == theirs.digest
     is_ancestor = served.lineage.follows(lineage)
     if is_ancestor or lineage.follows(served.lineage):

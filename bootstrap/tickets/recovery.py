@@ -35,8 +35,8 @@ def recover(directory: FederationDirectory, file: Path, lost: MemberList) -> Non
 
     def merge(saved: Saved) -> Saved:
         merged = saved
-        horizon = saved.member_list().horizon
-        if lost.serial >= horizon or generation_in(lost.plan) > generation_in(saved.plan):
+        has_later_plan = generation_in(lost.plan) > generation_in(saved.plan)
+        if lost.serial >= saved.complete_after or has_later_plan:
             merged = _with_plan(saved, lost, directory, file)
         plan = Plan.from_toml((merged.recovered or merged.served).text)
         merged = merged_members(merged, lost, plan.places)
@@ -96,20 +96,20 @@ def _replace(file: Path, plan: Plan) -> None:
         return
     log.warning(
         "this node was behind its devices, as after a restored backup: %s now has generation %d "
-        "of the plan, and its former text is in %s", file, plan.generation, copy,
+        "of the plan, and its previous text is in %s", file, plan.generation, copy,
     )  # fmt: skip
 
 
 def _tell_of_members(before: MemberList, after: MemberList) -> None:
     present = after.present()
-    former = {device.card.peer: device for device in before.devices}
+    known = {device.card.peer: device for device in before.devices}
     found = []
-    if names := [name for peer, name in present.items() if peer not in former]:
+    if names := [name for peer, name in present.items() if peer not in known]:
         found.append(f"the membership of {shown(names)}")
     names = [name for peer, name in before.present().items() if peer not in present]
     # A member may have joined and been revoked since the backup.
     cards = (device.card for device in after.devices if device.revoked)
-    names += [card.name for card in cards if card.peer not in former]
+    names += [card.name for card in cards if card.peer not in known]
     if names:
         found.append(f"the revocation of {shown(names)}")
     elif after.revoked_ids() - before.revoked_ids():
@@ -120,7 +120,7 @@ def _tell_of_members(before: MemberList, after: MemberList) -> None:
             " and ".join(found),
         )
     for device in after.devices:
-        was = former.get(device.card.peer, device)
+        was = known.get(device.card.peer, device)
         if (was.index, was.card) != (device.index, device.card):
             log.warning(
                 "%s had the place or the name of a recovered member; it is now %s, with index %d",

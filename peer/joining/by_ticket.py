@@ -94,13 +94,13 @@ async def redeem(
     signer = ticket_key(ticket.secret)
     ask = partial(calls.ask, signer, ticket.node, addresses, Verb.REDEEM, str(Card.of(key)))
     try:
-        told = await ask("")
+        told = await ask()
     except DeniedError as error:
         if error.denial != Denial.NAME_WANTED:
             raise
         name = name or socket.gethostname().partition(".")[0]
         name = "".join(filter(str.isprintable, name))[:100]
-        told = await (ask(name) if name else ask())
+        told = await ask(name or "device")
     try:
         node = Card.parse(told[0])
         if node.peer == ticket.node:
@@ -164,7 +164,7 @@ async def admission_of(settings: PeerSettings, state: StateDirectory) -> Admissi
 
 
 async def _is_back(ticket: Ticket, settings: PeerSettings) -> bool:
-    """Tell whether a former member has a new ticket. Raises UserError if the node refuses that, so
+    """Tell whether a past member has a new ticket. Raises UserError if the node refuses that, so
     that a bad ticket changes nothing in the state."""
     state, signer = settings.state, ticket_key(ticket.secret)
     admission = Admission.of(state)
@@ -255,8 +255,7 @@ class ByTicket(Joining):
             life=identity.incarnation,
         )
         self.overlay = admission.overlay(state.key(), listening, shaper=shaper)
-        # A restored node might let it in. Release 0.4.0 also stored this of a forgotten member.
-        if admission.is_revoked and self.overlay.credentials.members.complete_after is not None:
+        if admission.is_revoked:  # a restored node might let it in
             raise revoked_error(admission.name)
         self._ticket = settings.given_ticket()
         self._index: int | None = None

@@ -29,7 +29,7 @@ def member_list_in(state: Path) -> MemberList | None:
 
     admission = Admission.of(state)
     statement = None if admission is None else admission.board.members
-    return None if statement is None else MemberList.model_validate_json(statement.text)
+    return None if statement is None else MemberList.of(statement)
 
 
 def is_revoked(state: Path) -> bool:

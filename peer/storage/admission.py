@@ -5,11 +5,12 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Annotated, Self
 
-from pydantic import Field
+from pydantic import Field, model_validator
 
 from peer.base.files.atomic import storing
 from peer.base.files.checksummed import Checksummed
 from peer.errors import ProtocolError, StateError
+from peer.migrate import member_lists
 from peer.network.reach.board import News, Places
 from peer.network.reach.overlay import Listening, Overlay
 from peer.network.security.identity import KEY_FILE, IdentityKey
@@ -32,6 +33,8 @@ class Admission(Checksummed):
     port: Annotated[int, Field(ge=0, le=65_535)] = 0
     board: News = News()
     is_revoked: bool = False
+
+    _convert = model_validator(mode="before")(member_lists.converted_admission)
 
     @classmethod
     def of(cls, state: Path) -> Self | None:

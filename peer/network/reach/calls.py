@@ -92,7 +92,6 @@ class Denial(StrEnum):
     USED = "used ticket"
     EXPIRED = "expired ticket"
     TAKEN = "a member by another name"
-    UNLISTED = "not on the member list"
     BEHIND = "it has lost the caller's member list"
     NAME_WANTED = "the ticket needs the device's name"
     FULL = "no place is free"

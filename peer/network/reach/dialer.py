@@ -164,7 +164,7 @@ class Dialer:
         if peer != self._credentials.node.peer:
             return UnreachableError(f"no way to {name}: {error}")
         denial = error.denial if isinstance(error, DeniedError) else None
-        if denial in (Denial.STRANGER, Denial.UNLISTED):
+        if denial == Denial.STRANGER:
             self._credentials.doubt.note(Cause.UNKNOWN_TO_NODE)
             return UnreachableError("the bootstrap node does not know this device")
         if denial == Denial.BEHIND:

@@ -8,14 +8,16 @@ takes no list that has forgotten a member, a revocation or a plan, as that of a 
 from __future__ import annotations
 
 import asyncio
+import json
 import tomllib
 from collections.abc import Iterable
 from typing import Annotated, Self
 
-from pydantic import BaseModel, ConfigDict, Field, ValidationError
+from pydantic import BaseModel, ConfigDict, Field
 
 from peer.base.condition import Cause
 from peer.errors import ProtocolError, UserError
+from peer.migrate import member_lists
 from peer.network.security.identity import IdentityKey, Signed, SignedPurpose
 from peer.network.security.membership_file import Card, Credentials, MembershipFile
 from peer.network.wire.fields import MAX_PLAN, Digest, Index, PeerId, PeerRecord, Proof
@@ -54,8 +56,8 @@ class Statement(BaseModel):
 class Device(BaseModel):
     """A device that has redeemed its ticket; its `card` has its name.
 
-    A restored node needs the rest, which release 0.4.0 did not list: the id of the `ticket`, the
-    Unix time at which the device joined or was revoked, and whether it left by its own wish.
+    A restored node needs the rest: the id of the `ticket` if that is known, the Unix time at which
+    the device joined or was revoked, and whether it left by its own wish.
     """
 
     model_config = ConfigDict(extra="ignore", frozen=True)
@@ -64,7 +66,7 @@ class Device(BaseModel):
     card: Card
     revoked: bool = False
     ticket: PeerId | None = None
-    changed: float | None = None
+    changed: float = 0.0
     has_left: bool | None = None
 
 
@@ -101,10 +103,6 @@ class FleetTicket(BaseModel):
         return self.model_copy(update={"withdrawn": moment})
 
 
-FleetTickets = Annotated[tuple[FleetTicket, ...], Field(exclude_if=lambda tickets: not tickets)]
-"""Left out while there are none, as in the files and lists of earlier releases."""
-
-
 class Lineage(BaseModel):
     """The `ids` of a plan's predecessors, and last its own. `changed` is the Unix time at which its
     generation was first served, and 0 for the first generation."""
@@ -120,7 +118,7 @@ class Lineage(BaseModel):
 
 
 def generation_in(plan: str) -> int:
-    """Return the generation in the TOML of a plan, also of one that this release cannot follow."""
+    """Return the generation in the TOML of a plan, also of one that this program cannot follow."""
     try:
         return int(tomllib.loads(plan).get("generation", 1))
     except (ValueError, TypeError):
@@ -137,25 +135,25 @@ class MemberList(BaseModel):
     devices: tuple[Device, ...] = ()
     expelled: tuple[PeerId, ...] = ()
     """The ids of the revoked keys and tickets that `devices` does not show."""
-    lineage: Lineage | None = None
-    complete_after: int | None = None
-    """The last serial that release 0.4.0 or an earlier one wrote; None in their own lists."""
-    fleets: FleetTickets = ()
+    lineage: Lineage = Lineage()
+    complete_after: int = 0
+    """The serial up to which a revoked device vanished when another was given its place."""
+    fleets: tuple[FleetTicket, ...] = ()
+
+    @classmethod
+    def of(cls, statement: Statement) -> Self:
+        """Return the list in a statement, whoever has signed it. Raises ProtocolError."""
+        try:
+            return cls.model_validate(member_lists.converted(json.loads(statement.text)))
+        except (ValueError, TypeError, AttributeError):
+            raise ProtocolError("a member list that cannot be read") from None
 
     @classmethod
     def signed_by(cls, node: str, statement: Statement) -> Self:
         """Return the list in a statement of the node of an id. Raises ProtocolError."""
         if statement.signer(SignedPurpose.MEMBERS) != node:
             raise ProtocolError("a member list that the bootstrap node has not signed")
-        try:
-            return cls.model_validate_json(statement.text)
-        except ValidationError:
-            raise ProtocolError("a member list that cannot be read") from None
-
-    @property
-    def horizon(self) -> int:
-        """The serial up to which a revoked device vanished when another was given its place."""
-        return self.serial if self.complete_after is None else self.complete_after
+        return cls.of(statement)
 
     def revoked_ids(self) -> set[str]:
         """Return the ids of all revoked keys and tickets."""
@@ -167,13 +165,13 @@ class MemberList(BaseModel):
         """Tell whether this list has forgotten no member, revocation or plan of an earlier one."""
         if generation_in(self.plan) < generation_in(earlier.plan):
             return False
-        if earlier.serial <= self.horizon:
+        if earlier.serial <= self.complete_after:
             return True
         revoked = self.revoked_ids()
         return (
             earlier.revoked_ids() <= revoked
             and earlier.present().keys() <= self.present().keys() | revoked
-            and bool(self.lineage and earlier.lineage and self.lineage.follows(earlier.lineage))
+            and self.lineage.follows(earlier.lineage)
         )
 
     def present(self) -> dict[str, str]:

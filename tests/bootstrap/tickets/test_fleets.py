@@ -81,7 +81,9 @@ async def test_a_name_is_optional_and_leaves_only_for_a_fleets_ticket(tmp_path, 
         caller = (ticket_key(ticket.secret), ticket.node, ticket.addresses)
         for name in ("pumps-1", "pumps-2"):
             card = Card.of(IdentityKey.generate())
-            assert (await calls.ask(*caller, Verb.REDEEM, str(card)))[1] == name
+            with pytest.raises(DeniedError, match=Denial.NAME_WANTED):
+                await calls.ask(*caller, Verb.REDEEM, str(card))
+            assert (await calls.ask(*caller, Verb.REDEEM, str(card), "?"))[1] == name
         assert (await calls.ask(*caller, Verb.CHECK))[::2] == ["pumps", "3"]
         monkeypatch.setattr(socket, "gethostname", pytest.fail)
         single = world.node.directory.invite("north", 600)
@@ -207,7 +209,3 @@ def test_a_withdrawal_at_a_restored_node_covers_a_lost_ticket_but_no_lost_member
     fleet.recover(lost)
     assert fleet.members() == ["a", "b"]
     assert "withdrawn" in fleet.refusal()
-
-
-def test_a_file_without_such_tickets_has_no_key_that_earlier_releases_refuse(fleet):
-    assert "fleets" not in fleet.founded.model_dump()

@@ -1,6 +1,7 @@
 """What a restored node takes from its lost lists, and which lists a device takes."""
 
 import asyncio
+import json
 import random
 import shutil
 
@@ -12,6 +13,7 @@ from bootstrap.tickets.invitations import Saved
 from bootstrap.tickets.recovery import recover
 from peer.base.condition import Cause
 from peer.errors import DeniedError, ProtocolError
+from peer.migrate import member_lists
 from peer.network.reach import calls
 from peer.network.reach.calls import Denial, Verb
 from peer.network.reach.sealed import tell_sealed
@@ -152,11 +154,13 @@ def test_the_earlier_members_keep_the_places_of_a_full_plan(tmp_path):
 def as_release_4(saved):
     """Return the invitations and the list as release 0.4.0 had them."""
     devices = [
-        Device(index=device.index, card=device.card, revoked=device.revoked)
+        device.model_dump(mode="json", include={"index", "card", "revoked"})
         for device in saved.member_list().devices
     ]
     both = {"serial": saved.serial, "plan": saved.plan}
-    return Saved(invitations=saved.invitations, **both), MemberList(devices=devices, **both)
+    invitations = member_lists.converted_invitations(both | {"invitations": saved.invitations})
+    text = json.dumps(both | {"devices": devices})
+    return Saved(**invitations), MemberList.of(Statement(text=text, proof=""))
 
 
 @pytest.mark.parametrize("is_restored", [False, True])
@@ -214,7 +218,7 @@ async def test_the_node_takes_back_only_what_it_has_signed(tmp_path):
             await tell_sealed(key, *node, Verb.REMIND, bytes(MAX_LIST + 1))
         assert made.node.counters.snapshot()["faults"] == {"undecodable": 2}
         assert made.directory.invitations.read() == before
-        with pytest.raises(DeniedError, match=Denial.UNLISTED):
+        with pytest.raises(DeniedError, match=Denial.STRANGER):
             await calls.ask(key, *node, Verb.OPEN, "1")
 
 
