@@ -116,7 +116,7 @@ def change(
 
 
 def _tell_of_new_features(plan: Plan, lost: Sequence[str], labels: Sequence[str]) -> None:
-    """Print the `lost` omissions and the former `labels` that a plan now uses, and the flag that
+    """Print the `lost` omissions and the previous `labels` that a plan now uses, and the flag that
     keeps them out. That flag replaces the plan's list, so it names the whole list."""
     if lost:
         print(
@@ -125,9 +125,10 @@ def _tell_of_new_features(plan: Plan, lost: Sequence[str], labels: Sequence[str]
         )
     needed = set(map(name_key, (*plan.table.labels, *plan.table.text)))
     no_features = needed.union(map(name_key, plan.table.omit))
-    if former := [name for name in labels if name_key(name) not in no_features]:
-        print(f"The former label {shown(former)} becomes a feature, which predictions then need.")
-    if further := [name for name in (*lost, *former) if name_key(name) not in no_features]:
+    if new_features := [name for name in labels if name_key(name) not in no_features]:
+        label = shown(new_features)
+        print(f"The previous label {label} becomes a feature, which predictions then need.")
+    if further := [name for name in (*lost, *new_features) if name_key(name) not in no_features]:
         names = ",".join(name.replace(",", "\\,") for name in (*plan.table.omit, *further))
         print(f"hint: to omit {shown(further)}, run this again with --omit {shell.quoted(names)}")
 
@@ -142,10 +143,7 @@ def _of_rollout(rollout: Rollout | None, plan: Plan) -> Iterator[str]:
     if len(rollout.ready) < plan.quorum:
         yield f"The rounds go on when {plan.quorum} devices have it."
     if rollout.untold:
-        yield (
-            f"Nothing is known of the module of {shown(rollout.untold)}. A device of release 0.5.0 "
-            "or earlier cannot read this plan and ends: upgrade it together with its module."
-        )
+        yield f"Nothing is known of the module of {shown(rollout.untold)}."
 
 
 def _consequences(before: Plan, plan: Plan) -> Iterator[str]:
@@ -189,8 +187,7 @@ def _of_groups(before: Plan, plan: Plan) -> Iterator[str]:
     if plan.finds_groups and not before.finds_groups:
         yield (
             f"The devices now look for groups of sites: {GROUPS_REVEAL}. A device with a floor "
-            "waits for its owner's consent to that. One of release 0.4.0 or earlier needs an "
-            "upgrade first."
+            "waits for its owner's consent to that."
         )
     elif before.finds_groups and not plan.finds_groups:
         yield "The devices no longer look for groups of sites in their sums."

@@ -80,7 +80,7 @@ async def look_without_tickets(state: Path) -> FederationLog:
 
     if (last := LastStart.of(state)) is None:
         raise UserError(
-            f"{state} does not say where its node listens: an earlier release has written it",
+            f"{state} does not say where its node listens",
             "start the node again, or ask it: peer status --bootstrap HOST:PORT",
         )
     is_running = not is_deserted(state) and _has_fresh_health(state)

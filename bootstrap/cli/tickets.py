@@ -189,7 +189,7 @@ def _first_plan(directory: Path, file: Path | None, wishes: Wishes) -> str:
     given = Plan.from_toml(text := text_of(source, "the plan"), source=str(source))
     allowed = [Wishes(wishes.name), Wishes(wishes.name, min_peers=2)]
     is_trial = not has_plan and is_of_trial(given)
-    # Programs of earlier releases give such a plan alone, and wait for its devices to finish.
+    # Given alone, such a plan stays as it is: its user may wait for the devices to finish.
     adapts = is_trial and wishes not in allowed
     if adapts:
         allowed = [

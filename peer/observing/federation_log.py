@@ -25,7 +25,7 @@ from peer.metrics.verdict_figures import (
 )
 from peer.network.wire.conditions import ToldCondition, ToldFit
 from peer.network.wire.devices import DeviceReport
-from peer.observing.findings import ENDINGS, TOO_LATE, WORDS, Finding, findings
+from peer.observing.findings import ENDINGS, TOO_LATE, Finding, findings
 from peer.observing.presence import HERE, NO_MEMBER, Presence, Sighting, change_text, silence_text
 from peer.plan import Plan
 
@@ -327,13 +327,10 @@ class FederationLog:
             seen.verdict, seen.verdict_round = told, t
             self.version += 1
 
-    def see_stuck(self, index: int, *, is_stuck: bool, detail: str = "") -> None:
-        """Take in whether a device refuses to take part, and in which words."""
+    def see_refusal(self, index: int, detail: str) -> None:
+        """Take in the words in which a device refuses to take part; none if it does not."""
         seen = self._seen.setdefault(index, Sighting())
-        words = detail.removeprefix("this device ")
-        if not words.startswith("waits for"):
-            words = WORDS[Cause.PLAN_REFUSED]
-        refusal = words if is_stuck else ""
+        refusal = detail.removeprefix("this device ")
         self.version += refusal != seen.refusal
         seen.refusal = refusal
 
@@ -365,7 +362,7 @@ class FederationLog:
 
     @property
     def members(self) -> list[int]:
-        """The `peers` that are neither former members nor merely invited."""
+        """The `peers` that are neither past members nor merely invited."""
         return [index for index in self.peers if self.presence(index) not in NO_MEMBER]
 
     @property
@@ -411,7 +408,7 @@ class FederationLog:
         return self.sighting(index).verdict
 
     def verdicts(self) -> list[PeerVerdict]:
-        """Return the members' verdicts, by index. A former member's own state keeps its last."""
+        """Return the members' verdicts, by index. A past member's own state keeps its last."""
         asked = self.peers if self.partial else self.members
         return [told for told in map(self.verdict_of, asked) if told is not None]
 
@@ -539,7 +536,7 @@ class FederationLog:
             front = max(last.t for i, last in self._last.items() if self.presence(i) in HERE)
             if (behind := front - seen.round) > max(5, self.plan.network.history):
                 return f"{behind} rounds behind"
-        # A refusal is all that is heard where the device or the node is of release 0.4.0.
+        # Conditions come through the node, so while that is off, a refusal is all that is heard.
         if seen.refusal and not seen.is_outside:
             return seen.refusal
         return "its training diverged" if row is not None and row.diverged else ""
@@ -575,9 +572,9 @@ class FederationLog:
             listed = refused if isinstance(refused, list) else []
             who = peer_names(self.plan, [j for j in listed if isinstance(j, int) and j >= 0])
             self._tell(when, index, f"refused the models of {who or 'some peers'}")
-        former = self._choices.get(index)
-        if choice is not None and former is not None and row.notes.get("naem"):
-            changes = {"+": {*choice.bag} - {*former.bag}, "-": {*former.bag} - {*choice.bag}}
+        previous = self._choices.get(index)
+        if choice is not None and previous is not None and row.notes.get("naem"):
+            changes = {"+": {*choice.bag} - {*previous.bag}, "-": {*previous.bag} - {*choice.bag}}
             parts = [f"{k} {peer_names(self.plan, sorted(v))}" for k, v in changes.items() if v]
             if parts:
                 self._tell(when, index, f"changes whom it learns with: {' '.join(parts)}")

@@ -160,8 +160,8 @@ def findings(
 
 
 def _pause(plan: Plan, members: Mapping[int, Sighting]) -> Finding | None:
-    """Return that too few members run for the next round, if that is so. This needs no notice, so
-    it also holds for devices of earlier releases."""
+    """Return that too few members run for the next round, if that is so. This needs no notice,
+    since no device may be running to give one."""
     absent = [index for index, seen in members.items() if seen.presence in GONE]
     running = len(members) - len(absent)
     front = max((seen.round for seen in members.values()), default=0)

@@ -17,7 +17,6 @@ from peer.base.condition import Ending
 from peer.base.files.user_files import check_no_files
 from peer.base.tasks import background
 from peer.errors import ProtocolError, RefusedError, UnreachableError, UserError
-from peer.joining.agreement.requests import knows_agreement
 from peer.metrics.formatting import peer_title
 from peer.network.transport.transport import Transport
 from peer.network.wire.address import dial_address, is_key_address, place
@@ -27,7 +26,7 @@ from peer.network.wire.fields import MAX_SHARED, Reason, State
 from peer.network.wire.messages import Members, Observe, ShowDevices, ShowPlan
 from peer.observing.federation_log import FederationLog
 from peer.observing.greeting import check_greeting
-from peer.observing.presence import FAILED, FORMER, GONE, NO_MEMBER, Presence
+from peer.observing.presence import FAILED, GONE, NO_MEMBER, PAST_MEMBER, Presence
 from peer.observing.stored import own_reports_in, presence_in, reports_in, with_own_groups
 from peer.plan import Plan
 from peer.storage.journal import PART, read_lines
@@ -108,7 +107,6 @@ class FederationObserver:
         self._contacts: dict[int, _Contact] = {}
         self._reports: dict[int, DeviceReport] = {}
         self._are_reports_current = False
-        self._shows_devices: dict[str, bool] = {}
         self._looks = 0
 
     @classmethod
@@ -255,11 +253,7 @@ class FederationObserver:
         try:
             self._follow(await self._ask_for_plan(address))
             await self._ask_for_members(address)
-            if address not in self._shows_devices:
-                self._shows_devices[address] = await knows_agreement(
-                    self._transport, address, TIMEOUT
-                )
-            if self._shows_devices[address] and not self._are_reports_current:
+            if not self._are_reports_current:
                 _, chunks = await self._transport.request(
                     address, ShowDevices(), timeout=TIMEOUT, max_payload=MAX_SHARED
                 )
@@ -267,7 +261,6 @@ class FederationObserver:
                 self._reports = {report.index: report for report in reports}
                 self._are_reports_current = True
         except (*_FAILURES, ValueError) as error:
-            self._shows_devices.pop(address, None)  # it may come back as another release
             return str(error).partition("\n")[0] or "no reason is given"
         return ""
 
@@ -318,7 +311,7 @@ class FederationObserver:
         is_later = report.incarnation is not None and contact.incarnation > report.incarnation
         if contact.rumour is State.LEFT and report.state is DeviceState.DEAD:
             is_outdated = report.was_missed or self.log.sighting(report.index).round > report.round
-            # A node of an earlier release tells no incarnation.
+            # A restored node knows no incarnation of a device that has joined since the backup.
             if is_outdated and (is_later or report.incarnation is None):
                 return report.model_copy(update={"state": DeviceState.LEFT, "since": None})
         has_run_again = report.state is DeviceState.LEFT and is_later
@@ -357,12 +350,7 @@ class FederationObserver:
         """Tell whether a peer may answer; each that does not costs a timeout."""
         reported = self._reported(index)[0] if self._are_reports_current else None
         has_ended = reported is Presence.FINISHED and contact.silences
-        # One that waits for its owner, or cannot follow the plan, is in no round but has a path.
-        may_wait = reported in (Presence.DEAD, Presence.LEFT) and self._has_path(index)
-        return not (contact.is_revoked or (reported in GONE and not may_wait) or has_ended)
-
-    def _has_path(self, index: int) -> bool:
-        return index in self._reports and bool(self._reports[index].path)
+        return not (contact.is_revoked or reported in GONE or has_ended)
 
     def _judge(self) -> None:
         for index in sorted({*self._contacts, *self._reports}):
@@ -375,10 +363,8 @@ class FederationObserver:
         if contact is None:
             return reported or Presence.UNKNOWN, since
         if contact.is_revoked:
-            return (reported, since) if reported in FORMER else (Presence.REVOKED, None)
+            return (reported, since) if reported in PAST_MEMBER else (Presence.REVOKED, None)
         answers = contact.answered is not None and not contact.silences
-        if answers and self.log.sighting(index).refusal and self._has_path(index):
-            reported = Presence.JOINING
         is_final = reported in (*GONE, *NO_MEMBER, Presence.FINISHED)
         if reported is not None and is_final and (self._are_reports_current or not answers):
             return reported, since
@@ -413,13 +399,13 @@ class FederationObserver:
         except RefusedError as refusal:
             contact.has_other_plan = refusal.reason == Reason.PLAN_MISMATCH
             follows = contact.has_other_plan and self.log.plan.generation > 1
-            self.log.see_stuck(index, is_stuck=refusal.reason == Reason.GONE, detail=refusal.detail)
+            self.log.see_refusal(index, refusal.detail if refusal.reason == Reason.GONE else "")
             if refusal.reason not in (Reason.NOT_YET, Reason.GONE) and not follows:
                 self._note(index, contact, str(refusal))
         except (ProtocolError, ValueError) as error:
             self._note(index, contact, f"sends an invalid row: {str(error).splitlines()[0]}")
         else:
-            self.log.see_stuck(index, is_stuck=False)
+            self.log.see_refusal(index, "")
             self.log.see_left_out(index, reply.left_out)
             for metric, topology in rows:
                 # A row beyond the plan's end is asked for again, once the new plan is known.

@@ -22,7 +22,7 @@ from peer.metrics.found_groups import partners_may_be_chance
 from peer.metrics.headline import positive_of, row_cells
 from peer.observing.federation_log import Event, FederationLog
 from peer.observing.findings import PAUSED
-from peer.observing.presence import FORMER, GONE, Presence
+from peer.observing.presence import GONE, PAST_MEMBER, Presence
 from peer.plan.catalog import FLOWER
 from peer.plan.tables.common import LEAST_MEMBERS
 
@@ -200,27 +200,28 @@ def method_line(log: FederationLog) -> str:
     return f"The method {name} {SUMMED if log.plan.by_sums else METHODS.get(name, OTHER_METHOD)}."
 
 
-def former_lines(log: FederationLog) -> list[str]:
-    """Return what a former member can do, or else what the others' models hold of such ones."""
+def past_member_lines(log: FederationLog) -> list[str]:
+    """Return what a past member can do, or else what the others' models hold of such ones."""
     plan = log.plan
-    if log.partial and log.peers and all(log.presence(i) in FORMER for i in log.peers):
+    if log.partial and log.peers and all(log.presence(i) in PAST_MEMBER for i in log.peers):
         return [
             "This device is no longer a member, and any model of it stays usable. To join again, "
             "start it with a new ticket and the same --state."
         ]
     # A restored node knows no round of one that has joined since the backup.
     contributors = {index for fit in log.fits() for index in fit.members}
-    former = [
+    past = [
         index
         for index in log.peers
-        if log.presence(index) in FORMER and (log.sighting(index).round or index in contributors)
+        if log.presence(index) in PAST_MEMBER
+        and (log.sighting(index).round or index in contributors)
     ]
-    if not former or log.partial or plan.traits.is_alone:
+    if not past or log.partial or plan.traits.is_alone:
         return []
-    who = f"the former member{'s' * (len(former) > 1)} {peer_names(plan, former)}"
+    who = f"the past member{'s' * (len(past) > 1)} {peer_names(plan, past)}"
     said = f"The models still hold what they learned from {who}"
     newest = next(iter(log.fits()), None)
-    if newest is not None and not any(index in newest.members for index in former):
+    if newest is not None and not any(index in newest.members for index in past):
         return [] if plan.epsilon else [f"The networks keep what they learned from {who}."]
     if plan.epsilon:
         return [f"{said}: with epsilon, the models from sums are not fitted again."]

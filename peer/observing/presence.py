@@ -44,10 +44,10 @@ _WORDS = {
     "left": "stopped",
     "withdrawn": "left by its own wish",
 }
-FORMER = frozenset({Presence.REVOKED, Presence.WITHDRAWN})
+PAST_MEMBER = frozenset({Presence.REVOKED, Presence.WITHDRAWN})
 HERE = frozenset({Presence.ALIVE, Presence.JOINING, Presence.FINISHED})
-GONE = frozenset({Presence.DEAD, Presence.LEFT, *FORMER})
-NO_MEMBER = frozenset({Presence.INVITED, Presence.EXPIRED, *FORMER})
+GONE = frozenset({Presence.DEAD, Presence.LEFT, *PAST_MEMBER})
+NO_MEMBER = frozenset({Presence.INVITED, Presence.EXPIRED, *PAST_MEMBER})
 FAILED = frozenset({Ending.ERROR, Ending.DISK_FULL})
 
 

@@ -114,7 +114,7 @@ def _partners(log: FederationLog) -> list[RenderableType]:
     are_named = len(log.verdicts()) == 1 or partners not in ([], [group_text.ONLY_CHANCE])
     caution = overview.chance_lines(log) if are_named else []
     partners = [] if len(partners) == len(log.verdicts()) == 1 else partners
-    paragraphs = overview.group_lines(log), [*caution, *partners, *overview.former_lines(log)]
+    paragraphs = overview.group_lines(log), [*caution, *partners, *overview.past_member_lines(log)]
     return [Text(line) for lines in paragraphs if lines for line in ("", *lines)]
 
 

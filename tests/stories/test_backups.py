@@ -275,4 +275,4 @@ async def test_a_restored_node_names_a_member_that_came_and_went_since_the_backu
         await world.wait(120)
         assert world.node.logged("the revocation of c")
         said = await world.node.run(bootstrap_status(world.node.state))
-        assert "still hold what they learned from the former member c" in said.text
+        assert "still hold what they learned from the past member c" in said.text

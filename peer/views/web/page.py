@@ -106,7 +106,7 @@ class _Panel:
         for part in self._status:
             part.draw()
         self._method.text = " ".join([overview.method_line(log), *overview.chance_lines(log)])
-        self._partners.show([*overview.partner_lines(log), *overview.former_lines(log)])
+        self._partners.show([*overview.partner_lines(log), *overview.past_member_lines(log)])
         self._topology.draw()
         # With a blend, nobody uses the network of a round by itself.
         self._accuracy.visible = not (log.plan.blends and log.plan.has_verdict)

@@ -125,7 +125,7 @@ def test_the_rows_of_a_revoked_member_are_told_of(others: int, t: int, said: str
     for index in range(others + 1):
         log.see_round(index, t, None)
         log.see(index, Presence.REVOKED if index == 2 else Presence.ALIVE)
-    lines = overview.former_lines(log)
+    lines = overview.past_member_lines(log)
     assert [said in line and "west" in line for line in lines] == [True] * bool(said)
 
 
