@@ -31,7 +31,7 @@ LONGEST: Final = 10_000
 MOST_BRACKETS: Final = 100
 """[choice] Of a requirement. Its marker is parsed by recursion, here and in pip."""
 _SHORTER: Final = "list only the packages that your code imports, or check REQUIREMENTS"
-_ONE_PACKAGE: Final = "write one package in a line, such as einops or einops==0.8.1"
+_ONE_PACKAGE: Final = "write one package in a line, such as einops or einops>=0.8"
 _INCLUDING: Final = ("-r", "--requirement", "-c", "--constraint")
 _BUILT_FOR_TORCH: Final = ("torchvision", "torchaudio")
 _OF_CUDA: Final = re.compile(r"triton|cuda-.*|nvidia-(cu|nv|nccl).*")
@@ -228,7 +228,7 @@ class Requirements:
             if wanted.url or version("torch") not in wanted.specifier:
                 self.warnings.append(
                     f"{file.name} asks for {wanted}, and the peers keep the image's torch "
-                    f"{version('torch')}; constraints.txt of the checkout chooses that release"
+                    f"{version('torch')}; constraints.txt of the checkout chooses that version"
                 )
         elif name in _BUILT_FOR_TORCH:
             self.lines.append(name)

@@ -135,7 +135,7 @@ class Audit:
         self._advances = advances
 
     def _append(self, line: bytes) -> None:
-        if self._file < 0:  # not earlier: the state of another release must first be recognised
+        if self._file < 0:  # not earlier: the state's format must first be recognised
             self._fold()
             self._make_reserve()
         self._room -= len(line)

@@ -8,7 +8,7 @@ from typing import Final, Protocol
 import numpy as np
 import numpy.typing as npt
 
-from peer.base.files.shelf import release
+from peer.base.files.shelf import unload_pages
 
 BLOCK: Final = 1 << 16
 """Values of a block. The records of `peer.network.wire.changes` have so many, so it is a format."""
@@ -34,4 +34,4 @@ def blocks(size: int) -> Iterator[slice]:
     for start in range(0, size, BLOCK):
         yield slice(start, min(start + BLOCK, size))
         if (start + BLOCK) % _RESIDENT == 0:
-            release()
+            unload_pages()

@@ -67,7 +67,7 @@ class Cause(StrEnum):
     TABLE_ABSENT = "table-absent"
     """The device waits for its table to appear."""
     TABLE_REFUSED = "table-refused"
-    """The table has changed and cannot be read. The former rows and the model stay."""
+    """The table has changed and cannot be read. The previous rows and the model stay."""
     TABLE_SHRUNK = "table-shrunk"
     """The table has lost most of its rows. The model stays until the owner confirms."""
     CLASSES_LEFT_OUT = "classes-left-out"
@@ -196,11 +196,11 @@ class Condition:
     ) -> bool:
         """Note that something holds, and tell whether it is news, and so worth a line in a log."""
         with _WRITING:
-            former = self.notices.get(cause)
-            since = time.time() if former is None else former.since
+            previous = self.notices.get(cause)
+            since = time.time() if previous is None else previous.since
             notice = Notice(cause, text, since, members, names, needs_outputs)
             self.notices = self.notices | {cause: notice}
-        return notice != former
+        return notice != previous
 
     def clear(self, *causes: Cause) -> None:
         """Note that these things no longer hold."""

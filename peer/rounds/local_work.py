@@ -15,7 +15,7 @@ from peer.aggregation import defence
 from peer.aggregation.mean import average, bounded, with_own_statistics
 from peer.base.blocks import blocks
 from peer.base.contrast import Contrast
-from peer.base.files.shelf import is_idle_on_disk, is_set_aside, release, set_aside
+from peer.base.files.shelf import is_idle_on_disk, is_set_aside, set_aside, unload_pages
 from peer.errors import UserError
 from peer.learning.learner import (
     Learner,
@@ -61,7 +61,7 @@ _MARK: Final = 16
 
 def _shrink() -> None:
     """Give back what was read of the shelf, and the memory of freed vectors."""
-    release()
+    unload_pages()
     give_back_memory()
 
 

@@ -34,7 +34,7 @@ from peer.learning.training.tasks import task_for
 from peer.plan import Plan
 from peer.storage.run_directory import SUMMARY
 from peer.system.abilities import is_unix
-from simulations.running.ray_node import CANNOT_TRAVEL, TRAVEL_HINT, Needs, make_run, releases
+from simulations.running.ray_node import CANNOT_TRAVEL, TRAVEL_HINT, Needs, make_run, versions
 from simulations.running.ray_project import project_folders, runtime_environment
 from simulations.running.ray_start import connected
 from simulations.running.run import clear_run
@@ -203,7 +203,7 @@ class RayCluster:
 
     def needs(self, plan: Plan, sources: Sources) -> Needs:
         """Return what a node needs for a run, and send its data set. Raises UserError."""
-        needs = Needs(releases(), bool(self._folders), self.options.modules)
+        needs = Needs(versions(), bool(self._folders), self.options.modules)
         if not kind_of(sources).reads_samples:
             return needs  # the user's code loads the data on the node
         key = data_key(sources, plan, task_for(plan, sources.task).targets)

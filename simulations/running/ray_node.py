@@ -35,7 +35,7 @@ class Needs:
     only when the project is there, whose classes it may name.
     """
 
-    releases: Mapping[str, str]
+    versions: Mapping[str, str]
     has_project: bool
     modules: tuple[str, ...]
     key: tuple[Any, ...] = ()
@@ -43,8 +43,8 @@ class Needs:
 
     def meet(self, stack: ExitStack) -> None:
         """Get this process ready, until the stack closes. Raises UserError."""
-        if (here := _releases_of(self.releases)) != self.releases:
-            problem = f"a node of the cluster has {here}, this machine {dict(self.releases)}"
+        if (here := _versions_of(self.versions)) != self.versions:
+            problem = f"a node of the cluster has {here}, this machine {dict(self.versions)}"
             raise UserError(problem, _INSTALL)
         if self.has_project:
             stack.enter_context(in_project())
@@ -128,13 +128,13 @@ def _with_users_paths(text: str) -> str:
     return text.replace(copy.base, "") if copy else text
 
 
-def releases() -> dict[str, str]:
-    """Return the releases on which the numbers of this process's runs depend."""
+def versions() -> dict[str, str]:
+    """Return the versions on which the numbers of this process's runs depend."""
     trainers = [name for name in _TRAINERS if name in sys.modules]
-    return _releases_of(["panmesh", "torch", "numpy", *trainers])
+    return _versions_of(["panmesh", "torch", "numpy", *trainers])
 
 
-def _releases_of(names: Iterable[str]) -> dict[str, str]:
+def _versions_of(names: Iterable[str]) -> dict[str, str]:
     found = {}
     for name in names:
         try:

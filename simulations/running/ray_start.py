@@ -89,7 +89,7 @@ def _look(address: str) -> None:
 
 
 def _refusal(address: str, error: Exception) -> UserError:
-    if type(error).__name__ == "AuthenticationError":  # earlier releases of Ray lack the class
+    if type(error).__name__ == "AuthenticationError":  # not every supported Ray has the class
         return UserError(
             f"the token for the Ray cluster at {address} is missing or wrong",
             "copy ~/.ray/auth_token from its head; if it has none, set RAY_AUTH_MODE=disabled",

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import os
-from collections.abc import Mapping
 from typing import Final
 
 PREFIX: Final = "PANMESH_"
@@ -15,8 +13,6 @@ DATASETS: Final = "PANMESH_DATASETS"
 """Folder in which data sets lie, each in a folder of its name."""
 SUPERVISED: Final = "PANMESH_SUPERVISED"
 """1 under a service manager that restarts a command after every failure but exit code 2."""
-DATA: Final = "PANMESH_DATA"
-"""`peer --data`; a folder is taken for `DATASETS`, as in release f270cb2."""
 BOOTSTRAP: Final = tuple(
     f"PANMESH_BOOTSTRAP_{name}"
     for name in (
@@ -26,10 +22,3 @@ BOOTSTRAP: Final = tuple(
     )
 )  # fmt: skip
 """Options of the command `bootstrap`."""
-
-
-def datasets_folder(environment: Mapping[str, str]) -> str | None:
-    """Return the folder of data sets that an environment names, as it is written there."""
-    former = environment.get(DATA, "")
-    is_folder = os.path.isdir(os.path.expanduser(former))  # noqa: PTH111, PTH112 - these never raise
-    return environment.get(DATASETS) or (former if is_folder else None)

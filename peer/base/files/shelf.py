@@ -2,7 +2,7 @@
 
 `set_aside` writes arrays to a file that is named by its checksum, and returns them mapped from
 there. A checkpoint then has only their `Place`, so it writes nothing twice. Mapped pages that were
-read stay in memory until `release`, or until the kernel needs the room.
+read stay in memory until `unload_pages`, or until the kernel needs the room.
 """
 
 from __future__ import annotations
@@ -173,7 +173,7 @@ def kept(array: ArrayT) -> ArrayT:
     return array.copy()
 
 
-def release() -> None:
+def unload_pages() -> None:
     """Give back the memory of all pages that were read. They come from the disk again."""
     if not _MAPPED:
         return

@@ -17,7 +17,7 @@ import numpy as np
 import numpy.typing as npt
 
 from peer.base.files.cache import cache_folder, derived_file
-from peer.base.files.environment import DATASETS, datasets_folder
+from peer.base.files.environment import DATASETS
 from peer.base.files.user_files import user_path
 from peer.base.rng import Purpose, generator
 from peer.data.dataset.classes import renumbered
@@ -139,7 +139,7 @@ def found_in(name: str) -> str | None:
 
 
 def _usual_folders(name: str) -> Iterator[Path]:
-    if folder := datasets_folder(os.environ):
+    if folder := os.environ.get(DATASETS):
         yield user_path(folder) / name
     if cache := cache_folder():
         yield cache / "data" / name

@@ -14,7 +14,7 @@ from typing import Final
 import numpy as np
 
 from peer.base.blocks import blocks
-from peer.base.files.shelf import is_idle_on_disk, release
+from peer.base.files.shelf import is_idle_on_disk, unload_pages
 from peer.base.logs import warn_once
 from peer.base.norms import model_norm
 from peer.errors import StepError
@@ -85,7 +85,7 @@ def with_momentum(before: Network, trained: Vector, t: int, plan: Plan, trainabl
         change[block] = (trained[block] - before.vector[block]).clip(
             -_LARGEST_CHANGE, _LARGEST_CHANGE
         )
-    release()
+    unload_pages()
     return Network(trained, {LAST_CHANGE: change})
 
 

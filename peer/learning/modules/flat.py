@@ -19,7 +19,7 @@ from torch import Tensor, nn
 from torch.nn.modules.lazy import LazyModuleMixin
 from torch.nn.parameter import is_lazy
 
-from peer.base.files.shelf import release
+from peer.base.files.shelf import unload_pages
 from peer.base.user_code import user_code_errors
 from peer.compute.frozen_base import in_float32, placed
 from peer.data.dataset.calling import Calling
@@ -118,7 +118,7 @@ class FlatWeights(Weights):
         else:
             with torch.no_grad():
                 self.flat.copy_(torch.tensor(model))
-        release()
+        unload_pages()
 
     def vector(self) -> Vector:
         """Return the module's weights [e]."""

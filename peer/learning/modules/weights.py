@@ -13,7 +13,7 @@ from torch import Tensor, nn
 from torch.nn.parameter import is_lazy
 from torch.optim.optimizer import register_optimizer_step_pre_hook
 
-from peer.base.files.shelf import is_idle_on_disk, release
+from peer.base.files.shelf import is_idle_on_disk, unload_pages
 from peer.base.files.tensor_file import reads_complex
 from peer.base.logs import warn_once
 from peer.base.names import shown
@@ -133,7 +133,7 @@ class Weights:
     def load(self, vector: Vector) -> None:
         """Give the module a `vector` [e]. Raises ValueError for one of another size."""
         self._write(self.manifest.unflatten(vector), self._tensors(self.manifest.entries))
-        release()
+        unload_pages()
 
     def local_state(self) -> LocalState:
         """Return a copy of the tensors that do not travel, but for frozen ones that are as the

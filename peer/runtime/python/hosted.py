@@ -207,7 +207,7 @@ def _with_site_column(plan: Plan, settings: PeerSettings) -> Plan:
             warn_once("every peer trains on the same loaders; give a dict of each site's own")
         return plan
     column = split_spec(settings.data)[2].get("group", plan.table.group)
-    # A run of an earlier release goes on with the plan that it began with.
+    # A stored run goes on with the partition that it began with.
     stored = map(stored_plan, replica_states(settings.state))
     goes_on = any(before and before.partition == plan.partition for before in stored)
     if column and not goes_on and (names := _site_names(settings.sources, plan, column)):

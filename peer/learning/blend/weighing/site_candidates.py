@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import numpy as np
 
-from peer.base.files.shelf import release
+from peer.base.files.shelf import unload_pages
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.partition import PeerData
 from peer.learning.blend.alone.own_models import MakeLearner, OwnModels
@@ -134,7 +134,7 @@ class SiteCandidates:
         training (M. Wortsman et al., "Robust fine-tuning of zero-shot models", 2022)."""
         mean = Network(federated.vector + heavy.vector, heavy.local)
         mean.vector[:] /= np.float32(2)
-        release()
+        unload_pages()
         return self.with_own_statistics(mean)
 
     def with_own_statistics(self, network: Network) -> Network:

@@ -18,7 +18,7 @@ from torch import nn
 from torch.optim.lr_scheduler import LRScheduler
 from torch.optim.optimizer import Optimizer, register_optimizer_step_pre_hook
 
-from peer.base.files.shelf import is_set_aside, release, set_all_aside
+from peer.base.files.shelf import is_set_aside, set_all_aside, unload_pages
 from peer.base.logs import warn_once
 from peer.base.names import shown
 from peer.base.user_code import first_line, user_code_errors
@@ -206,7 +206,7 @@ class OwnStep:
             if name in stored:
                 give_back(kept, stored[name])
         module.zero_grad(set_to_none=True)
-        release()
+        unload_pages()
         return stored
 
     def _let_step_make(self, wanted: Collection[str], batches: Any) -> None:

@@ -1,7 +1,6 @@
 """Four real devices of `bootstrap init --model custom`, and what each of their rounds costs.
 
-The figures are those of the kernel and of the devices' own rows, so they can be had of any release
-that `python -m peer` finds. They need Linux.
+The figures are those of the kernel and of the devices' own rows. They need Linux.
 """
 
 from __future__ import annotations

@@ -92,7 +92,7 @@ def _beside_computing(spent: Sequence[Sequence[Spent]], rounds: int) -> float:
 
 
 def _estimates(said: str) -> dict[str, float]:
-    """Return the figures of `peer doctor` in bytes or seconds; a release may have none."""
+    """Return the figures that `peer doctor` has printed, in bytes or seconds."""
     figure = r"([\d.]+) (\w+)"
     patterns = {
         "memory": rf"memory: +about {figure}",

@@ -1,7 +1,7 @@
 """A user's code for a whole ResNet-18 and for a LoRA on DistilBERT, with small made-up inputs.
 
 The benchmark copies this file beside its devices, so it imports nothing of panmesh. It counts the
-CPU time of training and of forward passes in the file `CLOCK`, the same way under every release.
+CPU time of training and of forward passes in the file `CLOCK`.
 `python workloads.py NAME` is the plain loop; the file `plain` gets its peak and its trained bytes.
 """
 

@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from peer.base.files.shelf import LARGE, Shelf, arrays_at, kept, place_of, release, set_aside
+from peer.base.files.shelf import LARGE, Shelf, arrays_at, kept, place_of, set_aside, unload_pages
 
 
 def large(value):
@@ -22,7 +22,7 @@ def test_only_a_large_array_is_set_aside_and_an_equal_one_is_not_written_again(t
         (file,) = files(shelf)
         written = file.stat().st_ino
         second = set_aside(large(1))
-    release()
+    unload_pages()
     assert [own.stat().st_ino for own in files(shelf)] == [written]
     np.testing.assert_array_equal([first, second], [large(1)] * 2)
     assert not first.flags.writeable
