@@ -24,6 +24,7 @@ from bootstrap.registry.peers import Peers
 from bootstrap.registry.progress import Progress
 from bootstrap.registry.results import Results, plan_in
 from bootstrap.registry.schema_store import SchemaStore
+from bootstrap.registry.upgrade import upgrade_run
 from peer.base.files.atomic import hold_directory
 from peer.base.files.formats import STATE
 from peer.base.tasks import background
@@ -157,6 +158,7 @@ class BootstrapNode:
                 entered.enter_context(hold_directory(self._state))
                 if self._keeps_plan_in:
                     check_continues(self._keeps_plan_in, self.plan)
+                upgrade_run(self._state, self.plan)
                 self._peers.load(self._state)
                 entered.callback(self._peers.keep_results, at_once=True)
             if self.plan.traits.is_central:

@@ -60,9 +60,11 @@ async def serve_directory(
 ) -> None:
     """Serve a federation with tickets by the nodes that `make` returns, one for each plan that its
     plan file, or `file`, comes to hold. Raises UserError or StateError."""
+    from bootstrap.registry.upgrade import upgrade_fleet
     from bootstrap.tickets.directory import check_change
 
     with hold_directory(directory.path):
+        upgrade_fleet(directory.path, directory.run)
         plan, shown = directory.plan(file), None
         check_change(directory, plan)
         async with background() as start:

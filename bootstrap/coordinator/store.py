@@ -20,7 +20,6 @@ from peer.base.files.checksummed import Checksummed
 from peer.errors import StateError
 from peer.network.wire.fields import Digest, Index, ModelNumber, PeerId, Round
 from peer.plan import Plan
-from peer.plan.history import former_digests
 from peer.rounds.assignment import ClusterAssignment
 from peer.storage.runs.rows import holds_rows
 
@@ -32,8 +31,8 @@ _Size = Annotated[int, Field(ge=1, le=2**40)]
 
 class Layout(BaseModel):
     """What all peers must agree on: the model's digest, its numbers of values and of trained
-    values, and the permutation's fingerprint, "" without one. The digest is "" until the first
-    report after an upgrade from release f270cb2, whose digests of models differ."""
+    values, and the permutation's fingerprint, "" without one. A stored digest of "" is not known,
+    and the next report tells it."""
 
     model_config = ConfigDict(extra="forbid", frozen=True)
 
@@ -78,8 +77,7 @@ class CoordinatorStore:
         self._directory = directory
         self._plan = plan
         self._tensors = TensorFiles(directory / MODELS)
-        self._former = former_digests(plan)
-        self._tree = TreeStore(directory / TREE, plan.digest, self._former)
+        self._tree = TreeStore(directory / TREE, plan.digest)
 
     def save(self, saved: Saved) -> None:
         """Write all of it. Raises StateError when that cannot be done."""
@@ -119,10 +117,7 @@ class CoordinatorStore:
                     "restore it from a copy, or begin anew, every node with another --state",
                 ) from None
             return None
-        if record.plan in self._former:
-            layout = record.layout.model_copy(update={"model": ""})
-            record = record.model_copy(update={"layout": layout})
-        elif record.plan != self._plan.digest:
+        if record.plan != self._plan.digest:
             raise StateError(f"{path} belongs to a federation of another plan")
         if record.t == 0:
             return None

@@ -248,7 +248,7 @@ def _reason_of_absence(condition: ToldCondition) -> ToldCondition:
 def keeping_absences(state: Path) -> Iterator[None]:
     """Keep who is stopped or dead while the block clears a node's `state` for another plan.
 
-    Those devices cannot say so again. Rounds, scores and fits are of the former plan, and go.
+    Those devices cannot say so again. Rounds, scores and fits are of the last plan, and go.
     """
     saved = None
     with suppress(OSError, StateError):

@@ -17,10 +17,7 @@ from peer.network.wire.fields import Digest, Index, PeerId, PeerRecord, Reason
 from peer.network.wire.messages import DISPLACED
 
 FILE = "registry.json"
-_RAISE = (
-    "until this release has once served the former plan, only the rounds can be raised; for other "
-    "changes give another --state"
-)
+_RAISE = "only the rounds can be raised; for other changes give another --state"
 
 
 class _Saved(Checksummed):
@@ -68,7 +65,7 @@ class Registry:
         """Return the indices by peer."""
         return {peer: holder.index for peer, holder in self._holders.items()}
 
-    def release(self, peer: str) -> None:
+    def give_up(self, peer: str) -> None:
         """Free the index of a peer that is no longer a member."""
         del self._holders[peer]
         self.changed = True
@@ -182,11 +179,8 @@ class Registry:
         ).write(directory / FILE)
         self.changed = False
 
-    def load(self, directory: Path, now: float, former: tuple[str, ...] = ()) -> None:
+    def load(self, directory: Path, now: float) -> None:
         """Take over what `save` wrote, if there is anything; all holders count as seen now.
-
-        `former` are the digests that release f270cb2 gave the plan. Its digests of models differ,
-        so the first announcer's counts again.
 
         Raises StateError when the file is damaged, lost, or belongs to another plan.
         """
@@ -195,17 +189,17 @@ class Registry:
             saved = _Saved.load(path)
         except FileNotFoundError:
             # It is the first file that a node writes: what a coordinator knows comes after it.
-            # Only the absent devices of the former plan are there before it.
+            # Only the absent devices of the last plan are there before it.
             if any(file.name != DEVICES for file in directory.glob("*.json*")):
                 raise StateError(
                     f"{directory} holds a run but no {FILE}",
                     "restore it from a copy, or begin anew, every node with another --state",
                 ) from None
             return
-        if saved.plan not in (self._plan, *former):
+        if saved.plan != self._plan:
             raise StateError(f"{path} belongs to a federation of another plan", _RAISE)
         self._holders = {
             peer: _Holder(index, now, announced=True) for peer, index in saved.holders.items()
         }
-        self._model = self._fixed_model or ("" if saved.plan in former else saved.model)
+        self._model = self._fixed_model or saved.model
         self.schema = saved.schema_digest

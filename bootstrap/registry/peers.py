@@ -14,7 +14,6 @@ from bootstrap.registry.bulletin import Bulletin
 from bootstrap.registry.device_log import DeviceLog
 from bootstrap.registry.encoding_store import EncodingStore
 from bootstrap.registry.entrance import Entrance
-from bootstrap.registry.index_registry import FILE as REGISTRY
 from bootstrap.registry.index_registry import Registry
 from bootstrap.registry.reachability import Reachability
 from bootstrap.registry.results import Results
@@ -35,8 +34,6 @@ from peer.network.wire.messages import (
     Share,
 )
 from peer.plan import Plan
-from peer.plan.history import former_digests
-from peer.storage.originals import keep_original
 
 log = logging.getLogger(__name__)
 
@@ -111,8 +108,7 @@ class Peers:
     def load(self, state: Path) -> None:
         """Take over what a state directory holds. Raises UserError or StateError."""
         try:
-            self.registry.load(state, self._clock(), former_digests(self.plan))
-            keep_original(state / REGISTRY)
+            self.registry.load(state, self._clock())
             self.registry.save(state)
             self.results.load(state)
             self.devices.load()
@@ -169,7 +165,7 @@ class Peers:
     def _release_the_revoked(self) -> None:
         for peer, index in self.registry.holders().items():
             if not self._entrance.allows(peer, index):
-                self.registry.release(peer)
+                self.registry.give_up(peer)
                 self.results.forget(index)
                 self.registered.pop(index, None)
 

@@ -1,4 +1,4 @@
-"""A device's checkpoints, and the files of tensors beside them.
+"""A device's checkpoints.
 
 | state | release | state | release |
 |---|---|---|---|
@@ -16,6 +16,8 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
+
+from peer.migrate.plans import first_digests
 
 if TYPE_CHECKING:
     from numpy.typing import NDArray
@@ -35,6 +37,8 @@ class Stored:
     meta: dict[str, Any]
     tensors: Tensors
     folder: Path
+    plan: Callable[[], Any]
+    """Reads the `Plan` beside it, and returns None if there is none."""
 
     def convert_local(self, step: Callable[[Tensors], Tensors]) -> None:
         """Pass the learner's local state through a `step`, with the names that the learner gave."""
@@ -56,8 +60,13 @@ def version_by_checksum(metadata: Mapping[str, str], tensors: Tensors) -> int:
 
 
 def _to_1(stored: Stored) -> None:
-    """Release f270cb2 stored neither a schema nor a local state."""
-    stored.meta["is_bare"] = True
+    """Release f270cb2 stored neither a schema nor a local state, and had other digests."""
+    meta, plan = stored.meta, stored.plan()
+    meta["is_bare"] = True
+    if plan is not None and meta["plan"] in first_digests(plan):
+        if plan.permutes:
+            meta["matcher"]["permuted_by"] = meta["plan"]
+        meta["plan"] = plan.digest
 
 
 def _to_8(stored: Stored) -> None:
@@ -65,9 +74,19 @@ def _to_8(stored: Stored) -> None:
     stored.meta["has_plain_split"] = True
 
 
+def _name_permutation(stored: Stored) -> None:
+    """A tree that f270cb2 began keeps the permutation of that release's digest. Up to 0.8.0, a
+    checkpoint only said that, and did not name the digest."""
+    matcher = stored.meta["matcher"]
+    if matcher.pop("permutation", None) and (plan := stored.plan()) is not None:
+        for digest in first_digests(plan):
+            matcher["permuted_by"] = digest
+
+
 _STEPS: Final[tuple[tuple[int, Callable[[Stored], None]], ...]] = (
     (1, _to_1),
     (8, _to_8),
+    (16, _name_permutation),
 )
 """Each step with the version that it leads to, in the order in which they run."""
 
@@ -80,8 +99,3 @@ def convert(stored: Stored, version: int) -> None:
     for target, step in _STEPS:
         if version < target:
             step(stored)
-
-
-def converted_tensors(file: Path, tensors: Tensors, version: int) -> Tensors:  # noqa: ARG001
-    """Return the tensors of a `file` beside the checkpoints in today's format."""
-    return tensors

@@ -88,6 +88,7 @@ from peer.storage.generations import earlier_models, finish_retiring, is_behind
 from peer.storage.recorder import Recorder
 from peer.storage.run_directory import LEFT
 from peer.storage.state import StateDirectory
+from peer.storage.upgrade import upgrade_state
 
 log = logging.getLogger(__name__)
 
@@ -167,6 +168,7 @@ class Peer:
         """
         self._settings.check_addresses()
         with StateDirectory(self._settings.state) as state, Audit(state.path) as self._audit:
+            upgrade_state(state)
             self._settings = keep_limits(self._settings)
             finish_retiring(state)
             self._refusals = Refusals(state, self._settings)

@@ -6,6 +6,5 @@ that its state keeps: see `peer.runtime.owner.limits`.
 """
 
 from peer.settings.peer_settings import PeerSettings
-from peer.storage.run_directory import replica_states
 
-__all__ = ["PeerSettings", "replica_states"]  # release f270cb2 had the second one here
+__all__ = ["PeerSettings"]

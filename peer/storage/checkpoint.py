@@ -15,6 +15,7 @@ import logging
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass, field, replace
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol, runtime_checkable
 
@@ -28,12 +29,13 @@ from peer.base.files.formats import STATE
 from peer.base.files.shelf import SHELF, Array, Place, arrays_at, files_of, place_of
 from peer.base.files.tensor_file import opened_tensors, raw, tensor_file
 from peer.data.dataset.schema import Schema
-from peer.errors import StateError
-from peer.learning.learner import Learner, LocalState, Manifest, Vector, digest, local_state
-from peer.learning.trial import other_model
+from peer.errors import StateError, UserError
+from peer.learning.learner import Learner, LocalState, Manifest, Vector, local_state
 from peer.migrate import checkpoints
 from peer.network.wire.fields import Index, Round
+from peer.plan import Plan
 from peer.storage.repeated import Slice, slices_of
+from peer.storage.run_directory import PLAN
 from peer.wording import flag
 
 log = logging.getLogger(__name__)
@@ -71,6 +73,7 @@ CHECKPOINTS = "checkpoint-*.safetensors"
 _MODEL, _OWN, _PREVIOUS, _PERSONAL, _LOCAL = "model", "own", "previous", "personal", "local/"
 """The tensors of a checkpoint, the last one a prefix."""
 _PACKED, _ALGORITHM = "packed", "algorithm/"
+_SAME_AS = "same_as"
 _ATTEMPTS = 3
 GENERATIONS = 2
 USABLE = "usable.safetensors"
@@ -146,6 +149,11 @@ class Checkpoint(PeerState, _Owner):
         """See `has_plain_split`."""
         return self.has_plain_split
 
+    @property
+    def holds_all_tensors(self) -> bool:
+        """Whether its vector has the whole model, with any tensors that are not trained."""
+        return not self.frozen
+
     def check_frozen(self, manifest: Manifest, path: Path) -> None:
         """Raise StateError when the model in `path` was trained on other frozen tensors."""
         if self.frozen != manifest.frozen_digest:
@@ -160,8 +168,13 @@ class Checkpoint(PeerState, _Owner):
         """That of its file, which is not the one of the round before."""
         return file_name_of(self.t)
 
-    def encoded(self, directory: Path | None = None) -> Iterable[Part]:
-        """Return the content of its file, without what lies on the shelf in its `directory`."""
+    def encoded(
+        self, directory: Path | None = None, *, same_as: str | None = None
+    ) -> Iterable[Part]:
+        """Return the content of its file, without what lies on the shelf in its `directory`.
+
+        A converted checkpoint is the `same_as` the one of that checksum, which may be a kept model.
+        """
         model = np.ascontiguousarray(self.model, dtype=np.float32)
         tensors: LocalState = {}
         if self.own is not self.model and not np.array_equal(self.own, self.model):
@@ -194,6 +207,8 @@ class Checkpoint(PeerState, _Owner):
             has_plain_split=self.has_plain_split,
         ).model_dump_json()
         metadata = STATE.metadata | {"meta": meta, "sha256": checksum(meta, tensors)}
+        if same_as is not None:
+            metadata[_SAME_AS] = same_as
         return tensor_file(tensors, metadata)
 
 
@@ -282,9 +297,17 @@ def header_of(path: Path) -> Header | None:
         STATE.check(metadata, path)
         meta = _Meta.model_validate_json(metadata["meta"])
         shelved = frozenset(files_of(meta.shelved.values()))
-        return Header(meta.plan, meta.t, metadata["sha256"], meta.probes, shelved)
+        known_by = metadata.get(_SAME_AS, metadata["sha256"])
+        return Header(meta.plan, meta.t, known_by, meta.probes, shelved)
     except (OSError, SafetensorError, KeyError, ValueError):
         return None
+
+
+def is_outdated(path: Path) -> bool:
+    """Tell whether the header of a checkpoint's file states an earlier version."""
+    with suppress(OSError, SafetensorError), opened_tensors(path) as file:
+        return STATE.version_in(file.metadata() or {}) < STATE.version
+    return False
 
 
 def _claimed_round(path: Path) -> int:
@@ -319,7 +342,7 @@ def stored_tensors(file: Path, plan: str = "") -> LocalState:
         STATE.check(metadata, file)
         tensors = {name: opened.get_tensor(name) for name in opened.keys()}  # noqa: SIM118
         if metadata.get("sha256") == checksum(plan, tensors):
-            return checkpoints.converted_tensors(file, tensors, STATE.version_in(metadata))
+            return tensors
     fault = "damaged or of another plan, and is not used" if plan else "damaged, and is ignored"
     log.warning("%s is %s", file, fault)
     return {}
@@ -358,7 +381,8 @@ def _whole_checkpoint(path: Path) -> Checkpoint | None:
         tensors |= arrays_at(meta.shelved, path.parent.absolute() / SHELF)
         tensors |= {name: place.of(tensors[_MODEL]) for name, place in meta.slices.items()}
         if version < STATE.version:
-            stored = checkpoints.Stored(json.loads(metadata["meta"]), tensors, path.parent)
+            plan = partial(_plan_in, path.parent)
+            stored = checkpoints.Stored(json.loads(metadata["meta"]), tensors, path.parent, plan)
             checkpoints.convert(stored, version)
             meta, tensors = _Meta.model_validate_json(json.dumps(stored.meta)), stored.tensors
         model = tensors[_MODEL]
@@ -391,6 +415,13 @@ def _whole_checkpoint(path: Path) -> Checkpoint | None:
     )
 
 
+def _plan_in(folder: Path) -> Plan | None:
+    try:
+        return Plan.load(folder / PLAN)
+    except UserError:
+        return None
+
+
 def _under(prefix: str, tensors: LocalState) -> LocalState:
     return {
         name.removeprefix(prefix): value
@@ -415,27 +446,23 @@ class _CanShare(Protocol):
     def share_frozen(self) -> None: ...
 
 
+def share_frozen(learner: Learner) -> None:
+    """Put the frozen tensors of an unused learner into its vector, if it has any."""
+    if learner.manifest.frozen and isinstance(learner, _CanShare):
+        learner.share_frozen()
+
+
 def follow_layout(
     learner: Learner,
     checkpoint: Checkpoint | None,
     *,
     asked: bool = False,
-    model_digest: str | None = None,
+    model_digest: str | None = None,  # noqa: ARG001
 ) -> None:
-    """Put the frozen tensors of an unused learner into its vector, if they are in that of the
-    checkpoint; without one, if that is `asked` for, or the plan's `model_digest` is of that layout.
+    """Give an unused learner the vector of a checkpoint that `holds_all_tensors`.
 
-    Before version 4 of the state, the vector held the frozen tensors too, and such a run goes on in
-    that layout. A converted checkpoint would not fit the others' models, a coordinator's tree or
-    its permutation, and rounding on the wire may have changed the frozen values.
-
-    Raises UserError when that digest is of neither layout.
+    Such a run goes on in that layout. A shorter vector would not fit the others' models or a
+    coordinator's tree, and rounding on the wire may have changed the frozen values.
     """
-    if not learner.manifest.frozen or not isinstance(learner, _CanShare):
-        return
-    if asked if checkpoint is None else not checkpoint.frozen:
-        learner.share_frozen()
-    elif checkpoint is None and model_digest not in (None, own := digest(learner)):
-        learner.share_frozen()
-        if model_digest not in (digest(learner), learner.manifest.digest(learner.initial())):
-            raise other_model(own, model_digest)
+    if asked if checkpoint is None else checkpoint.holds_all_tensors:
+        share_frozen(learner)

@@ -42,7 +42,7 @@ from peer.storage.state import (
 )
 from peer.system.files import remove, sync_directory
 
-FORMER = "former"
+PAST_MEMBERSHIPS = "former"
 """The folder with the models of a device's earlier memberships."""
 _OF_MODEL = (
     LAST_TRAINING, CHECKPOINTS, USABLE, MODEL_CARD, CARD_COPY, SIDES, NOTES, run.START,
@@ -173,7 +173,7 @@ def keep_for_rollback(state: Path, *, has_finished: bool = False) -> None:
 
     A run with a single model keeps none. The caller holds the state. Raises StateError.
     """
-    if not kept_models(state):  # up to release 0.5.0, a change kept its model only in `earlier/`
+    if not kept_models(state):  # only `earlier/` has the model of an ended membership
         for folder in earlier_models(state)[-1:]:
             keep_model(state, folder)
     if (state / USABLE).exists() or (has_finished and kept_models(state)):
@@ -185,7 +185,7 @@ def retire_model(state: StateDirectory, *, began_apart: bool = False) -> None:
 
     A model that was not ready yet, and has never replaced an earlier one, is dropped. One that
     `began_apart` is followed by another of its generation, and so counts as of the one before; if
-    that has a model, it goes to `former/`.
+    that has a model, it goes to `PAST_MEMBERSHIPS`.
     """
     path, plan = state.path, stored_plan(state.path)
     assert plan is not None
@@ -194,7 +194,7 @@ def retire_model(state: StateDirectory, *, began_apart: bool = False) -> None:
         if model_directory(path) == path and usable_checkpoint(path) is not None:
             target = path / run.EARLIER / str(plan.generation - began_apart)
             if began_apart and target.exists():
-                target = path / FORMER / f"apart-{time.time():.0f}"
+                target = path / PAST_MEMBERSHIPS / f"apart-{time.time():.0f}"
             target.parent.mkdir(0o700, exist_ok=True)
             if _has_finished_model(path):
                 keep_model(path, path)
@@ -223,24 +223,26 @@ def _keep_ledger(state: StateDirectory, plan: Plan | None) -> None:
 def end_membership(state: StateDirectory, name: str, *, keeps_key: bool = False) -> None:
     """Make a state that has left its federation ready to join again. Raises StateError.
 
-    All its models go to `former/NAME`. The one in use also becomes `earlier/0`, which is before any
-    generation, so it predicts until there is a new one. After a crash, a second call finishes this.
+    All its models go to the folder `name` in `PAST_MEMBERSHIPS`. The one in use also becomes
+    `earlier/0`, which is before any generation, so it predicts until there is a new one. After a
+    crash, a second call finishes this.
+
     With `keeps_key`, the device stays a member, and only begins again in another place.
     """
     from peer.network.security.identity import KEY_FILE
 
     path = state.path
-    former = path / FORMER / name
+    archive = path / PAST_MEMBERSHIPS / name
     try:
-        if not former.exists():
+        if not archive.exists():
             if (path / IDENTITY).exists():
                 state.identity()  # which knows whether a ledger must be there
             _keep_ledger(state, stored_plan(path))
-            former.parent.mkdir(0o700, exist_ok=True)
-            copy_whole(path, (*_OF_MODEL, REMEMBERED, LEDGER, f"{run.EARLIER}/**/*"), former)
+            archive.parent.mkdir(0o700, exist_ok=True)
+            copy_whole(path, (*_OF_MODEL, REMEMBERED, LEDGER, f"{run.EARLIER}/**/*"), archive)
         if (path / run.EARLIER).exists():
             shutil.rmtree(path / run.EARLIER)
-        if usable_checkpoint(in_use := model_directory(former)) is not None:
+        if usable_checkpoint(in_use := model_directory(archive)) is not None:
             (path / run.EARLIER).mkdir(0o700)
             copy_whole(in_use, (*_OF_MODEL, REMEMBERED), path / run.EARLIER / "0")
         if keeps_key:
@@ -253,7 +255,7 @@ def end_membership(state: StateDirectory, name: str, *, keeps_key: bool = False)
                 remove(file)
     except OSError as error:
         raise StateError(
-            f"cannot move the last models to {former}: {error.strerror}",
+            f"cannot move the last models to {archive}: {error.strerror}",
             "no model is lost; free twice as much space as the state takes, and start it again",
         ) from None
 

@@ -32,7 +32,7 @@ class Layout(Checksummed):
 
     @classmethod
     def stored(cls, state: Path) -> Layout | None:
-        """Return that of a state. Release 0.5.0 stored none."""
+        """Return that of a state, if it has a whole one."""
         try:
             return cls.load(state / LAYOUT)
         except (FileNotFoundError, StateError):

@@ -1,4 +1,4 @@
-"""Keeps a copy of a state directory before this release first writes to it."""
+"""Keeps a copy of a state directory before it is converted, and copies models whole."""
 
 from __future__ import annotations
 
@@ -9,39 +9,57 @@ from collections.abc import Iterable, Mapping
 from itertools import count
 from pathlib import Path
 
-from peer.base.files.atomic import copy_atomically, link_or_copy
+from peer.base.files.atomic import copy_atomically, link_or_copy, storing, write_atomically
 from peer.base.files.formats import STATE
 from peer.errors import StateError
+from peer.migrate import plans
 from peer.system.files import move, read_whole, sync_directory
 
 log = logging.getLogger(__name__)
 
 ORIGINAL = "before-upgrade"
 _FILES = (
-    "*.json", "*.jsonl", "plan.toml", "*.safetensors", "models/*", "tree/*", "cluster-models/*",
+    "*.json", "*.jsonl", "*.toml", "*.safetensors", "models/*", "tree/*", "cluster-models/*",
 )  # fmt: skip
 """What a node may replace. Its secret key never changes, and gets no copy."""
 
 
-def keep_original(first: Path) -> None:
-    """Copy the state around the file `first` to `ORIGINAL`, if an earlier release wrote that file.
-
-    The caller holds the directory, has read `first`, and replaces it before any other file. The
-    copy appears whole or not at all, and never replaces an earlier one. Raises StateError.
-    """
-    directory = first.parent
+def needs_upgrade(file: Path) -> bool:
+    """Tell whether a JSON file of a state has an earlier version. A damaged one has none."""
     try:
-        if not first.exists() or json.loads(read_whole(first)).get(STATE.key) == STATE.version:
-            return
+        fields = json.loads(read_whole(file))
+    except (OSError, ValueError):
+        return False
+    return isinstance(fields, dict) and STATE.version_in(fields) < STATE.version
+
+
+def keep_original(directory: Path, *, inner: str | None = None) -> None:
+    """Copy a state that the caller holds to `ORIGINAL`, with any `inner` state in a folder of it.
+
+    The copy appears whole or not at all, and never replaces an earlier one. Raises StateError.
+    """
+    patterns = _FILES if inner is None else (*_FILES, *(f"{inner}/{own}" for own in _FILES))
+    try:
         names = (ORIGINAL if n == 1 else f"{ORIGINAL}-{n}" for n in count(1))
         target = next(directory / name for name in names if not (directory / name).exists())
-        copy_whole(directory, _FILES, target)
+        copy_whole(directory, patterns, target)
     except OSError as error:
         raise StateError(
             f"cannot keep a copy of {directory} before its upgrade: {error.strerror}",
             "the state is unchanged; the copy needs as much free space as the state",
         ) from None
-    log.info("upgrading the state of an earlier release; the original is in %s", target)
+    log.info("upgrading the state; the original is in %s", target)
+
+
+def convert_plan_file(file: Path) -> None:
+    """Store a plan in today's format, if it has another. Raises StateError."""
+    try:
+        text = read_whole(file).decode()
+    except (OSError, UnicodeError):
+        return  # whoever needs the plan says what is wrong with it
+    if (converted := plans.converted(text)) != text:
+        with storing(file):
+            write_atomically(file, converted)
 
 
 def _shelved_for(file: Path) -> list[Path]:

@@ -203,7 +203,7 @@ class Recorder:
         elif checkpoint.t >= self.plan.rounds and summary.exists():  # its rounds were raised since
             self._state.keep_usable(checkpoint)
             remove(summary)
-        # A crash may have come just after a renewal, and earlier releases kept no models.
+        # A crash may have come just after a renewal.
         keep_for_rollback(self._state.path, has_finished=checkpoint.t >= self.plan.last)
         last = rows.get(checkpoint.t)
         self.precision = None if last is None else last.precision

@@ -44,6 +44,7 @@ from peer.data.dataset.card import ModelCard, card_fields, read_card
 from peer.data.dataset.splits import Sides
 from peer.errors import NewerFormatError, StateError
 from peer.learning.training.budget import Spent
+from peer.migrate.states import remembered_peers
 from peer.network.swarm.beliefs import STRIDE
 from peer.network.wire.fields import Index, PeerId, PeerRecord
 from peer.storage.checkpoint import (
@@ -55,7 +56,6 @@ from peer.storage.checkpoint import (
     newest_checkpoint,
     shelved_for,
 )
-from peer.storage.originals import keep_original
 from peer.storage.owner.spare import read_record, write_record
 from peer.storage.run_directory import EARLIER, MODELS
 from peer.storage.runs.rows import holds_rows
@@ -76,10 +76,6 @@ CARD_COPY = "model-copy.json"
 """The card again, with a checksum: the peer's data alone do not give its scale back."""
 SIDES = "split.safetensors"
 NOTES = "notes.txt"
-ORIGIN = "origin.json"
-"""Marks an upgraded state that `predates_0_5`. It is a file of its own, because the identity loses
-its old version at the upgrade."""
-_VERSION_OF_0_4 = 9
 
 
 class Identity(Checksummed):
@@ -177,7 +173,6 @@ class StateDirectory:
                 ) from None
             identity = Identity(peer=secrets.token_hex(16), incarnation=now)
         else:
-            keep_original(self.path / IDENTITY)
             incarnation = min(max(old.incarnation + 1, now), old.incarnation + STRIDE)
             identity = old.model_copy(update={"incarnation": incarnation})
         if peer is not None:
@@ -187,9 +182,6 @@ class StateDirectory:
 
     def keep_identity(self, identity: Identity) -> None:
         """Write the identity (mode 0600)."""
-        # The mark comes first, since the version of the old identity is the only other evidence.
-        if not (self.path / ORIGIN).exists() and predates_0_5(self.path):
-            self.write_json(ORIGIN, STATE.fields | {"upgraded_from": "0.4.0 or earlier"})
         with storing(self.path / IDENTITY):
             identity.write(self.path / IDENTITY, mode=0o600)
         self._identity = identity
@@ -316,36 +308,18 @@ class StateDirectory:
     def remembered(self) -> list[PeerRecord]:
         """Return the peers of the last `remember`; a damaged list is as good as none."""
         try:
-            found = from_json(read_whole(self.path / PEERS))
-            if isinstance(found, dict):  # before version 3, the file was the list itself
-                STATE.check(found, self.path / PEERS)
-                found = found.get("peers")
-            return _RECORDS.validate_python(found)
+            fields = dict(remembered_peers(from_json(read_whole(self.path / PEERS))))
+            STATE.check(fields, self.path / PEERS)
+            return _RECORDS.validate_python(fields.get("peers"))
         except FileNotFoundError:
             return []
-        except (OSError, ValueError):
+        except (OSError, TypeError, ValueError):
             log.warning("%s is damaged; no peers are remembered", self.path / PEERS)
             return []
 
     def write_json(self, name: str, value: object) -> None:
         """Write a JSON file for people and tools to read (health, model description)."""
         self._write(name, json.dumps(value, indent=2).encode() + b"\n")
-
-
-def predates_0_5(state: Path) -> bool:
-    """Tell whether a device's state comes from release 0.4.0 or earlier, and 0.5.0 did not upgrade
-    it. Where these releases disagree, the programs around such a state expect the earlier answer.
-    """
-    if (state / ORIGIN).exists():
-        return True
-    try:
-        fields = json.loads(read_whole(state / IDENTITY))
-    except (OSError, ValueError):  # whoever needs the identity says what is wrong with it
-        return False
-    if not isinstance(fields, dict):
-        return False
-    version = fields.get(STATE.key, 0)  # 0.1.0 stated none
-    return isinstance(version, int) and version <= _VERSION_OF_0_4
 
 
 def stored_spent(state: Path, spare: Path | None = None) -> tuple[Spent, ...]:

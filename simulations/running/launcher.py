@@ -298,7 +298,7 @@ class FederationProcesses:
         if plan.permutes:
             secret = directory / "secret.txt"
             write_atomically(secret, secrets.token_hex(32), mode=0o600)
-            common += ["--secret", str(secret)]
+            common += ["--secret-file", str(secret)]
         single = one_peer_flags or {}
         self.peers = [
             self._worker(f"peer-{number}", [*common, *peer_flags, *single.get(number, ())])

@@ -1,4 +1,4 @@
-"""Where 0.4.0 and 0.5.0 disagree, a state keeps its release's answer, also after a restart."""
+"""A stored model keeps its order of columns, and its state otherwise behaves as a new one."""
 
 import asyncio
 import json
@@ -72,14 +72,14 @@ def test_a_table_that_changes_between_rounds_leaves_the_order():
 
 
 @pytest.mark.parametrize("release", ["4d309dc"])
-def test_the_next_model_of_an_earlier_state_has_its_order_and_that_of_a_new_state_the_tables():
+def test_the_next_model_of_an_earlier_state_has_the_tables_order():
     shutil.copytree("finished/peer-0", "next/peer-0")
     with StateDirectory(Path("next/peer-0")) as state:
         retire_model(state)
     plan = Plan.load(Path("auto.toml")).model_copy(update={"generation": 2})
     old, new = federate(plan, Path("next"), "{}.csv")
     assert load_model(old.state).checkpoint.plan == plan.digest
-    assert (order_of(old.state), order_of(new.state)) == (["age", "ward"], ["ward", "age"])
+    assert order_of(old.state) == order_of(new.state) == ["ward", "age"]
 
 
 class AskedError(Exception):
@@ -108,24 +108,12 @@ def asks(monkeypatch):
 
 
 @pytest.mark.parametrize("command", ["status", "watch", "report"])
-@pytest.mark.parametrize(("release", "asked"), [("e5623d9", False), ("a03253c9", True)])
-async def test_a_command_asks_the_federation_if_the_states_release_did(command, asked, asks):
+@pytest.mark.parametrize("release", ["e5623d9"])
+async def test_a_command_asks_the_federation_unless_it_is_local(command, asks):
     line = f"{command} --state {NORTH}"
-    assert await asks(line) == asked
-    await restart()
-    shutil.rmtree(NORTH / "before-upgrade", ignore_errors=True)
-    assert await asks(line) == asked
+    assert await asks(line)
     assert await asks(f"{line} --ask")
     assert not await asks(f"{line} --local")
-    assert await asks(f"--state {NORTH} {command}") == (asked or command != "report")
-
-
-@pytest.mark.parametrize("release", ["e5623d9"])
-async def test_a_state_that_0_5_has_upgraded_answers_as_that_release(asks):
-    await restart()
-    (NORTH / "origin.json").unlink()  # 0.5.0 leaves the same, but for this file
-    await restart()
-    assert await asks(f"status --state {NORTH}")
 
 
 @pytest.mark.parametrize("release", ["e5623d9"])

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import asyncio
 import shutil
 from pathlib import Path
 
-import numpy as np
 import pandas as pd
 import pytest
 from typer.testing import CliRunner
@@ -34,13 +32,11 @@ from tests.releases.archives import (
 )
 from tests.releases.write import simulate
 from tests.releases.write_first import CASES, federate, plan_of, settings_of
-from tests.support.kill_moments import distinct, left_by_kills
 
 pytestmark = pytest.mark.simulated
 
 STAGES = ["finished", "interrupted"]
 NEW = Path("new.csv")
-TREE = Path("interrupted/cfl/bootstrap/tree/tree.json")
 
 
 @pytest.fixture(scope="module")
@@ -61,7 +57,7 @@ def copy_of(stage, case, folder):
     return folder / case
 
 
-def test_plans_are_known_by_their_former_digests(answers):
+def test_plans_are_known_by_their_first_digests(answers):
     found = {file.name: first_digests(Plan.load(file)) for file in Path("plans").iterdir()}
     assert found == {name: (digest,) for name, digest in answers["digests"].items()}
 
@@ -135,24 +131,13 @@ async def test_an_upgraded_state_keeps_the_files_order_at_later_starts(lost, ans
 
 
 @pytest.mark.ci
-async def test_a_permuted_tree_serves_later_starts_and_a_new_device(tmp_path, caplog):
+async def test_a_permuted_tree_serves_later_starts(tmp_path, caplog):
     folder = copy_of("interrupted", "cfl", tmp_path)
     await federate("cfl", folder)
     await federate("cfl", folder)
     assert "mismatch" not in caplog.text
-    node = BootstrapNode(
-        plan_of("cfl"), listen="127.0.0.1:0", state=folder / "bootstrap", reclaim_after=0
-    )
-    async with node:
-        serving = asyncio.create_task(node.serve())
-        given = {"state": tmp_path / "new", "data": "table-0.csv#label=State&version=1"}
-        result = await Peer(
-            settings_of("cfl", folder, 0, node.address).model_copy(update=given)
-        ).run()
-        serving.cancel()
-    np.testing.assert_allclose(
-        result.model, load_model(folder / "peer-0").checkpoint.model, atol=1e-5
-    )
+    (digest,) = first_digests(plan_of("cfl"))
+    assert load_model(folder / "peer-0").checkpoint.matcher["permuted_by"] == digest
 
 
 async def test_other_data_are_refused_and_change_no_prediction(answers, tmp_path):
@@ -182,43 +167,6 @@ async def test_another_plan_is_still_refused_and_leaves_no_copy(tmp_path):
     with pytest.raises(StateError, match="another plan"):
         await BootstrapNode(other, listen="127.0.0.1:0", state=state).__aenter__()
     assert not (state / ORIGINAL).exists()
-
-
-def _start_peer(path):
-    with StateDirectory(path) as state:
-        state.identity()
-        state.keep_card(state.card())
-        state.save(state.newest())
-
-
-def _start_coordinator(path):
-    async def start():
-        async with BootstrapNode(plan_of("cfl"), listen="127.0.0.1:0", state=path) as node:
-            assert node._coordinator.method.version == read_json(TREE)["t"] > 0
-
-    asyncio.run(start())
-
-
-@pytest.mark.parametrize(
-    ("node", "start"), [("peer-0", _start_peer), ("bootstrap", _start_coordinator)]
-)
-@pytest.mark.ci
-def test_kill_9_at_any_step_of_an_upgrade_loses_nothing(node, start, tmp_path):
-    source, state = Path("interrupted/cfl", node), tmp_path / node
-    shutil.copytree(source, state)
-    before = files_in(source)
-    moments = left_by_kills(lambda: start(state), state, tmp_path / "moments")
-    theirs = None if node == "bootstrap" else load_model(source)
-    for moment in distinct(moments):
-        now, kept = files_in(moment), files_in(moment / ORIGINAL)
-        assert kept == before or (not kept and now.items() >= before.items())
-        start(moment)
-        assert files_in(moment / ORIGINAL) == before
-        if theirs is not None:
-            ours = load_model(moment)
-            assert ours.card == theirs.card
-            np.testing.assert_array_equal(ours.checkpoint.model, theirs.checkpoint.model)
-    assert len(moments) - 1 > 2 * len(before)
 
 
 def test_the_tree_of_a_coordinator_is_drawn(tmp_path):

@@ -7,12 +7,9 @@ import pytest
 from safetensors.numpy import load_file
 
 from panmesh import export_model, load_model
-from peer.errors import UserError
-from peer.learning.build import prepare
-from peer.learning.learner import digest
 from peer.storage.runs.rows import read_metrics
 from tests.releases.archives import assert_same_weights, forget_ports, unpack
-from tests.releases.write_frozen import CASES, INPUTS, MODEL, SETTINGS, plan_of
+from tests.releases.write_frozen import CASES, INPUTS, SETTINGS, plan_of
 from tests.support.bootstrapped import federate
 
 
@@ -47,13 +44,3 @@ def test_a_federation_resumes_to_the_same_models(case, stores):
         exported = load_model(result.state).arrays
         for key, tensor in load_file(result.state.parent / name).items():
             np.testing.assert_array_equal(exported[key], tensor)
-
-
-def test_a_plan_that_names_the_former_digest_of_its_model_runs(stores):
-    former = json.loads((stores / "finished/gossip/bootstrap/registry.json").read_text())["model"]
-    plan = plan_of("gossip").model_copy(update={"model_digest": former})
-    assert federate(plan, stores / "new", **SETTINGS)[0].model.size == 65 * 12 + 13 * 10
-    own = digest(prepare(plan, 0, model=MODEL)[0])
-    with pytest.raises(ExceptionGroup) as refused:
-        federate(plan.model_copy(update={"model_digest": "0" * 32}), stores / "other", **SETTINGS)
-    assert refused.group_contains(UserError, match=f"has the digest {own}")

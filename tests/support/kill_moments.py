@@ -9,7 +9,7 @@ from itertools import count
 from tests.support.faults import OPERATIONS
 
 
-def left_by_kills(work, directory, folder):
+def left_by_kills(work, directory, folder, operations=OPERATIONS):
     """Return copies of a directory: one before each file operation of `work` in it, and a last one.
 
     They lie in `folder`. A copy has only what the kernel has got, as the files of a killed process
@@ -17,7 +17,7 @@ def left_by_kills(work, directory, folder):
     """
     # An audit hook cannot be removed, so a child process gets it.
     child = multiprocessing.get_context("fork").Process(
-        target=_work_and_copy, args=(work, directory, folder)
+        target=_work_and_copy, args=(work, directory, folder, operations)
     )
     child.start()
     child.join()
@@ -38,7 +38,7 @@ def _all_in(folder):
     )
 
 
-def _work_and_copy(work, directory, folder):
+def _work_and_copy(work, directory, folder, operations):
     moments = count()
     one_thread = threading.RLock()
     is_copying = False
@@ -52,7 +52,7 @@ def _work_and_copy(work, directory, folder):
                 is_copying = False
 
     def hook(event, arguments):
-        if event in OPERATIONS and str(directory) in str(arguments[0]):
+        if event in operations and str(directory) in str(arguments[0]):
             copy()
 
     sys.addaudithook(hook)

@@ -59,7 +59,7 @@ class Mosquitto:
         """What a person gives to a command."""
         return [
             *("--mqtt", f"{self.url}/town", "--mqtt-ca", str(self.ca)),
-            *("--mqtt-password", str(self.directory / "password.txt")),
+            *("--mqtt-password-file", str(self.directory / "password.txt")),
         ]
 
     @property

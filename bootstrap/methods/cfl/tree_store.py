@@ -65,15 +65,11 @@ class TreeRecord(Checksummed):
 
 
 class TreeStore:
-    """The directory of one tree of one federation, whose plan has the digest `plan`.
+    """The directory of one tree of one federation, whose plan has the digest `plan`."""
 
-    `former` are the digests that earlier releases gave that plan.
-    """
-
-    def __init__(self, directory: Path, plan: str, former: tuple[str, ...] = ()) -> None:
+    def __init__(self, directory: Path, plan: str) -> None:
         self.directory = directory
         self._plan = plan
-        self._former = former
         self._tensors = TensorFiles(directory)
         self._edges: dict[int, str] = {}  # an edge never changes: what it holds is hashed once
 
@@ -106,8 +102,7 @@ class TreeStore:
         if not path.exists():
             return None
         record = read_index(path)
-        known = record.plan in (self._plan, *self._former)
-        if not known or (record.size, record.trainable) != (size, trainable):
+        if (record.plan, record.size, record.trainable) != (self._plan, size, trainable):
             raise StateError(f"the tree {path} is of another plan or model")
         tree = ParameterTree(
             trainable, [self._read_node(node, size, trainable) for node in record.nodes]

@@ -27,35 +27,49 @@ class Checksummed(BaseModel):
 
     def write(self, path: Path, *, mode: int = OWNER_ONLY) -> None:
         """Replace `path`, atomically. Raises OSError."""
-        fields = self.FORMAT.fields | self.model_dump(mode="json")
-        content = {**fields, _CHECKSUM: _checksum(fields)}
-        write_atomically(path, json.dumps(content, indent=1), mode=mode)
+        write_fields(path, self.FORMAT, self.model_dump(mode="json"), mode=mode)
 
     @classmethod
     def load(cls, path: Path) -> Self:
-        """Return what `write` wrote to `path`.
-
-        Raises FileNotFoundError when it is not there, StateError when it is anything else.
-        """
+        """Return what `write` wrote to `path`. Raises as `read_fields`."""
+        fields = read_fields(path, cls.FORMAT)
         try:
-            content = read_whole(path)
-        except FileNotFoundError:
-            raise
-        except OSError as error:
-            raise StateError(f"cannot read {path}: {error.strerror}") from None
-        try:
-            fields: Any = from_json(content)
-            if not isinstance(fields, dict):
-                raise ValueError("not an object")
-            cls.FORMAT.check(fields, path)  # first: a later version may have another checksum
-            if fields.pop(_CHECKSUM, None) != _checksum(fields):
-                raise ValueError("its checksum does not fit")
-            fields.pop(cls.FORMAT.key, None)
             return cls.model_validate(fields)
         except ValidationError:
             raise StateError(f"{path} is damaged: it lacks what belongs into it") from None
-        except ValueError as error:
-            raise StateError(f"{path} is damaged: {error}") from None
+
+
+def write_fields(
+    path: Path, form: Format, fields: dict[str, Any], *, mode: int = OWNER_ONLY
+) -> None:
+    """Replace `path` by a JSON object with its version and a checksum. Raises OSError."""
+    fields = form.fields | fields
+    content = {**fields, _CHECKSUM: _checksum(fields)}
+    write_atomically(path, json.dumps(content, indent=1), mode=mode)
+
+
+def read_fields(path: Path, form: Format) -> dict[str, Any]:
+    """Return what `write_fields` was given.
+
+    Raises FileNotFoundError when the file is not there, StateError when it is anything else.
+    """
+    try:
+        content = read_whole(path)
+    except FileNotFoundError:
+        raise
+    except OSError as error:
+        raise StateError(f"cannot read {path}: {error.strerror}") from None
+    try:
+        fields = from_json(content)
+        if not isinstance(fields, dict):
+            raise ValueError("not an object")
+        form.check(fields, path)  # first: a later version may have another checksum
+        if fields.pop(_CHECKSUM, None) != _checksum(fields):
+            raise ValueError("its checksum does not fit")
+    except ValueError as error:
+        raise StateError(f"{path} is damaged: {error}") from None
+    fields.pop(form.key, None)
+    return fields
 
 
 def _checksum(fields: dict[str, Any]) -> str:

@@ -46,7 +46,7 @@ def audit(
             f"{path} holds no audit",
             f"name a replica: --state {replicas[0]}"
             if replicas
-            else "give a peer's --state; it begins one at its first start with this release",
+            else "give a peer's --state; it begins one at its next start",
         )
     suffix = "" if out is None else out.suffix.lower()
     as_csv, as_json = as_csv or suffix == ".csv", as_json or suffix == ".json"

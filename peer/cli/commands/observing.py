@@ -40,8 +40,7 @@ _SOURCE = FlagGroup(
     ),
     local=flag(
         bool,
-        "Show only this device's own record, or ask the federation. The default is to ask, unless "
-        "--state names a state from 0.4.0 or earlier.",
+        "Show only this device's own record, or ask the federation. The default is to ask.",
         "--local/--ask",
     ),
     **BROKER,
@@ -181,15 +180,9 @@ def _waits_for_consent(state: Path, *, says_so: bool) -> bool:
 
 def _settings(context: typer.Context, source: Flags) -> PeerSettings:
     """Return the settings, and settle in `source` what is observed. Raises UserError."""
-    from peer.storage.state import predates_0_5
-
     states = source["state"] or []
     if source["local"] is False and (source["paths"] or len(states) > 1):
         raise UserError("--ask asks the federation of one device", "name it by --state DIR")
-    names_network = is_typed(context, "bootstrap") or is_typed(context, "mqtt")
-    if source["local"] is None and is_typed(context, "state") and not names_network:
-        # Up to 0.4.0, `peer status --state DIR` asked nobody, and `peer --state DIR status` did.
-        source["local"] = any(map(predates_0_5, [states[0], *replica_states(states[0])]))
     if source["paths"]:
         # PATHS override what the options before the command's name would observe.
         for name in ("state", "bootstrap", "mqtt"):

@@ -42,8 +42,7 @@ def report(
         bool | None,
         typer.Option(
             "--local/--ask",
-            help="Send nothing, or ask the federation for its verdict. The default is to ask, "
-            "unless the state is from 0.4.0 or earlier.",
+            help="Send nothing, or ask the federation for its verdict. The default is to ask.",
         ),
     ] = None,
     device: OnDevice = "cpu",
@@ -63,11 +62,8 @@ def report(
         raise UserError(f"--out {out} would replace a file that is no page", "name a .html file")
     for module in settings.imports:
         import_module(module, "--import")
-    from peer.storage.state import predates_0_5
     from peer.views.report.page import site_report
 
-    if local is None:  # up to 0.4.0, the manual promised that this command sends nothing
-        local = predates_0_5(path)
     federation = None if local else _ask_federation(path)
     write_output(
         out, site_report(path, settings.data, threshold, federation, device), mode=OWNER_ONLY

@@ -38,8 +38,6 @@ def run(
     context: typer.Context,
     *,
     flags: PeerFlags,
-    former_secret: Annotated[Path | None, typer.Option("--secret", hidden=True)] = None,
-    former_password: Annotated[Path | None, typer.Option("--mqtt-password", hidden=True)] = None,
     config: Annotated[
         Path | None,
         typer.Option(
@@ -52,8 +50,6 @@ def run(
 ) -> None:
     """Train your PyTorch module, Flower app or table's model together with other devices. Your data
     stay here. Without a command, peer joins and learns."""
-    flags["secret_file"] = flags["secret_file"] or former_secret
-    flags["mqtt_password_file"] = flags["mqtt_password_file"] or former_password
     context.obj = (config, flags)
     if context.invoked_subcommand is not None:
         return

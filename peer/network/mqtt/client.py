@@ -60,7 +60,7 @@ _STRICT_HINT = (
     "basicConstraints=critical,CA:TRUE and subjectKeyIdentifier=hash, the broker's with "
     "authorityKeyIdentifier=keyid"
 )
-_PASSWORD_FILE = either("--mqtt-password FILE", python=flag("mqtt_password_file", "FILE"))
+_PASSWORD_FILE = either("--mqtt-password-file FILE", python=flag("mqtt_password_file", "FILE"))
 _CA_HINT = (
     "give the CA's certificate by "
     + flag("mqtt_ca", "FILE")

@@ -50,7 +50,7 @@ class InitialWeights:
         self.vector = self._model.vector
         self.digest = self._model.digest()
         if plan.model_digest and plan.model_digest == self._model.manifest.digest(self.vector):
-            self.digest = plan.model_digest  # as release f270cb2 computed it
+            self.digest = plan.model_digest  # a plan may name the values alone
         self._useless: set[tuple[str, str]] = set()  # peers that were asked, with their models
         self._refusals: Counter[str] = Counter()
         self._asking = asyncio.Lock()

@@ -28,7 +28,7 @@ from peer.storage.state import StateDirectory, stored_card
 log = logging.getLogger(__name__)
 
 PRECEDENCE = 20.0
-"""[choice] Seconds by which a module that no change has named comes after the former one."""
+"""[choice] Seconds by which a module that no change has named comes after the last one."""
 
 MakeStandIn = Callable[[Plan, ModelCard | None, LocalState | None], Awaitable[None]]
 """Makes and stores a stand-in by a plan from some tensors, of the data as a card reads them.
@@ -113,10 +113,10 @@ class ModuleKeeper:
     async def give_precedence(self) -> None:
         """Pause if this device brings new code into a generation whose plan names no module.
 
-        The first to announce itself then decides, and that should be one with the former module.
+        The first to announce itself then decides, and that should be one with the last module.
         """
         if self._has_unnamed_code:
-            log.info("the change names no module; devices with the former one may begin first")
+            log.info("the change names no module; devices with the last one may begin first")
             await asyncio.sleep(PRECEDENCE)
 
     async def _keep_predicting(self, folder: Path, make: MakeStandIn, *, fits: bool) -> str:

@@ -109,8 +109,10 @@ class Floors(Checksummed):
             )
 
     def keeps_rows(self, plan: Plan, state: Path) -> bool:
-        """Tell whether a state's model may go on with its choice of rows, as one of release 0.4.0
-        has made it. Under a floor of epsilon it may only if nothing is left to spend."""
+        """Tell whether a state's model may go on with the choice of rows that it was begun with.
+
+        Under a floor of epsilon it may only if nothing is left to spend.
+        """
         stored = stored_plan(state) if any(state.glob(CHECKPOINTS)) else None
         if stored is None or stored.digest != plan.digest:
             return False

@@ -25,7 +25,7 @@ class Guard:
     """Holds the data of some settings against their floors, and against the owner's consent.
 
     The first use of a table counts as agreed, because its owner has just started the device for it.
-    A search for groups does so only under a new floor, not under one of an earlier release.
+    A search for groups does so only under a floor that is known to be new.
     A guard that `is_trial` stores nothing.
     """
 
@@ -78,7 +78,7 @@ class Guard:
         raise ConsentError(f"this device's owner has not agreed to {asked}", hint)
 
     def _first_use(self, data: LocalData, use: Use, *, is_floor_new: bool) -> Use:
-        """Return what counts as agreed where a floor is new, or was stored by release 0.4.0."""
+        """Return what counts as agreed where a floor has no stored consent."""
         is_resumed = data.reading.request.resumed
         folder = self._state if is_resumed else model_directory(self._state)
         plan = stored_plan(folder)

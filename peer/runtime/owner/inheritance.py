@@ -8,7 +8,6 @@ one takes over from all whose devices are not running: any of those may have had
 from __future__ import annotations
 
 import os
-from contextlib import suppress
 from pathlib import Path
 
 from peer.base.files.checksummed import Checksummed
@@ -16,6 +15,7 @@ from peer.base.logs import warn_once
 from peer.base.names import shown
 from peer.base.user_code import HELD
 from peer.data.dataset.classes import ClassPlan
+from peer.migrate.states import unregistered_neighbours
 from peer.runtime.owner.floors import FLOORS, Floors
 from peer.runtime.owner.last_data import federation_of, spare_of, with_last_data
 from peer.settings import PeerSettings
@@ -23,7 +23,6 @@ from peer.storage.generations import holds_model
 from peer.storage.health_file import is_deserted
 from peer.storage.owner.consent import CONSENT, Consent
 from peer.storage.owner.spare import spare_folder, write_record
-from peer.storage.run_directory import ADMISSION
 from peer.storage.state import StateDirectory, stored_spent
 
 
@@ -87,15 +86,12 @@ def _has_stopped(state: Path) -> bool:
 
 
 def _unregistered_beside(state: Path, federation: str, part: str) -> dict[str, _Entry]:
-    """Return the copies of the other states in a state's folder, by name. Release 0.5.0 kept no
-    register, so only the path of a state leads to its copy."""
+    """Return the copies of the states beside a state that no register may know of, by name."""
     entries = {}
-    with suppress(OSError):
-        for other in sorted(state.parent.iterdir()):
-            if other != state and os.access(other / ADMISSION, os.F_OK):
-                copy = spare_folder(federation, [str(other)], part)
-                if copy is not None and copy.is_dir():
-                    entries[copy.name] = _Entry(state=str(other))
+    for other in unregistered_neighbours(state):
+        copy = spare_folder(federation, [str(other)], part)
+        if copy is not None and os.access(copy, os.F_OK):
+            entries[copy.name] = _Entry(state=str(other))
     return entries
 
 

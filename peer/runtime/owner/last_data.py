@@ -23,12 +23,10 @@ from peer.plan.catalog import CUSTOM, DATA_SETS, HUB, OWN, model_of
 from peer.plan.omissions import kept_out, let_in
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import CHECKPOINTS
-from peer.storage.generations import earlier_models, holds_model, model_directory, stored_plan
-from peer.storage.owner.known_table import KnownTable, Size
+from peer.storage.generations import earlier_models, holds_model, stored_plan
+from peer.storage.owner.known_table import KnownTable
 from peer.storage.owner.spare import spare_folder, write_record
 from peer.storage.remembered import REMEMBERED, Remembered
-from peer.storage.runs.rows import read_metrics
-from peer.storage.state import stored_sides
 from peer.wording import flag, option
 
 log = logging.getLogger(__name__)
@@ -146,23 +144,9 @@ def _recall_table(state: Path) -> None:
     """Let a state know the table of its model, and no table if it has no model."""
     if not holds_model(state):
         KnownTable().keep(state)
-    elif KnownTable.stored(state) == KnownTable():  # up to release 0.4.0, none was stored
-        with suppress(UserError, StateError):
-            size = Size(rows=_former_rows(model_directory(state)))
-            KnownTable(data=Remembered.of(state).data, size=size).keep(state)
-
-
-def _former_rows(folder: Path) -> int:
-    """Return about how many rows the model in a folder was last made of; 0 if nothing tells.
-
-    The split also remembers rows that are long gone, so the last verdict says what share is left.
-    """
-    sides = stored_sides(folder)
-    tested = [row.verdict.rows for row in read_metrics(folder) if row.verdict]
-    if sides is None:
-        return 0
-    share = min(1, tested[-1] / len(sides.test)) if tested and len(sides.test) else 1
-    return round(share * (len(sides.train) + len(sides.test)))
+    elif KnownTable.stored(state) == KnownTable():  # only a reading with a size stores one
+        with suppress(StateError):
+            KnownTable(data=Remembered.of(state).data).keep(state)
 
 
 def warn_of_lost_omissions(settings: PeerSettings) -> None:
@@ -265,7 +249,7 @@ def warn_of_columns_let_in(settings: PeerSettings, plan: Plan, *, is_trial: bool
 def _last_kept_out(state: Path) -> tuple[str, ...]:
     with suppress(FileNotFoundError, StateError):
         return _Omitted.load(state / OMITTED).columns
-    # Up to release 0.5.0, a state had only the plans of its models.
+    # Without a whole file, the plans of its models tell.
     for folder in (state, *earlier_models(state)[-1:]):
         with suppress(UserError):
             if (plan := stored_plan(folder)) is not None:

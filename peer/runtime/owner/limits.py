@@ -62,7 +62,7 @@ def keep_limits(settings: PeerSettings) -> PeerSettings:
     """
     limits = DeviceLimits.stored(settings.state).replaced(_given(settings))
     if "daily_bytes" in settings.lifted:
-        # First, since a count without a cap is taken for that of an earlier release.
+        # First, since a count without a cap shows that the cap was lost.
         _forget_day(settings.state)
     limits.keep(settings.state)
     taken = _taken(settings, limits)

@@ -24,7 +24,7 @@ from peer.runtime.start.own_measure import with_own_measure
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import Checkpoint
 from peer.storage.generations import has_federated_model, stored_plan
-from peer.storage.state import IDENTITY, Identity, StateDirectory, predates_0_5
+from peer.storage.state import IDENTITY, Identity, StateDirectory
 
 if TYPE_CHECKING:
     from peer.storage.start import Start as StartModel
@@ -104,18 +104,15 @@ class OfflinePreparation:
             plan, self._index, self._settings, dataset, budget=None, start=self._start
         )
         remember_code(card)
-        return learner, self._in_known_order(card, None)
+        return learner, card
 
     def _in_known_order(self, card: ModelCard, checkpoint: Checkpoint | None) -> ModelCard:
         """Return the card with the order of columns in which the site's programs pass arrays.
 
-        A stored model keeps its order. A new one has the table's, unless its state is from before
-        0.5.0: the programs around that state outlast a change of the federation.
+        A stored model keeps its order. A new one has the table's.
         """
         stored = None if checkpoint is None else self._state.card()
-        if stored is None and not predates_0_5(self._state.path):
-            return card
-        return with_order_of(stored, card)
+        return card if stored is None else with_order_of(stored, card)
 
 
 def build_learner(

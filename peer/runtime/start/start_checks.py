@@ -14,7 +14,6 @@ from peer.learning.learner import FINAL, MAKING, STEP, Learner, local_state
 from peer.learning.personal import PartlyPersonal
 from peer.learning.task_check import check_app_plan
 from peer.plan import Plan
-from peer.plan.history import is_digest_of
 from peer.runtime.data.data_source import AS_BEFORE, check_schema
 from peer.runtime.health.file_limit import warn_of_few_files
 from peer.runtime.owner.floors import Floors
@@ -79,7 +78,7 @@ def _check_central(plan: Plan, settings: PeerSettings) -> None:
 
 
 def _check_checkpoint(checkpoint: Checkpoint, plan: Plan, index: int, path: Path) -> None:
-    if not is_digest_of(checkpoint.plan, plan):
+    if checkpoint.plan != plan.digest:
         raise StateError(
             f"{path} belongs to a run of another plan ({checkpoint.plan})",
             "of a plan only the rounds can be raised, and training and waiting adjusted for the "

@@ -20,8 +20,8 @@ class Consent(Checksummed):
     agreed: Use | None = None
     asked: Use | None = None
     is_floor_new: bool = False
-    """The floor was set by a release that knows groups, and has seen no data yet. An earlier
-    release has promised its owner that sums find no groups."""
+    """The floor has just been set, and has seen no data yet. Without this mark, nothing shows that
+    its owner has agreed to a search for groups."""
 
     @classmethod
     def stored(cls, state: Path, spare: Path | None = None) -> Consent:

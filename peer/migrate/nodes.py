@@ -1,0 +1,41 @@
+"""The files of a bootstrap node's run: its registry, its coordinator and its parameter tree.
+
+Only release f270cb2 wrote them differently. It had other digests of plans and of models.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from peer.base.files.formats import STATE, TREE
+from peer.migrate.plans import first_digests
+
+Fields = dict[str, Any]
+
+
+def registry(fields: Fields, plan: Any) -> Fields:
+    """Return the JSON of a registry in today's format. The next announcer tells the model."""
+    if fields.get("plan") not in first_digests(plan):
+        return fields
+    return fields | {"plan": plan.digest, "model": ""}
+
+
+def _coordinator(fields: Fields, plan: Any) -> Fields:
+    """Return the JSON of a coordinator in today's format. The next report tells the model."""
+    if fields.get("plan") not in first_digests(plan):
+        return fields
+    return fields | {"plan": plan.digest, "layout": fields["layout"] | {"model": ""}}
+
+
+def _tree(fields: Fields, plan: Any) -> Fields:
+    """Return the JSON of a parameter tree in today's format."""
+    if fields.get("plan") not in first_digests(plan):
+        return fields
+    return fields | {"plan": plan.digest}
+
+
+BESIDE_REGISTRY: Final = (
+    ("coordinator.json", STATE, _coordinator),
+    ("tree/tree.json", TREE, _tree),
+)
+"""The other files that may need a step, each with its format."""
