@@ -6,7 +6,6 @@ neither such a package nor a file go to pip as they are.
 
 from __future__ import annotations
 
-import codecs
 import os
 import re
 from dataclasses import dataclass, field
@@ -17,7 +16,8 @@ from typing import Final
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
-from peer.base.files.user_files import decode_text, parse_toml
+from peer.base.files.decoding import decode, decode_text
+from peer.base.files.user_files import parse_toml
 from peer.errors import UserError
 
 NO_FILE: Final = "none"
@@ -141,7 +141,9 @@ class Requirements:
             raise UserError(f"with {file}, the requirements exceed {MOST_BYTES:,} bytes", _SHORTER)
         is_project = file.suffix.lower() == ".toml"
         lines = (
-            self._dependencies(content, file, extras or "") if is_project else _lines_of(content)
+            self._dependencies(content, file, extras or "")
+            if is_project
+            else _lines_of(content, file)
         )
         self._lines_read += len(lines)
         if self._lines_read > MOST_LINES:
@@ -271,10 +273,9 @@ def _content_of(file: Path) -> bytes:
         ) from None
 
 
-def _lines_of(content: bytes) -> list[str]:
+def _lines_of(content: bytes, file: Path) -> list[str]:
     """Return the lines of a requirements file, joined and without comments."""
-    # PowerShell writes the output of pip freeze as UTF-16. Other encodings differ only in comments.
-    is_wide = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    text = content.decode("utf-16" if is_wide else "utf-8-sig", errors="replace")
+    # All code pages differ only in comments here, and this one has a letter for every byte.
+    text = decode(content, f"the requirements {file}", code_page="latin-1").text
     lines = [_COMMENT.sub("", line).strip() for line in text.splitlines()]
     return [line for line in "\n".join(lines).replace("\\\n", " ").splitlines() if line.strip()]

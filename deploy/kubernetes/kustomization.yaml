@@ -20,7 +20,7 @@ configMapGenerator:
 images:
   - name: panmesh
     newName: panmesh
-    newTag: 0.7.0
+    newTag: 0.8.0
 labels:
   - pairs:
       app.kubernetes.io/name: panmesh

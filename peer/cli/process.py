@@ -24,7 +24,7 @@ from peer.settings.variables import unread
 from peer.storage.run_directory import panmesh_version
 from peer.system import event_loop
 from peer.system.signals import on_request_to_end, signals_in_loop
-from peer.text.terminal import print, spell_out_the_unencodable
+from peer.text.terminal import escape_the_unencodable, print
 
 log = logging.getLogger(__name__)
 
@@ -92,7 +92,7 @@ def _allow_any_text() -> None:
     if is_command() and sys.getfilesystemencoding() == "ascii" and os.getenv("PYTHONUTF8") != "1":
         os.environ["PYTHONUTF8"] = "1"
         os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])  # noqa: S606
-    spell_out_the_unencodable()
+    escape_the_unencodable()
 
 
 def end_by_exception() -> None:

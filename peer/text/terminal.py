@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import builtins
-import codecs
 import io
 import json
 import logging
@@ -13,8 +12,6 @@ from typing import Any, TextIO
 from peer.text.characters import UNSAFE, harmless
 
 _PACKAGES = ("peer", "bootstrap", "simulations")
-_SPELLINGS = {"±": "+/-", "…": "...", "–": "-", "·": "-", "■": "#", "●": "*", "≤": "<=", "≥": ">="}
-"""For the signs in our own messages and tables."""
 
 
 def print(
@@ -32,7 +29,7 @@ def print(
 def print_json(text: str) -> None:
     """Print JSON with escapes for its unsafe characters, so that a program reads the same names."""
     if not _is_utf_8(sys.stdout):
-        text = "".join(sign if sign.isascii() else _escaped(sign) for sign in text)
+        text = "".join(sign if sign.isascii() else json.dumps(sign)[1:-1] for sign in text)
     print(UNSAFE.sub(lambda found: f"\\u{ord(found[0]):04x}", text))
 
 
@@ -41,26 +38,15 @@ def print_data(text: str) -> None:
     sys.stdout.write(harmless(text) if sys.stdout.isatty() else text)
 
 
-def spell_out_the_unencodable() -> None:
-    """Let an output that is not UTF-8 take any text: our signs in ASCII, and others as \\u00e9."""
-    codecs.register_error("spell-out", _spelled_out)
+def escape_the_unencodable() -> None:
+    """Let the output take any text: what its encoding lacks is written as \\u5317."""
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper) and not _is_utf_8(stream):
-            stream.reconfigure(errors="spell-out")
+            stream.reconfigure(errors="backslashreplace")
 
 
 def _is_utf_8(stream: TextIO) -> bool:
     return (stream.encoding or "utf-8").lower() == "utf-8"
-
-
-def _spelled_out(error: UnicodeError) -> tuple[str, int]:
-    assert isinstance(error, UnicodeEncodeError)
-    signs = error.object[error.start : error.end]
-    return "".join(_SPELLINGS.get(sign) or _escaped(sign) for sign in signs), error.end
-
-
-def _escaped(sign: str) -> str:
-    return json.dumps(sign)[1:-1]
 
 
 def guard_log_records() -> None:

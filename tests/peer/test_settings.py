@@ -55,7 +55,7 @@ def test_paths_are_put_in_full_wherever_they_come_from(
 
 def test_a_configuration_in_another_encoding(tmp_path: Path) -> None:
     file = tmp_path / "peer.toml"
-    file.write_text("threads = 2\n", encoding="utf-16")
+    file.write_text("threads = 2\n", encoding="utf-16-le")
     assert "the configuration" in refused(file).message
     assert refused(file).hint == "save it as UTF-8"
 

@@ -1,4 +1,4 @@
-"""Files that people name and write: paths with ~, text encodings, outputs of commands."""
+"""Files that people name and write: paths with ~, texts, outputs of commands."""
 
 from __future__ import annotations
 
@@ -7,19 +7,19 @@ import os
 import re
 import stat
 import tomllib
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Generator, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Annotated, Any, Final
 
 from pydantic import AfterValidator
 
 from peer.base.files.atomic import write_atomically
+from peer.base.files.decoding import decode_text
 from peer.errors import UserError
 from peer.system.files import open_to_read
 
 _MARK: Final = b"\xef\xbb\xbf"
-_OTHER_MARKS: Final = {b"\xff\xfe": "UTF-16", b"\xfe\xff": "UTF-16"}
-"""What editors put in front of a text in UTF-8, and in other encodings."""
+"""What some editors put in front of a text in UTF-8."""
 MAX_BYTES: Final = 16 * 2**20
 """Bytes of a file that a person wrote, unless its reader has another limit."""
 MAX_DEPTH: Final = 64
@@ -37,6 +37,7 @@ _STRING_OR_COMMENT: Final = re.compile(
     re.VERBOSE | re.DOTALL,
 )
 """Those of TOML. One that is not closed matches too, so that no text is scanned twice."""
+_LINE: Final = re.compile(r"[^\r\n]*+(?:\r\n?|\n|\Z)")
 _DEEP_KEY: Final = re.compile(rf"(?:^|[=,\n])(?:[^.=,\n]*+\.){{{MAX_DEPTH}}}")
 
 
@@ -66,22 +67,6 @@ UserPath = Annotated[Path, AfterValidator(user_path)]
 def without_mark(content: bytes) -> bytes:
     """Return what a person wrote without the byte-order mark of UTF-8 that some editors add."""
     return content.removeprefix(_MARK)
-
-
-def decode_text(content: bytes, source: str) -> str:
-    """Return the text of a file that a person wrote; `source` names it in errors.
-
-    Raises UserError for text that is not UTF-8, with or without a byte-order mark.
-    """
-    known = _OTHER_MARKS.get(content[:2])
-    try:
-        if known is None:
-            return without_mark(content).decode("utf-8")
-    except UnicodeDecodeError as error:
-        line = content.count(b"\n", 0, error.start) + 1
-        where = f" (line {line})" if b"\0" not in content else ""
-        raise UserError(f"{source} is not UTF-8 text{where}", "save it as UTF-8") from None
-    raise UserError(f"{source} is {known} text, not UTF-8", "save it as UTF-8")
 
 
 def parse_toml(text: str) -> dict[str, Any]:
@@ -127,7 +112,7 @@ def check_depth(value: object) -> None:
 
 
 def text_of(path: Path, kind: str, *, limit: int = MAX_BYTES) -> str:
-    """Return the text of a file that a person wrote: UTF-8, with or without a byte-order mark.
+    """Return the text of a file that a person wrote, as `decode_text` reads it.
 
     `kind` says in errors what the file is ("the plan"), `limit` how many bytes it may have. Raises
     UserError when it cannot be read, or is longer.
@@ -143,6 +128,13 @@ def text_of(path: Path, kind: str, *, limit: int = MAX_BYTES) -> str:
             f"{kind} {path} is longer than {limit} bytes", "check that it is the right file"
         )
     return decode_text(content, f"{kind} {path}")
+
+
+def lines_of(path: Path, kind: str, *, limit: int) -> Generator[str, None, None]:
+    """Yield the lines of what `text_of` returns, without their ends. They are made one by one, so
+    that a long file which its reader refuses early never takes the memory of a list of them."""
+    for line in _LINE.finditer(text_of(path, kind, limit=limit)):
+        yield from line[0].splitlines()
 
 
 def names_file(text: str) -> bool:

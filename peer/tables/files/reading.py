@@ -13,8 +13,8 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
+from peer.base.files.decoding import WINDOWS, decode_text
 from peer.base.files.user_files import parquet_parts
-from peer.base.logs import warn_once
 from peer.base.names import name_key
 from peer.data.dataset.dialect import Dialect
 from peer.errors import UserError
@@ -130,20 +130,13 @@ def from_frame(
 
 
 def read_prose(path: Path) -> str:
-    """Return the text of a file in any encoding that a table may have. Raises UserError."""
+    """Return the text of a file, with line feeds as its only line ends. Raises UserError."""
     try:
         content = _stored(path)
     except OSError as error:
         raise unreadable(str(path), "text", error) from None
-    try:
-        data, encoding = decoded(content, Options(str(path), _UNKNOWN, _UNKNOWN))
-    except UserError as error:
-        raise UserError(
-            error.message, "save the file as UTF-8 text", option=error.option, value=error.value
-        ) from None
-    if encoding == "cp1252":
-        warn_once(f"{path}: not UTF-8, read as Windows-1252")
-    return copied(data).decode()
+    text = decode_text(copied(content), str(path)).lstrip("\ufeff").removesuffix("\x1a")
+    return text.replace("\r\n", "\n").replace("\r", "\n")
 
 
 def is_table(path: Path) -> bool:
@@ -199,7 +192,7 @@ def _read(path: Path, options: Options) -> Table:
     else:
         signatures.refuse_text(start[:1000], path)
         table = read_arff(copied(data), known) if is_arff(start) else read_delimited(data, known)
-    if encoding == "cp1252" and not options.dialect.encoding:
+    if encoding == WINDOWS and not options.dialect.encoding:
         return replace(table, notes=(not_utf_8(str(path)), *table.notes))
     return table
 

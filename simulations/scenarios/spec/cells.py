@@ -13,7 +13,7 @@ from itertools import chain, islice
 from pathlib import Path
 from typing import NamedTuple
 
-from peer.base.files.text_lines import lines_of
+from peer.base.files.user_files import lines_of
 from peer.base.logs import warn_once
 from peer.base.names import printable, shown
 from peer.errors import UserError

@@ -21,7 +21,7 @@ from typing import Any, NamedTuple, TypeVar
 
 import networkx as nx
 
-from peer.base.files.text_lines import lines_of
+from peer.base.files.user_files import lines_of
 from peer.base.logs import warn_once
 from peer.base.names import natural, shown
 from peer.errors import UserError

@@ -122,7 +122,7 @@ BEYOND = {
     "lines": ({"requirements.txt": "-r a\n" * 6000, "a": "b\n" * 6000}, "exceed 10,000 lines"),
     "bytes": ({"requirements.txt": "-r a", "a": "#" * 4 * 2**20}, "exceed 4,194,304 bytes"),
     "line-break": (FORMS["project"](r"a\nb"), "no requirement"),
-    "null": (FORMS["file"]("-r a\0"), "no requirement"),
+    "null": (FORMS["file"]("-r a\0"), "a NUL character"),
     "long-name": (FORMS["file"]("./" + "a" * 300), "is not there"),
     "comparison": (FORMS["file"]("a; os_name ~= 'posix'"), "no requirement"),
     "no-variable": (FORMS["file"]("a; 'os_name' == 'posix'"), "no requirement"),

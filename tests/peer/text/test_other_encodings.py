@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from peer.text.terminal import print, print_json, spell_out_the_unencodable
+from peer.text.terminal import escape_the_unencodable, print, print_json
 
 TEXT = "süd 北 😀: 3 ± 1 … ■"
 
@@ -15,7 +15,7 @@ def written(monkeypatch, encoding, write):
     stream = io.TextIOWrapper(io.BytesIO(), encoding, newline="\n", write_through=True)
     with monkeypatch.context() as patch:
         patch.setattr(sys, "stdout", stream)
-        spell_out_the_unencodable()
+        escape_the_unencodable()
         write()
     return stream.buffer.getvalue().decode(encoding)
 
@@ -24,9 +24,9 @@ def written(monkeypatch, encoding, write):
     ("encoding", "line"),
     [
         ("utf-8", TEXT),
-        ("cp1252", r"süd \u5317 \ud83d\ude00: 3 ± 1 … #"),
-        ("cp437", r"süd \u5317 \ud83d\ude00: 3 ± 1 ... ■"),
-        ("ascii", r"s\u00fcd \u5317 \ud83d\ude00: 3 +/- 1 ... #"),
+        ("cp1252", r"süd \u5317 \U0001f600: 3 ± 1 … \u25a0"),
+        ("cp437", r"süd \u5317 \U0001f600: 3 ± 1 \u2026 ■"),
+        ("ascii", r"s\xfcd \u5317 \U0001f600: 3 \xb1 1 \u2026 \u25a0"),
     ],
 )
 def test_any_text_can_be_printed(monkeypatch, encoding, line):

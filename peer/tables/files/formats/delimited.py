@@ -1,4 +1,4 @@
-"""Delimited text: its encoding, its separator and its records.
+"""Delimited text: its separator and its records.
 
 pyarrow parses the regular blocks of a long file. The csv module parses the rest: it knows line
 numbers, and it has no cost per column, where pyarrow takes 9 kB and 50 µs.
@@ -18,6 +18,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
+from peer.base.files.decoding import WINDOWS, decode
 from peer.base.logs import warn_once
 from peer.base.names import name_key, printable
 from peer.data.encoding.cells import MISSING, clean, is_numeric
@@ -41,13 +42,6 @@ WIDE = 3000
 
 _NONE = "\x1f"
 """The separator of a single column: no text has it."""
-_MARKS = {
-    codecs.BOM_UTF32_LE: "utf-32",
-    codecs.BOM_UTF32_BE: "utf-32",
-    codecs.BOM_UTF16_LE: "utf-16",
-    codecs.BOM_UTF16_BE: "utf-16",
-}
-_WINDOWS = {0xDC00 + b: bytes([b]).decode("cp1252", "ignore") or chr(b) for b in range(128, 256)}
 _SEP_LINE = re.compile(rb'"?sep=([,;|\t ])"?[,;\t ]*\n', re.I)
 _OPEN_QUOTE = re.compile(rb'"(?<![^\t\n]")(?!(?:[^"\t\n]|"")*+" *+(?:[\t\n]|\Z))')
 """A cell between tabs that begins with a quote, and does not end with the closing one."""
@@ -68,59 +62,33 @@ def decoded(content: Content, options: Options) -> tuple[Content, str | None]:
     Raises UserError for what is no text.
     """
     # As signed numbers, NUL and all bytes beyond ASCII are below 1.
-    plain = np.frombuffer(content, np.int8).min(initial=1) > 0 and content.find(b"\r") < 0
-    if plain and content[-1:] != b"\x1a" and not options.dialect.encoding:
-        return content, None
-    data = copied(content)
-    encoding = options.dialect.encoding or _wide_encoding(data)
-    if encoding:
-        try:
-            data = data.decode(encoding).encode()
-        except UnicodeError as error:
-            line = data.count(b"\n", 0, getattr(error, "start", 0)) + 1
-            raise UserError(
-                f"{options.source}, line {line}: not {printable(encoding)} text",
-                "name its encoding: " + option("encoding", "NAME"),
-            ) from None
-    elif not data.isascii():
-        data, encoding = _narrow(data, options)
+    is_ascii = np.frombuffer(content, np.int8).min(initial=1) > 0
+    encoding = options.dialect.encoding
+    if encoding or not is_ascii:
+        content, encoding = _as_utf_8(copied(content), options)
+    if content.find(b"\r") >= 0:
+        content = copied(content).replace(b"\r\n", b"\n").replace(b"\r", b"\n")
+    if content[-1:] == b"\x1a":
+        content = copied(content)[:-1]
+    return content, encoding
+
+
+def _as_utf_8(data: bytes, options: Options) -> tuple[bytes, str]:
+    """Return text as UTF-8 without byte-order marks in front, and the encoding that it had."""
+    usual = options.fallback.encoding or WINDOWS
+    text, encoding = decode(
+        data,
+        options.source,
+        encoding=options.dialect.encoding,
+        code_page=WINDOWS if codecs.lookup(usual).name.startswith("utf") else usual,
+        hint="save it as UTF-8, or name its encoding: " + option("encoding", "NAME"),
+    )
+    if encoding != "utf-8":
+        data = text.encode()
+    del text
     while data.startswith(codecs.BOM_UTF8):
         data = data[3:]
-    if b"\r" in data:
-        data = data.replace(b"\r\n", b"\n").replace(b"\r", b"\n")
-    if (at := data.find(b"\0")) >= 0:
-        line = data.count(b"\n", 0, at) + 1
-        raise UserError(
-            f"{options.source}, line {line}: a NUL character is no text",
-            "save the file as UTF-8 text",
-        )
-    return data.removesuffix(b"\x1a"), encoding
-
-
-def _wide_encoding(data: bytes) -> str | None:
-    for mark, encoding in _MARKS.items():
-        if data.startswith(mark):
-            return encoding
-    start = data[:4096]
-    even, odd = start[::2].count(0), start[1::2].count(0)
-    if abs(even - odd) > max(1, len(start) // 4):
-        return "utf-16-be" if even > odd else "utf-16-le"
-    return None
-
-
-def _narrow(data: bytes, options: Options) -> tuple[bytes, str]:
-    with suppress(UnicodeError):
-        blocks = (data[at : at + BLOCK] for at in range(0, len(data), BLOCK))
-        for _ in codecs.iterdecode(blocks, "utf-8"):
-            pass
-        return data, "utf-8"
-    known = options.fallback.encoding
-    if known and not codecs.lookup(known).name.startswith(("utf", "cp1252")):
-        with suppress(UnicodeError):
-            return data.decode(known).encode(), known
-    # Files that were joined may have both encodings.
-    text = data.decode(errors="surrogateescape")
-    return re.sub("[\udc80-\udcff]", lambda byte: _WINDOWS[ord(byte[0])], text).encode(), "cp1252"
+    return data, encoding
 
 
 def count_lines(data: Content | memoryview) -> int:

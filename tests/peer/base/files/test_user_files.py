@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from peer.base.files.secrets import read_secret
-from peer.base.files.user_files import text_of, user_path, user_text, write_output
+from peer.base.files.user_files import lines_of, text_of, user_path, user_text, write_output
 from peer.data.dataset.classes import ClassPlan
 from peer.data.sources.registry import parse_spec
 from peer.errors import UserError
@@ -70,9 +70,8 @@ def test_a_byte_order_mark_is_no_part_of_a_text(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("content", "what"),
     [
-        (PLAN.to_toml().encode("utf-16"), "is UTF-16 text, not UTF-8"),
-        (PLAN.to_toml().encode("utf-16-be") + b"\xff\0", "is not UTF-8 text"),
-        ('# one\n# café\nname = "mine"\n'.encode("latin-1"), r"is not UTF-8 text \(line 2\)"),
+        (PLAN.to_toml().encode("utf-16-be"), "line 1: a NUL character is no text"),
+        (b'# caf\x81\nname = "mine"\n', "is neither Unicode nor cp1252 text"),
     ],
 )
 def test_other_encodings_are_refused(tmp_path: Path, content: bytes, what: str) -> None:
@@ -90,6 +89,19 @@ def test_other_encodings_are_refused(tmp_path: Path, content: bytes, what: str) 
             True,
             "save it as UTF-8",
         )
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "cp1252"])
+def test_a_plan_is_read_as_windows_saves_it(tmp_path: Path, encoding: str) -> None:
+    file = tmp_path / "plan.toml"
+    file.write_text("# café\n" + PLAN.to_toml(), encoding=encoding, newline="\r\n")
+    assert Plan.load(file) == PLAN
+
+
+@pytest.mark.parametrize("text", ["", "a", "a\n", "\n\na\r\n\rb\x0cc\u2028\nd"])
+def test_lines_end_where_python_ends_them(tmp_path: Path, text: str) -> None:
+    (tmp_path / "text").write_bytes(text.encode())
+    assert [*lines_of(tmp_path / "text", "the text", limit=100)] == text.splitlines()
 
 
 def test_a_text_has_a_limit(tmp_path: Path) -> None:

@@ -139,7 +139,7 @@ def test_what_cannot_be_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
     assert "cannot read" in refusal(f"text:{tmp_path / 'none.txt'}")
     assert "line 2: 1 cells" in refusal(f"text:{write(tmp_path / 'a.csv', 'a,b' + chr(10) + 'c')}")
     (tmp_path / "b.txt").write_bytes(b"\xff\xfe\x00")
-    assert "UTF-16" in refusal(f"text:{tmp_path / 'b.txt'}")
+    assert "a NUL character" in refusal(f"text:{tmp_path / 'b.txt'}")
     path = write(tmp_path / "c.txt", "a b c d\n" * 9)
     assert "window=0 is not a number from 1 to 256" in refusal(f"text:{path}#window=0")
     assert "exclude each other" in refusal(f"text:{path}#words=3&vocabulary={path}")

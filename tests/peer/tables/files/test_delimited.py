@@ -27,7 +27,8 @@ from tests.peer.tables.files.helpers import EXPECTED, GOOD, cells, read, refused
         GOOD + "\x1a",
         *(GOOD.replace("\n", end) for end in ("\r\n", "\r", "\r\r\n", ",\n", ",,\n")),
         *(GOOD.replace(",", s) for s in (" , ", ", ", ",\t", ";", "; ", "\t", "|", " ", "   ")),
-        *(GOOD.encode(codec) for codec in ("utf-16", "utf-16-be", "utf-16-le", "utf-32")),
+        *(GOOD.encode(codec) for codec in ("utf-16", "utf-32")),
+        ("\ufeff" + GOOD).encode("utf-16-be"),
         "\n\n" + GOOD.replace("\n", "\n\n") + "\n \n",
         "a,b,y\n1,2,0,\n3,4,1,\n5,6,1,\n",
         "a,b,y,\n1,2,0\n3,4,1\n5,6,1\n",
@@ -145,13 +146,19 @@ def test_lines_are_counted_through_quoted_breaks() -> None:
 
 def test_encodings() -> None:
     assert read("gro\u0308ße, y \n1,2\n").header == ("größe", "y")
-    table = read("a,y\n1,grün €\n".encode("cp1252") + "2,grün €\n".encode())
+    table = read("a,y\n1,grün €\n2,grün €\n".encode("cp1252"))
     assert cells(table)["y"] == ["grün €"] * 2
     assert "#encoding=" in table.notes[0]
     russian, dialect = "a,y\n1,да\n".encode("cp1251"), Dialect(encoding="cp1251")
     for table in (read(russian, dialect), read(russian, fallback=dialect)):
         assert cells(table)["y"] == ["да"]
     assert "line 2: not utf-8 text" in refused(russian, Dialect(encoding="utf-8"))
+
+
+@pytest.mark.parametrize("encoding", ["utf-16-le", "utf-16-be"])
+def test_utf_16_without_a_mark_must_be_named(encoding: str) -> None:
+    assert "name its encoding: #encoding=NAME" in refused(GOOD.encode(encoding))
+    assert cells(read(GOOD.encode(encoding), Dialect(encoding=encoding))) == EXPECTED
 
 
 @pytest.mark.parametrize(

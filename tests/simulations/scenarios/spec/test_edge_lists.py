@@ -116,8 +116,8 @@ def test_the_files_of_a_sequence_number_their_nodes_alike(tmp_path):
 
 
 MANY = range(20_000)
-UNREADABLE = b"\xff"
-"""Whoever reads this far says that the file is not UTF-8."""
+UNREADABLE = b'"open'
+"""Whoever reads this far says that a quote is not closed."""
 
 
 @pytest.mark.parametrize(
@@ -174,8 +174,8 @@ def test_a_large_matrix_of_weights_is_still_named(tmp_path):
 @pytest.mark.parametrize(
     ("content", "message"),
     [
-        (b"0 1\n1 \xe9\n", r"is not UTF-8 text \(line 2\)"),
-        ("0 1\n".encode("utf-16"), "is UTF-16 text"),
+        (b"0 1\n1 \x81\n", "is neither Unicode nor cp1252 text"),
+        (b"0 1\n1 \0\n", "line 2: a NUL character is no text"),
         (b"0 1\n" * 26, "is longer than 100 bytes"),
     ],
 )

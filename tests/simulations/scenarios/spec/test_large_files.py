@@ -10,8 +10,8 @@ from simulations.scenarios.spec.edge_lists import read_edge_list
 from simulations.scenarios.spec.graph_files import read_graph
 from simulations.scenarios.spec.traces import with_trace_by_index
 
-UNREADABLE = b"\xff"
-"""Whoever reads this far says that the file is not UTF-8."""
+UNREADABLE = b'"open'
+"""Whoever reads this far says that a quote is not closed."""
 
 
 def written(folder, text, name="g", end=b""):
