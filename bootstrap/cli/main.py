@@ -23,7 +23,6 @@ from bootstrap.cli.view import print_results
 from bootstrap.server import BootstrapNode
 from peer.base.logs import configure_logging
 from peer.base.user_code import import_module
-from peer.cli.entry_points import make_callable
 from peer.cli.parsing import WEB_TOKEN_HELP, Commands, name_of
 from peer.cli.process import end_on_signal, run_command, state_kept
 from peer.errors import UserError
@@ -296,6 +295,3 @@ def _credentials(federation: Path | None, key: Path | None) -> Credentials | Non
     if credentials.key.peer != credentials.federation.bootstrap.peer:
         raise UserError(f"{key} is not the key of the bootstrap node that {federation} names")
     return credentials
-
-
-make_callable(__name__)

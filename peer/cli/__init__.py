@@ -1,7 +1,3 @@
 """The `peer` command, a file for each group of commands."""
 
-from functools import partial
-
-from peer.cli.entry_points import attribute
-
-__getattr__ = partial(attribute, __name__)
+from peer.cli import entry_points  # noqa: F401 - it must come before the slow imports

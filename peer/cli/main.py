@@ -15,7 +15,6 @@ from peer.cli.commands.observing import status, watch
 from peer.cli.commands.report import report
 from peer.cli.commands.rollback import rollback
 from peer.cli.commands.run import run
-from peer.cli.entry_points import make_callable
 from peer.cli.outline import OUTLINE
 from peer.cli.parsing import Commands
 from peer.cli.process import run_command
@@ -45,6 +44,3 @@ def main() -> None:
     """Run the command line."""
     # Left to read them itself, typer would expand * and %NAME% in every value on Windows.
     run_command(lambda: app(sys.argv[1:]))
-
-
-make_callable(__name__)

@@ -16,16 +16,10 @@ from pydantic import (
 )
 from pydantic_settings import BaseSettings, InitSettingsSource, PydanticBaseSettingsSource
 
+from peer.base.files.decoding import decode_text
 from peer.base.files.environment import DATASETS, PREFIX
 from peer.base.files.secrets import read_secret
-from peer.base.files.user_files import (
-    check_no_files,
-    decode_text,
-    parquet_parts,
-    parse_toml,
-    text_of,
-    user_text,
-)
+from peer.base.files.user_files import check_no_files, parquet_parts, parse_toml, text_of, user_text
 from peer.base.flower_app import FlowerApp
 from peer.base.sources import Sources, is_object
 from peer.errors import UserError
@@ -180,7 +174,8 @@ class PeerSettings(SettingValues):
         file = self.mqtt_password_file
         password = _itself(self.mqtt_password, file, "mqtt_password")
         if file is not None:
-            password = SecretStr(decode_text(read_secret(file), f"the password in {file}"))
+            text = decode_text(read_secret(file), f"the password in {file}")
+            password = SecretStr(text.rstrip("\r\n"))  # in UTF-16, the line's end is still there
         return Login.parse(self.mqtt, password=password, ca=self.mqtt_ca)
 
     def replica(self, number: int) -> PeerSettings:

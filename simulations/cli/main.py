@@ -7,7 +7,6 @@ import sys
 from importlib import import_module
 
 from peer.base.files.environment import DATASETS
-from peer.cli.entry_points import make_callable
 from peer.cli.process import end_by_exception, run_command
 from peer.errors import FederationError
 from peer.settings.variables import without_settings
@@ -50,6 +49,3 @@ def _with_address(arguments: list[str]) -> list[str]:
     if after < len(arguments) and not arguments[after].startswith("-"):
         return arguments
     return [*arguments[:after], "auto", *arguments[after:]]
-
-
-make_callable(__name__)

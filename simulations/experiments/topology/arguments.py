@@ -196,7 +196,7 @@ def scenario_of(graph: NamedGraph, plan: Plan, tables: Table) -> Scenario:
     topology = shapes[0] if len(shapes) == 1 else {"kind": "sequence", "graphs": shapes}
     topology["components"] = "any"
     try:
-        scenario = checked(given | {"plan": plan, "topology": topology})
+        return checked(given | {"plan": plan, "topology": topology})
     except UserError as error:
         key, _, cause = error.message.partition(": ")
         # A file counts its tables from 1, and Python from 0.
@@ -204,5 +204,3 @@ def scenario_of(graph: NamedGraph, plan: Plan, tables: Table) -> Scenario:
         cause = re.sub(r"^peer (\d+)", lambda peer: f"node {graph.nodes[int(peer[1])]!r}", cause)
         where = "" if graph.name == UNNAMED else f" (on {graph.name!r})"
         raise UserError(f"{key.replace('script', 'events')}: {cause}{where}", error.hint) from None
-    scenario.warn_of_lengths(graph.graphs)
-    return scenario

@@ -83,8 +83,8 @@ class Links(SpecTable):
     mixing: Literal["weights", "metropolis"] | None = Field(
         default=None,
         exclude_if=lambda mixing: mixing is None,  # so that scenarios without it keep their digest
-        description="whether dpsgd mixes by the edges' `weight` where that is possible, or ignores "
-        "it; if not given the former, with a warning where the weights may mean something else",
+        description="whether dpsgd mixes by the edges' `weight` where that is possible, as it does "
+        "by default, or ignores it",
     )
 
     def check(self, people: PeerGroups, edges: frozenset[tuple[int, int]]) -> None:

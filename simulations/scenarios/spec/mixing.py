@@ -17,8 +17,6 @@ from peer.base.logs import warn_once
 
 WEIGHT = "weight"
 """The attribute of an edge that is the share of its start's model in the average at its end."""
-MAY_BE_LENGTHS = "weights may be lengths"
-"""The attribute of a graph whose mixing weights are small numbers, and nothing shows more."""
 ROUNDING = 0.021
 """[choice] How far from 1 the weights may add up: people write a third as 0.33."""
 
@@ -48,12 +46,6 @@ def mixing_weights(given: Mapping[Edge, Any], source: str, *, directed: bool) ->
         )
     warn_once(f"{source}: the edges' weight is ignored, as it is no mixing weight: {fault}")
     return {}
-
-
-def are_whole_shares(given: Mapping[Edge, Any], *, directed: bool) -> bool:
-    """Tell whether the weights into every node add up to 1, as delays or distances never do."""
-    totals = _totals({edge: _number(value) for edge, value in given.items()}, directed=directed)
-    return all(total >= 1 - ROUNDING for total in totals.values())
 
 
 def has_weights(graph: nx.Graph[int]) -> bool:

@@ -6,7 +6,7 @@ file is meant for every backend; nothing in it is about how it is run.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import cached_property
 from importlib.resources import files
@@ -21,12 +21,11 @@ from pydantic import Field, ValidationError, field_validator
 from peer.base.files.user_files import parse_toml, text_of, user_path
 from peer.base.logs import warn_once
 from peer.errors import UserError
-from peer.matching.registry import is_algorithm
+from peer.migrate import plans
 from peer.plan import Plan
 from peer.plan.digests import digest_of
 from peer.plan.keys import Name
 from peer.plan.mistakes import cause_of
-from peer.wording import either
 from simulations.running.plans import load_plan, simulated
 from simulations.scenarios.spec.churn import LEAST_PRESENT, Absence, Churn
 from simulations.scenarios.spec.devices import (
@@ -38,7 +37,7 @@ from simulations.scenarios.spec.devices import (
     population_of,
 )
 from simulations.scenarios.spec.links import Conditions, Links, pair
-from simulations.scenarios.spec.mixing import MAY_BE_LENGTHS, WEIGHT, has_weights
+from simulations.scenarios.spec.mixing import WEIGHT, has_weights
 from simulations.scenarios.spec.script import (
     AddEdge,
     BecomeMalicious,
@@ -234,19 +233,6 @@ class Scenario(SpecTable):
         wants_weights = self.links.mixing != "metropolis" and any(map(has_weights, self.graphs))
         if wants_weights and not self.is_weighted:
             warn_once("the edges' weight is ignored, as add-edge adds an edge that has none")
-        self.warn_of_lengths(self.graphs)
-
-    def warn_of_lengths(self, graphs: Sequence[nx.Graph[int]]) -> None:
-        """Warn if a method mixes by weights of the user's `graphs` that may be meant as lengths."""
-        method = self.plan.method
-        is_used = (method == "dpsgd" or is_algorithm(method)) and self.is_weighted
-        is_doubtful = any(MAY_BE_LENGTHS in graph.graph for graph in graphs)
-        if is_used and is_doubtful and self.links.mixing is None:
-            warn_once(
-                f"{method} mixes by the edges' weight, which release 0.5.0 ignored; if that is a "
-                "delay or a distance, give " + _mixing("metropolis") + "; if it is a share of the "
-                "average, " + _mixing("weights") + " ends this warning"
-            )
 
     def _check_trace(self) -> None:
         """A trace is of peers that the script leaves alone, and keeps the rounds going."""
@@ -408,6 +394,8 @@ def _with_files(table: dict[str, Any], path: Path, text: str) -> dict[str, Any]:
         except UserError as error:
             line = line_of(text, ("plan",))
             raise UserError(f"{path}, line {line}: plan: {error.message}", error.hint) from None
+    elif isinstance(plan, dict):
+        plans.convert_keys(plan)
     _locate_files(table, path.parent)
     return table
 
@@ -424,8 +412,8 @@ def _locate_files(table: dict[str, Any], folder: Path) -> None:
 
 
 def _clusters_of_graph(scenario: Scenario) -> list[int] | None:
-    """Return the clusters that a graph's file names. Earlier releases ran a file whose clusters do
-    not fit the plan, so that gets a warning only."""
+    """Return the clusters that a graph's file names. Other programs write that attribute with
+    meanings of their own, so clusters that do not fit the plan get a warning only."""
     try:
         return clusters_of(scenario.graph, scenario.plan.partition)
     except UserError as error:
@@ -443,10 +431,6 @@ def _with_trace_read(table: dict[str, Any]) -> dict[str, Any]:
         return table | {"churn": with_trace_by_index(table["churn"], labels)}
     except UserError as error:
         raise MistakeError(("churn", "trace"), error.message, error.hint) from None
-
-
-def _mixing(value: str) -> str:
-    return either(f'[links] mixing = "{value}"', python=f"links={{'mixing': '{value}'}}")
 
 
 def checked(table: dict[str, Any], source: str = "", text: str = "") -> Scenario:

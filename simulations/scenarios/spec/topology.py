@@ -20,7 +20,7 @@ from peer.base.rng import Purpose, generator
 from peer.errors import UserError
 from simulations.scenarios.spec.graph_files import read_graph
 from simulations.scenarios.spec.links import Quality
-from simulations.scenarios.spec.mixing import MAY_BE_LENGTHS, WEIGHT
+from simulations.scenarios.spec.mixing import WEIGHT
 from simulations.scenarios.spec.toml_location import MistakeError
 from simulations.scenarios.spec.user_graphs import numbered, peer_indices, read_graphml
 from simulations.scenarios.spec.values import SpecTable
@@ -233,9 +233,7 @@ class Edges(Shape):
             if not 0 <= vertex < n:
                 problem = f"there is no peer {vertex}: the last is {n - 1}"
                 raise MistakeError(("topology", "edges"), problem)
-        graph = numbered(graph, {i: i for i in range(n)}, "topology", strict=False)
-        graph.graph.pop(MAY_BE_LENGTHS, None)  # here, `weight` has never meant anything else
-        return graph
+        return numbered(graph, {i: i for i in range(n)}, "topology", strict=False)
 
 
 class GraphML(Shape):

@@ -18,14 +18,7 @@ from peer.plan.tables.common import MAX_PEERS
 from peer.plan.tables.partition import PartitionPlan
 from simulations.scenarios.spec.cells import MAX_FILE
 from simulations.scenarios.spec.links import Quality
-from simulations.scenarios.spec.mixing import (
-    MAY_BE_LENGTHS,
-    WEIGHT,
-    Edge,
-    are_whole_shares,
-    has_weights,
-    mixing_weights,
-)
+from simulations.scenarios.spec.mixing import WEIGHT, Edge, mixing_weights
 
 CLUSTER = "cluster"
 """The attribute of a node that is its true cluster."""
@@ -50,7 +43,7 @@ def numbered(
     """Return a graph of peer indices, with the directions and attributes that a scenario uses.
 
     Warns of what it leaves out, naming the `source`. An attribute with an unusable value raises
-    UserError if `strict`. Files are not read so, because earlier releases ran them.
+    UserError if `strict`. Files are not read so: other programs write them, in units of their own.
     """
     graph: nx.Graph[int] = nx.DiGraph() if given.is_directed() else nx.Graph()
     graph.add_nodes_from(range(len(indices)))
@@ -94,8 +87,6 @@ def _take_weights(
     """Give a numbered graph the weights of the user's edges, if they are mixing weights."""
     for (a, b), weight in mixing_weights(weights, source, directed=graph.is_directed()).items():
         graph.edges[indices[a], indices[b]][WEIGHT] = weight
-    if has_weights(graph) and not are_whole_shares(weights, directed=graph.is_directed()):
-        graph.graph[MAY_BE_LENGTHS] = True
 
 
 def _values_of(
