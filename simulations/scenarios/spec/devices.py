@@ -17,7 +17,7 @@ from peer.learning.learner import Vector
 from peer.plan import Plan
 from simulations.populations.attacks import Threat, View, attack_names
 from simulations.scenarios.spec.links import MEGABIT
-from simulations.scenarios.spec.toml_location import Key, MistakeError
+from simulations.scenarios.spec.mistakes import Key, MistakeError
 from simulations.scenarios.spec.values import (
     Distribution,
     PeerGroups,

@@ -16,7 +16,7 @@ import numpy.typing as npt
 from pydantic import Field
 
 from peer.base.rng import Purpose, generator
-from simulations.scenarios.spec.toml_location import MistakeError
+from simulations.scenarios.spec.mistakes import MistakeError
 from simulations.scenarios.spec.values import Distribution, PeerGroups, Rate, SpecTable, Spread
 
 MEGABIT = 125_000

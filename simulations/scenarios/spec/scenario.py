@@ -1,6 +1,6 @@
 """The scenario file: plan, topology, links, devices and script.
 
-Reading one checks all of it, each mistake with its line and key, before anything runs. The same
+Reading one checks all of it, each mistake with its key, before anything runs. The same
 file is meant for every backend; nothing in it is about how it is run.
 """
 
@@ -12,7 +12,7 @@ from functools import cached_property
 from importlib.resources import files
 from itertools import accumulate, chain
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import Any
 
 import networkx as nx
 import tomli_w
@@ -37,6 +37,7 @@ from simulations.scenarios.spec.devices import (
     population_of,
 )
 from simulations.scenarios.spec.links import Conditions, Links, pair
+from simulations.scenarios.spec.mistakes import Key, MistakeError, name_of
 from simulations.scenarios.spec.mixing import WEIGHT, has_weights
 from simulations.scenarios.spec.script import (
     AddEdge,
@@ -51,7 +52,6 @@ from simulations.scenarios.spec.script import (
     RemoveEdge,
     Restart,
 )
-from simulations.scenarios.spec.toml_location import Key, MistakeError, line_of, name_of
 from simulations.scenarios.spec.topology import (
     Complete,
     Topology,
@@ -71,6 +71,7 @@ TABLES = ("plan", "topology", "links", "peers", "coordinator", "churn", "script"
 
 MAX_BYTES = 2**20
 """Bytes of a scenario file at most."""
+_SEE_KEYS = 'see "Keys of a scenario" in the manual'
 
 
 class Scenario(SpecTable):
@@ -367,14 +368,12 @@ def shipped() -> list[Shipped]:
 
 
 def load(path: Path) -> Scenario:
-    """Read and check a scenario file. Raises UserError that names line and key."""
-    text = _text(path)
+    """Read and check a scenario file. Raises UserError that names the key."""
     try:
-        table = parse_toml(text)
+        table = parse_toml(_text(path))
     except ValueError as error:
         raise UserError(f"{path} is not valid TOML: {error}") from None
-    table = _with_files(table, path, text)
-    return checked(table, str(path), text)
+    return checked(_with_files(table, path), str(path))
 
 
 def _text(path: Path) -> str:
@@ -385,15 +384,14 @@ def _text(path: Path) -> str:
         raise UserError(error.message, hint) from None
 
 
-def _with_files(table: dict[str, Any], path: Path, text: str) -> dict[str, Any]:
+def _with_files(table: dict[str, Any], path: Path) -> dict[str, Any]:
     """Return the table with the plan that it names by file, and paths from the file's folder on."""
     plan = table.get("plan")
     if isinstance(plan, str):
         try:
             table["plan"] = load_plan(user_path(plan), path.parent)
         except UserError as error:
-            line = line_of(text, ("plan",))
-            raise UserError(f"{path}, line {line}: plan: {error.message}", error.hint) from None
+            raise UserError(f"{path}: plan: {error.message}", error.hint) from None
     elif isinstance(plan, dict):
         plans.convert_keys(plan)
     _locate_files(table, path.parent)
@@ -433,8 +431,8 @@ def _with_trace_read(table: dict[str, Any]) -> dict[str, Any]:
         raise MistakeError(("churn", "trace"), error.message, error.hint) from None
 
 
-def checked(table: dict[str, Any], source: str = "", text: str = "") -> Scenario:
-    """Return the scenario of a table. Raises UserError, with the line if it is of a `text`."""
+def checked(table: dict[str, Any], source: str = "") -> Scenario:
+    """Return the scenario of a table. Raises UserError, which names a `source` file."""
     try:
         table = _with_trace_read(table)
         scenario = Scenario.model_validate(table)
@@ -444,16 +442,20 @@ def checked(table: dict[str, Any], source: str = "", text: str = "") -> Scenario
             scenario = Scenario.model_validate(table | {"plan": plan})
         scenario.check()
     except ValidationError as error:
-        _refuse(error, table, source, text)
+        raise _refusal(_first_mistake(error, table), source) from None
     except MistakeError as mistake:
-        if not text:
-            raise UserError(f"{name_of(mistake.key)}: {mistake.message}", mistake.hint) from None
-        raise mistake.located(source, text) from None
+        raise _refusal(mistake, source) from None
     return scenario
 
 
-def _refuse(error: ValidationError, table: Mapping[str, Any], source: str, text: str) -> NoReturn:
-    """Raise the UserError of the first thing that pydantic found wrong."""
+def _refusal(mistake: MistakeError, source: str) -> UserError:
+    parts = (source, name_of(mistake.key), mistake.message)
+    usual_hint = _SEE_KEYS if source else ""
+    return UserError(": ".join(filter(None, parts)), mistake.hint or usual_hint)
+
+
+def _first_mistake(error: ValidationError, table: Mapping[str, Any]) -> MistakeError:
+    """Return the first thing that pydantic found wrong."""
     item = error.errors(include_url=False)[0]
     key = _plain_key(item["loc"], table)
     if item["type"] == "missing":
@@ -470,10 +472,7 @@ def _refuse(error: ValidationError, table: Mapping[str, Any], source: str, text:
             key = (*key, str(item["ctx"]["discriminator"]).strip("'"))
             tags = str(item["ctx"]["expected_tags"]).replace("'", "")
             message = f"there is no {item['ctx']['tag']!r}; there are {tags}"
-    mistake = MistakeError(key, message)
-    if not text:
-        raise UserError(f"{name_of(key)}: {message}", 'see "Keys of a scenario" in the manual')
-    raise mistake.located(source, text)
+    return MistakeError(key, message, _SEE_KEYS)
 
 
 def _plain_key(loc: tuple[int | str, ...], table: Mapping[str, Any]) -> Key:

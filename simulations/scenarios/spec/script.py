@@ -15,7 +15,7 @@ from pydantic import Field, model_validator
 from peer.plan import Plan
 from simulations.scenarios.spec.devices import check_attack
 from simulations.scenarios.spec.links import Quality
-from simulations.scenarios.spec.toml_location import Key, MistakeError
+from simulations.scenarios.spec.mistakes import Key, MistakeError
 from simulations.scenarios.spec.values import PeerGroups, Peers, Selector, SpecTable, select
 
 COORDINATOR = "coordinator"

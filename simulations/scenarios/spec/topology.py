@@ -20,8 +20,8 @@ from peer.base.rng import Purpose, generator
 from peer.errors import UserError
 from simulations.scenarios.spec.graph_files import read_graph
 from simulations.scenarios.spec.links import Quality
+from simulations.scenarios.spec.mistakes import MistakeError
 from simulations.scenarios.spec.mixing import WEIGHT
-from simulations.scenarios.spec.toml_location import MistakeError
 from simulations.scenarios.spec.user_graphs import numbered, peer_indices, read_graphml
 from simulations.scenarios.spec.values import SpecTable
 

@@ -20,7 +20,7 @@ from pydantic import (
 )
 from scipy.special import ndtr, ndtri
 
-from simulations.scenarios.spec.toml_location import Key, MistakeError
+from simulations.scenarios.spec.mistakes import Key, MistakeError
 
 Values = npt.NDArray[np.float64]
 _LEAST_DRAWN = float(np.finfo(np.float32).tiny)

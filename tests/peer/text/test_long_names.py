@@ -6,7 +6,6 @@ from peer.base.files.spreadsheet import csv_text
 from peer.base.flower_app import _parsed
 from peer.data.dataset.labels import is_comparison
 from peer.errors import UserError
-from simulations.scenarios.spec.toml_location import line_of
 
 LONG = 500_000
 pytestmark = pytest.mark.ci
@@ -20,11 +19,6 @@ def test_a_signed_cell_of_digits_and_a_letter_is_no_number():
 def test_a_label_of_digits_and_a_letter_is_no_comparison():
     assert not is_comparison(["<" + "1" * LONG + "x"])
     assert all(is_comparison([rule]) for rule in ("<1", ">= -.5", "!=10.25"))
-
-
-@pytest.mark.parametrize("start", ["[" + " " * LONG, "1." * LONG], ids=["blanks", "dots"])
-def test_a_key_is_found_below_a_long_line(start):
-    assert line_of(f"a = [\n{start}\n]\n[ plan ] # ours\nn . x = 1", ("plan", "n", "x")) == 5
 
 
 def test_a_long_word_in_the_config_of_a_flower_app():

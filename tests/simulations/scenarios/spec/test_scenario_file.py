@@ -1,4 +1,4 @@
-"""Scenario files: each kind of mistake has one clear line that names the line and the key."""
+"""Scenario files: each kind of mistake has one clear line that names the file and the key."""
 
 from __future__ import annotations
 
@@ -9,7 +9,6 @@ import pytest
 from peer.errors import UserError
 from peer.plan import Plan
 from simulations.scenarios.spec.scenario import find, is_scenario, load, shipped
-from simulations.scenarios.spec.toml_location import line_of
 from simulations.scenarios.spec.values import PeerGroups, select
 
 BASE = """\
@@ -74,120 +73,124 @@ def test_a_scenario_is_what_its_file_says(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("old", "new", "message"),
     [
-        ("speed = 100", "speed = 100\npace = 3", "line 19: peers.pace: there is no such key"),
-        ("rounds = 12", "rouds = 12", "line 5: plan.rouds: there is no such key"),
-        ("n = 10", "n = 1", "line 4: plan.n: Input should be greater than or equal to 2"),
-        ("clusters = 2", "clusters = 3", "line 7: plan.partition: rotation knows clusters = 1, 2"),
-        ("n = 10\n", "", "line 3: plan: n is missing"),
-        ("latency = 0.1", "latency = -0.1", "line 15: links.latency: -0.1 is negative"),
-        ("latency = 0.1", 'latency = "fast"', "line 15: links.latency: write a number, {"),
+        ("speed = 100", "speed = 100\npace = 3", "own.toml: peers.pace: there is no such key"),
+        ("rounds = 12", "rouds = 12", "own.toml: plan.rouds: there is no such key"),
+        ("n = 10", "n = 1", "own.toml: plan.n: Input should be greater than or equal to 2"),
+        (
+            "clusters = 2",
+            "clusters = 3",
+            "own.toml: plan.partition: rotation knows clusters = 1, 2",
+        ),
+        ("n = 10\n", "", "own.toml: plan: n is missing"),
+        ("latency = 0.1", "latency = -0.1", "own.toml: links.latency: -0.1 is negative"),
+        ("latency = 0.1", 'latency = "fast"', "own.toml: links.latency: write a number, {"),
         (
             "latency = 0.1",
             "latency = { uniform = [3, 1] }",
-            "line 15: links.latency: from 3 to 1 is no range",
+            "own.toml: links.latency: from 3 to 1 is no range",
         ),
-        ("latency = 0.1", "bandwidth = 0", "line 15: links.bandwidth: Input should be greater"),
-        ("latency = 0.1", "loss = 0.9", "line 15: links.loss: Input should be less than or equal"),
-        ('"ring"', '"torus"', "line 12: topology.kind: there is no 'torus'; there are complete"),
-        ('kind = "ring"', "degree = 2", "line 11: topology: say which: 'kind' is missing"),
+        ("latency = 0.1", "bandwidth = 0", "own.toml: links.bandwidth: Input should be greater"),
+        ("latency = 0.1", "loss = 0.9", "own.toml: links.loss: Input should be less than or equal"),
+        ('"ring"', '"torus"', "own.toml: topology.kind: there is no 'torus'; there are complete"),
+        ('kind = "ring"', "degree = 2", "own.toml: topology: say which: 'kind' is missing"),
         (
             'kind = "ring"',
             'kind = "ring"\ndegree = 2',
-            "line 13: topology.degree: there is no such key",
+            "own.toml: topology.degree: there is no such key",
         ),
-        ('"ring"', '"k-regular"', "line 11: topology.degree: is missing"),
+        ('"ring"', '"k-regular"', "own.toml: topology.degree: is missing"),
         (
             'kind = "ring"',
             'kind = "k-regular"\ndegree = 10',
-            "line 13: topology.degree: 10 is too many: 10 peers have 9 others",
+            "own.toml: topology.degree: 10 is too many: 10 peers have 9 others",
         ),
         (
             'kind = "ring"',
             'kind = "edges"\nedges = [[0, 1], [2, 3]]',
-            "line 11: topology: the graph falls into 8 parts of 2, 2, 1, 1, ... peers; "
+            "own.toml: topology: the graph falls into 8 parts of 2, 2, 1, 1, ... peers; "
             "6 can reach nobody",
         ),
         (
             'kind = "ring"',
             'kind = "edges"\nedges = [[0, 10]]',
-            "line 13: topology.edges: there is no peer 10: the last is 9",
+            "own.toml: topology.edges: there is no peer 10: the last is 9",
         ),
         (
             'kind = "ring"',
             'kind = "graphml"\nfile = "none.graphml"',
-            "line 13: topology.file: cannot read ",
+            "own.toml: topology.file: cannot read ",
         ),
         (
             '["every 5"]',
             '["0-12"]',
-            "line 22: peers.classes[1].peers: there is no peer 12: with n = 10 the last is 9",
+            "own.toml: peers.classes[1].peers: there is no peer 12: with n = 10 the last is 9",
         ),
-        ('["every 5"]', '["some"]', "line 22: peers.classes[1].peers: 'some' names no peers"),
+        ('["every 5"]', '["some"]', "own.toml: peers.classes[1].peers: 'some' names no peers"),
         ('["every 5"]', '["cluster 7"]', "peers.classes[1].peers: 'cluster 7' names no peer"),
-        ("speed = 10\n", "speed = 0\n", "line 23: peers.classes[1].speed: a peer that trains 0"),
+        ("speed = 10\n", "speed = 0\n", "own.toml: peers.classes[1].speed: a peer that trains 0"),
         (
             "speed = 10\n",
             'attack = "shouting"\n',
-            "line 23: peers.classes[1].attack: there is no attack 'shouting'",
+            "own.toml: peers.classes[1].attack: there is no attack 'shouting'",
         ),
         (
             "speed = 10\n",
             'attack = "alie"\n',
-            "line 23: peers.classes[1].attack: alie needs all honest models of the round, which",
+            "own.toml: peers.classes[1].attack: alie needs all honest models of the round, which",
         ),
         (
             "speed = 10\n",
             'attack = "sybil"\n',
-            "line 23: peers.classes[1].attack: sybil needs the first one's model, which a peer of",
+            "own.toml: peers.classes[1].attack: sybil needs the first one's model, which a peer of",
         ),
         (
             '"kill"\npeers = [1]',
             '"kill"\npeers = [12]',
-            "line 28: script[1].peers: there is no peer",
+            "own.toml: script[1].peers: there is no peer",
         ),
         (
             'do = "kill"',
             'do = "explode"',
-            "line 27: script[1].do: there is no 'explode'; there are",
+            "own.toml: script[1].do: there is no 'explode'; there are",
         ),
-        ("round = 3\n", "", "line 25: script[1]: say when: either round = R or second = S"),
-        ("round = 3\n", "round = 3\nsecond = 4\n", "line 25: script[1]: say when: either round"),
+        ("round = 3\n", "", "own.toml: script[1]: say when: either round = R or second = S"),
+        ("round = 3\n", "round = 3\nsecond = 4\n", "own.toml: script[1]: say when: either round"),
         (
             "round = 3\n",
             "round = 30\n",
-            "line 26: script[1].round: there are 12 rounds, none is 30",
+            "own.toml: script[1].round: there are 12 rounds, none is 30",
         ),
-        ("round = 9\n", "round = 2\n", "line 33: script[2].peers: peer 1 was neither killed nor"),
+        ("round = 9\n", "round = 2\n", "own.toml: script[2].peers: peer 1 was neither killed nor"),
         (
             'do = "kill"\npeers = [1]',
             'do = "drift"\npeers = [1]\ncluster = 2',
-            "line 29: script[1].cluster: there is no cluster 2: the last is 1",
+            "own.toml: script[1].cluster: there is no cluster 2: the last is 1",
         ),
         (
             'do = "kill"\npeers = [1]',
             'do = "partition"\ngroups = [["0-9"]]',
-            "line 28: script[1].groups: all peers are on one side: this parts nobody",
+            "own.toml: script[1].groups: all peers are on one side: this parts nobody",
         ),
         (
             'do = "kill"\npeers = [1]',
             'do = "partition"\ngroups = [["0-4"], ["4-9"]]',
-            "line 28: script[1].groups: peer 4 is on two sides",
+            "own.toml: script[1].groups: peer 4 is on two sides",
         ),
         (
             'do = "kill"\npeers = [1]',
             'do = "slow"\npeers = [1]\nfactor = 0',
-            "line 29: script[1].factor: Input should be greater than 0",
+            "own.toml: script[1].factor: Input should be greater than 0",
         ),
         ("[links]", "[links", "is not valid TOML: Expected ']' at the end of a table declaration"),
         (
             "latency = 0.1",
             "[[links.between]]\nedge = [0, 5]",
-            "line 16: links.between[1].edge: the topology does not link [0, 5]",
+            "own.toml: links.between[1].edge: the topology does not link [0, 5]",
         ),
         (
             "latency = 0.1",
             '[[links.between]]\nclasses = ["phone", "car"]',
-            "line 16: links.between[1].classes: there are no peers of class 'car'",
+            "own.toml: links.between[1].classes: there are no peers of class 'car'",
         ),
     ],
 )
@@ -207,7 +210,7 @@ def test_a_plan_of_its_own_file(tmp_path: Path) -> None:
     path = write(tmp_path, '# mine\nplan = "plans/p.toml"\n')
     assert load(path).plan == Plan(n=4)
     (tmp_path / "plans" / "p.toml").write_text("n = 1\nm = 4\n")
-    with pytest.raises(UserError, match=r"own.toml, line 2: plan: .*p.toml: n: .*unknown key m"):
+    with pytest.raises(UserError, match=r"own.toml: plan: .*p.toml: n: .*unknown key m"):
         load(path)
 
 
@@ -232,29 +235,6 @@ def test_those_that_ship() -> None:
         assert scenario.name == own.name
         assert scenario.claim == own.claim
         assert 10 < len(own.claim) < 110
-
-
-@pytest.mark.parametrize(
-    ("key", "line"),
-    [
-        (("plan", "n"), 4),
-        (("plan", "partition", "kind"), 8),
-        (("peers", "classes", 0, "speed"), 23),
-        (("script", 1, "peers"), 33),
-        (("script", 1, "peers", 0), 33),
-        (("script", 1, "nothing"), 30),
-        (("nothing",), 1),
-    ],
-)
-def test_lines_of_keys(key: tuple[str | int, ...], line: int) -> None:
-    assert line_of(BASE, key) == line
-
-
-def test_lines_among_dotted_keys_and_long_texts() -> None:
-    text = 'a.b = 1\nt = """\nc = 2\n"""\nc = 3\n[d."e"]\nf = 1 # [g]\n[d]\nh = [\n1,\n]\n'
-    assert [line_of(text, key) for key in (("a", "b"), ("c",), ("d", "e", "f"), ("d", "h"))] == [
-        1, 5, 7, 9,
-    ]  # fmt: skip
 
 
 def test_selectors() -> None:

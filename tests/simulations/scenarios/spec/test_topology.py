@@ -9,7 +9,7 @@ import networkx as nx
 import pytest
 from pydantic import TypeAdapter
 
-from simulations.scenarios.spec.toml_location import MistakeError
+from simulations.scenarios.spec.mistakes import MistakeError
 from simulations.scenarios.spec.topology import Shape, Topology, build_graphs, describe_graph
 
 READ: TypeAdapter[Shape] = TypeAdapter(Topology)
