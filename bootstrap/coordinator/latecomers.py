@@ -38,7 +38,7 @@ class Latecomers:
 
     def hurry_for(self, record: PeerRecord, finished: int) -> None:
         """Run a round at once for a peer that has missed some, and may have no usable model.
-        It then makes up the last renewal. A peer of an earlier release needs the next one."""
+        It then makes up the last renewal. If it goes on, the rounds hurry to the next one."""
         index = record.index
         # A late round proves no model: a newcomer begins there. Only a finished renewal does.
         if self._plan.periods.ends(finished):

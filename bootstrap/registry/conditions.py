@@ -11,10 +11,10 @@ from pydantic import ValidationError
 from bootstrap.registry.device_log import DeviceLog
 from peer.base.condition import Cause
 from peer.errors import RefusedError
-from peer.network.transport.router import Router, refuse
-from peer.network.wire.conditions import ToldCondition, receipt_for
+from peer.network.transport.router import Router
+from peer.network.wire.conditions import ToldCondition, condition_digest
 from peer.network.wire.fields import Reason
-from peer.network.wire.messages import GREETING, Done, PingRequest, Pong, Reply, TellCondition
+from peer.network.wire.messages import CheckCondition, Done, HeldCondition, Reply, TellCondition
 
 SAME_CLOCK: Final = 5.0
 """Seconds up to which a device's clock counts as right: its message has taken some time too."""
@@ -30,20 +30,21 @@ class Conditions:
     def serve(self, router: Router) -> None:
         """Answer from now on, also devices of another plan: that may be what they wait for."""
         self._plan_digest = router.plan
-        router.add(PingRequest, self._greet, any_plan=True)
+        router.add(CheckCondition, self._check, any_plan=True)
         router.add(TellCondition, self._take, any_plan=True)
 
-    def _greet(self, request: PingRequest) -> Reply:
-        if request.target != GREETING.target:
-            return refuse(request)
-        if (index := self._index_of(request.sender)) is None:
-            return Pong(updates=())
-        receipt = self._devices.receipt_of(index, request.sender) or receipt_for("", "")
-        return Pong(updates=(), unanswered=(receipt,))
+    def _index(self, peer: str) -> int:
+        """Return a device's index. Raises RefusedError for one that has yet to get its place."""
+        if (index := self._index_of(peer)) is None:
+            raise RefusedError(Reason.NOT_YET, "only a device with a place has a condition")
+        return index
+
+    def _check(self, request: CheckCondition) -> Reply:
+        index = self._index(request.sender)
+        return HeldCondition(digest=self._devices.digest_of(index, request.sender))
 
     def _take(self, request: TellCondition) -> Reply:
-        if (index := self._index_of(request.sender)) is None:
-            raise RefusedError(Reason.BAD_REQUEST, "only a device has a condition")
+        index = self._index(request.sender)
         try:
             told = ToldCondition.model_validate_json(request.condition)
         except ValidationError:
@@ -57,6 +58,6 @@ class Conditions:
             told = ToldCondition(notices=notices, ending=told.ending, is_outside=bool(notices))
         if abs(lead := time.time() - request.time) > SAME_CLOCK:
             told = told.shifted(lead)
-        receipt = receipt_for(request.plan, request.condition)
-        self._devices.take_condition(index, request.sender, told, receipt)
+        digest = condition_digest(request.plan, request.condition)
+        self._devices.take_condition(index, request.sender, told, digest)
         return Done()

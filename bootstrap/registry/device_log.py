@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from peer.base.condition import Cause, Ending
 from peer.errors import NewerFormatError, StateError
 from peer.metrics.headline import headline_of
-from peer.network.wire.conditions import RECEIPT_INTERVAL, ToldCondition
+from peer.network.wire.conditions import CHECK_INTERVAL, ToldCondition
 from peer.network.wire.devices import DEVICES, DeviceReport, DeviceState, SavedDevices
 from peer.network.wire.fields import State, Update
 from peer.network.wire.messages import Conclusion
@@ -24,20 +24,20 @@ SAVE_INTERVAL: Final = 30.0
 """Seconds between two files while only rounds and scores change."""
 REST_INTERVAL: Final = 600.0
 """Seconds between two files while the devices only give signs of life."""
-OUTSIDE_FOR: Final = 2 * RECEIPT_INTERVAL
+OUTSIDE_FOR: Final = 2 * CHECK_INTERVAL
 """Seconds after its last word for which a device that is in no round counts as present."""
-_UNTOLD: Final = 2 * RECEIPT_INTERVAL
+_UNTOLD: Final = 2 * CHECK_INTERVAL
 """Seconds for which a device within reach may know something that the node does not."""
 _RUNNING: Final = (DeviceState.ALIVE, DeviceState.JOINING)
 _FAREWELLS: Final = {State.LEFT: DeviceState.LEFT, State.DEAD: DeviceState.DEAD}
 
 
 class _Told(NamedTuple):
-    """The last condition that a peer has told this process, and the receipt for it."""
+    """The last condition that a peer has told this process, and its digest."""
 
     peer: str
     condition: ToldCondition
-    receipt: str
+    digest: str
 
 
 class DeviceLog:
@@ -91,7 +91,7 @@ class DeviceLog:
         elif is_joining:
             state = DeviceState.JOINING if not before.round else DeviceState.ALIVE
         if state in _RUNNING and before.condition and before.condition.ending:
-            # It is back, so its last words are outdated. Without a receipt it tells new ones.
+            # It is back, so its last words are outdated. Its next check makes it tell new ones.
             self._told.pop(index, None)
             self._set(index, condition=ToldCondition(fit=before.condition.fit))
         score = self._headline.of_status(status)
@@ -117,13 +117,13 @@ class DeviceLog:
             state = DeviceState.INVITED
             self._reports[index] = DeviceReport(index=index, state=state, condition=condition)
 
-    def take_condition(self, index: int, peer: str, condition: ToldCondition, receipt: str) -> None:
+    def take_condition(self, index: int, peer: str, condition: ToldCondition, digest: str) -> None:
         """Take in a peer's condition, and what follows from it for its state."""
         if self._peers.get(index) == peer:
             earliest = self._told_at.get(index, 0.0) - _UNTOLD
             condition = condition.within(earliest, time.time(), self._reports[index].condition)
         self._told_at[index] = time.time()
-        self._told[index] = _Told(peer, condition, receipt)
+        self._told[index] = _Told(peer, condition, digest)
         if self._peers.get(index) != peer and not (condition.ending or condition.is_outside):
             return  # its report begins when it has read its table
         self._admit(index, peer)
@@ -148,13 +148,13 @@ class DeviceLog:
         self._set(index, copied_at=time.time())
         self.save(at_once=True)
 
-    def receipt_of(self, index: int, peer: str) -> str | None:
-        """Return the receipt for a peer's condition; None if it should tell that."""
+    def digest_of(self, index: int, peer: str) -> str:
+        """Return the digest of a peer's condition; empty if it should tell that."""
         told = self._told.get(index)
         if told is None or told.peer != peer:
-            return None
+            return ""
         # A device that is in no round tells its condition again and again, as its sign of life.
-        return None if index in self._outside_until else told.receipt
+        return "" if index in self._outside_until else told.digest
 
     def _keep_outside(self, index: int) -> None:
         self._outside_until[index] = time.monotonic() + OUTSIDE_FOR

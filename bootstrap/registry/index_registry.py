@@ -14,7 +14,6 @@ from peer.base.files.checksummed import Checksummed
 from peer.errors import RefusedError, StateError
 from peer.network.wire.devices import DEVICES
 from peer.network.wire.fields import Digest, Index, PeerId, PeerRecord, Reason
-from peer.network.wire.messages import DISPLACED
 
 FILE = "registry.json"
 _RAISE = "only the rounds can be raised; for other changes give another --state"
@@ -117,7 +116,7 @@ class Registry:
         self._holders[peer].announced = False
 
     def hold(self, record: PeerRecord, now: float) -> None:
-        """Keep a present peer's index for it. Raises RefusedError INDEX_CLASH."""
+        """Keep a present peer's index for it. Raises RefusedError."""
         holder = self._holders.get(record.peer)
         if holder is None or holder.index != record.index:
             if record.index >= self._n:
@@ -127,7 +126,9 @@ class Registry:
                     is_held = now - other.seen < self._reclaim_after
                     if is_held and self._displaced.get(record.index) == record.peer:
                         absence = f"it was absent for over {self._reclaim_after:g} s"
-                        raise RefusedError(Reason.INDEX_CLASH, f"{DISPLACED}: {absence}")
+                        raise RefusedError(
+                            Reason.DISPLACED, f"another peer took its place: {absence}"
+                        )
                     if is_held:
                         raise RefusedError(Reason.INDEX_CLASH, f"index {record.index} is {peer}'s")
                     del self._holders[peer]

@@ -155,14 +155,14 @@ class Peers:
         for index, entry in self.registered.items():
             if entry.present and (entry.seen < oldest or self._forgery(entry.update)):
                 self.lose(index)
-        self._release_the_revoked()
+        self._forget_the_revoked()
         with suppress(RefusedError):  # it is logged, and tried again
             self._save_registry()
         if oldest > self._started:  # those who were there before a restart have had their time
             waiting = [update.record.index for update in self.roster.present()]
             self.devices.lose_all_but({*self.here(), *waiting})
 
-    def _release_the_revoked(self) -> None:
+    def _forget_the_revoked(self) -> None:
         for peer, index in self.registry.holders().items():
             if not self._entrance.allows(peer, index):
                 self.registry.give_up(peer)
@@ -192,7 +192,7 @@ class Peers:
 
         Raises RefusedError.
         """
-        self._release_the_revoked()
+        self._forget_the_revoked()
         reserved = self._entrance.index_of(peer)
         index = self.registry.enrol(peer, wanted if reserved is None else reserved, self._clock())
         self._save_registry()
@@ -249,7 +249,7 @@ class Peers:
             self.registry.hold(record, self._clock())
             self.roster.note(request.update)
             self.devices.note(request.update, is_joining=True)
-            if request.standing.stage is Stage.WAITING:
+            if request.standing.for_tables().stage is Stage.WAITING:
                 self.registry.withdraw(record.peer)
                 if record.index in self.registered:
                     self.lose(record.index)

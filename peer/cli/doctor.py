@@ -250,9 +250,9 @@ def _without_plan(spec: str, *, is_invited: bool) -> Finding:
 
     request = parse_spec(spec, ClassPlan())[1]
     unchecked = "not checked yet: label, columns and classes, since the plan is not known"
-    hint = "give --bootstrap or --plan; upgrade an older node, and make a keyless one --observable"
+    hint = "give --bootstrap or --plan; make a node without keys --observable"
     if is_invited:
-        hint = "the node shows the plan once it accepts the ticket, unless its release is older"
+        hint = "the node shows the plan once it accepts the ticket"
     if not request.text.startswith(("table:", "csv:")) or request.options:
         return Finding("data", Level.WARNING, unchecked, hint)
     from peer.tables.files.reading import named_files, read_table

@@ -154,7 +154,7 @@ class ByAddress(Joining):
         return remembered, index
 
     @property
-    def former_address(self) -> str | None:
+    def last_address(self) -> str | None:
         ports = self.identity.ports
         if not ports or ports == self.transport.ports:
             return None

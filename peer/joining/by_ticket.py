@@ -94,7 +94,7 @@ async def redeem(
     signer = ticket_key(ticket.secret)
     ask = partial(calls.ask, signer, ticket.node, addresses, Verb.REDEEM, str(Card.of(key)))
     try:
-        told = await ask()
+        told = await ask("")  # no name, until the node wants one
     except DeniedError as error:
         if error.denial != Denial.NAME_WANTED:
             raise

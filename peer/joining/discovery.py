@@ -478,7 +478,7 @@ class Discovery:
             self._plan_heard.set()
         elif signed_at > self._signed_at:
             log.warning("the federation's root has signed a newer plan; this peer keeps its own")
-            self._broker.release(self._topics.plan)
+            self._broker.let_go(self._topics.plan)
 
     def _hear_claim(self, peer: str, message: bytes) -> None:
         assert self._claims is not None

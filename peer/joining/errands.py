@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from peer.base.files.atomic import write_atomically
 from peer.base.tasks import wait_and_clear
 from peer.errors import ProtocolError, RefusedError, UnreachableError, UserError
-from peer.joining.agreement.requests import TRANSFER_TIMEOUT, knows_agreement
+from peer.joining.agreement.requests import TRANSFER_TIMEOUT
 from peer.network.transport.transport import Transport
 from peer.network.wire.address import dial_address
 from peer.network.wire.fields import MAX_SHARED, Reason
@@ -109,7 +109,6 @@ class Conclusions:
         """Try once to tell what is untold."""
         for address, conclusion in [*self._untold.items()]:
             with suppress(*_FAILURES):
-                if await knows_agreement(self._transport, address, PATIENCE):
-                    await self._transport.request(address, conclusion, timeout=PATIENCE)
+                await self._transport.request(address, conclusion, timeout=PATIENCE)
                 if self._untold.get(address) is conclusion:
                     del self._untold[address]

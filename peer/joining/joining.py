@@ -47,7 +47,7 @@ class Joining(ABC):
         return ()
 
     @property
-    def former_address(self) -> str | None:
+    def last_address(self) -> str | None:
         """Where this peer was before its restart, if it is elsewhere now: a copy may run there."""
         return None
 

@@ -68,7 +68,7 @@ def joins_again(state: Path, ticket: Ticket | None) -> bool:
 
 
 def prepare_to_join_again(state: StateDirectory) -> None:
-    """Drop the key and the admission of a former member. What belongs to its rows stays: the spent
+    """Drop the key and the admission of a past member. What belongs to its rows stays: the spent
     epsilon, the floors, the consent and the audit. Raises StateError."""
     if (admission := Admission.of(state.path)) is not None:
         mark_left(state.path)

@@ -5,14 +5,3 @@ A period of rounds is ended by `Finisher` in `finisher.py`, which `rounds_for` i
 `adoption.py`. A user's algorithm runs in `_round_of_algorithm` in `program.py`, and `Host` in
 `peer/algorithms/host.py` calls its code.
 """
-
-from typing import Any
-
-
-def __getattr__(name: str) -> Any:
-    """Return `Result`, which release f270cb2 had here, without importing it for every module."""
-    if name != "Result":
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from peer.rounds.result import Result
-
-    return Result

@@ -48,7 +48,6 @@ from peer.network.wire.counters import Counters
 from peer.network.wire.fields import PeerRecord, Status
 from peer.network.wire.messages import Observe
 from peer.plan import Plan
-from peer.plan.history import former_digests
 from peer.rounds.hooks import Hooks
 from peer.rounds.live.context import PeerContext
 from peer.rounds.result import Result
@@ -107,8 +106,7 @@ class Peer:
     and the state directory holds the last finished round. `plan` replaces the settings' plan file,
     `make_learner` the learner of plan and settings (for data or models in memory). `on_listening`
     is called with the peer's address, `on_round` with the plan and the metrics of every finished
-    round, once its checkpoint is written. `hooks` are an experiment's; `surroundings` is their
-    former name. `traces` has no effect.
+    round, once its checkpoint is written. `hooks` are an experiment's.
 
     Examples:
         >>> import asyncio
@@ -130,13 +128,10 @@ class Peer:
         make_learner: LearnerFactory | None = None,
         on_listening: Callable[[str], None] | None = None,
         on_round: Callable[[Plan, MetricRow], None] | None = None,
-        traces: bool = True,  # noqa: ARG002 - earlier releases took it
         worker: ThreadPoolExecutor | None = None,
         context: zmq.asyncio.Context | None = None,
         hooks: Hooks | None = None,
-        surroundings: Hooks | None = None,
     ) -> None:
-        hooks = hooks or surroundings
         self._settings = settings
         self._plan = plan
         self._on_listening = on_listening
@@ -260,7 +255,7 @@ class Peer:
             check_start(plan, index, joining.settings, checkpoint)
             self._accepted_plan = plan
             self._audit.allowed = frozenset(contents_of(plan)) if plan.by_sums else None
-            transport.versions.plans = (plan.digest, *former_digests(plan))
+            transport.versions.plans = (plan.digest,)
             context = await self._prepare(
                 joining, state, plan, index, checkpoint=checkpoint, start=start_inside
             )
@@ -407,7 +402,7 @@ class Peer:
             bootstrap=joining.settings.bootstrap,
             peers=joining.settings.peer,
             remembered=[*state.remembered(), *met],
-            formerly=joining.former_address,
+            last_address=joining.last_address,
             schema=common,
             rng=generator(own.incarnation, Purpose.TOPOLOGY, index=index),
             reach=None if self._hooks is None else self._hooks.reach,
@@ -511,8 +506,6 @@ class Peer:
         if self._rounds is None and self._contacts is None:
             return None
         return self._health_so_far(Status())
-
-    vitals = health  # the name in release f270cb2
 
     @property
     def _contacts(self) -> Contacts | None:

@@ -76,7 +76,6 @@ async def host(
     plan: Plan | None = None,
     make_learner: LearnerFactory | None = None,
     on_round: Callable[[Plan, MetricRow], None] | None = None,
-    traces: bool = True,
     worker: ThreadPoolExecutor | None = None,
 ) -> list[Result]:
     """Run `settings.replicas` peers to their last round; return their results in order.
@@ -103,7 +102,6 @@ async def host(
                 make_learner=make_learner,
                 on_round=on_round,
                 on_listening=None if number else first_address.set_result,
-                traces=traces,
                 worker=training,
                 context=context,
             )

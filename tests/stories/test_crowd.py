@@ -114,23 +114,6 @@ async def test_all_hear_of_a_departure_and_of_the_return(tmp_path):
         assert alarms(world) == []
 
 
-@simulated
-async def test_a_peer_of_an_earlier_release_gets_its_own_farewell(tmp_path):
-    async with crowd(tmp_path, 20, pace=3600, **OPEN) as (world, (leaving, *others)):
-        await all_reach(world, [leaving, *others], 2)
-        swarm = leaving.rounds.swarm
-        watched = swarm.membership.watched()
-        far = next(site for site in others if site.rounds.index not in watched)
-        with world.patch.context() as patch:
-            patch.setattr("peer.network.transport.client.KNOWS_CROWDS", 0)
-            await far.run(far.rounds.swarm.ping(swarm.own.record.control, (), 1, of=None))
-        sent = count_messages(world)
-        world.patch.setattr("peer.network.swarm.rendezvous.WITNESSES", 0)
-        await leaving.stop()
-        assert sent["leave"] == len(watched) + 2  # one of the two is for the node
-        assert all_count([far], 18)
-
-
 @pytest.mark.release
 @simulated
 async def test_the_halves_of_a_crowd_go_on_and_meet_again(tmp_path):
@@ -221,7 +204,7 @@ async def test_a_crowd_does_not_wait_anew_for_each_that_meets_a_laggard(tmp_path
         await all_reach(world, sites, 1)
         others = by_index(sites)
         laggard = others.pop(20)
-        laggard.rounds._lateness.should_step_aside = lambda **_: False  # as an earlier release
+        laggard.rounds._lateness.should_step_aside = lambda **_: False  # as if it hung
         laggard.hang()
         await world.until(lambda: all(site.round == 12 for site in others), 50)
         laggard.recover()

@@ -170,18 +170,7 @@ async def test_a_returning_device_gets_only_what_it_has_missed(tmp_path, source)
         absent.start()
         await fleet.until(lambda: has_the_nodes_list(fleet, absent), 60)
         assert not any(reply["members"] for reply in replies)
-        assert any("patches" in reply for reply in replies)
-
-
-@simulated
-async def test_a_device_of_an_earlier_release_gets_whole_lists(tmp_path, monkeypatch):
-    monkeypatch.setattr("peer.network.transport.client.TAKES_PATCHES", 0)
-    async with resting_fleet(tmp_path, 2) as fleet:
-        absent = await join_unheard(fleet, 1)
-        replies = record_replies(fleet)
-        absent.start()
-        await fleet.until(lambda: has_the_nodes_list(fleet, absent), 5)
-        assert {tuple(reply) for reply in replies} == {("epoch", "position", "members", "routes")}
+        assert any(reply["patches"] for reply in replies)
 
 
 @simulated

@@ -80,7 +80,7 @@ async def test_a_slow_device_costs_at_most_a_tenth_of_the_rounds(tmp_path, way, 
 async def test_a_device_that_does_not_step_aside_is_passed_over(tmp_path, way, seconds):
     async with world_of(tmp_path, way, pace=3) as world:
         slow, *others = await fleet_in(world)
-        # As one of an earlier release, it neither watches itself nor makes up rounds.
+        # As if it hung outside its rounds, it neither watches itself nor makes up rounds.
         slow.rounds._lateness._look_at = lambda _: None
         slow.rounds._keep_up = partial(GossipRounds._keep_up, slow.rounds)
         before = others[0].round

@@ -24,7 +24,7 @@ from peer.network.security.identity import IdentityKey
 from peer.network.security.limits import Allowance
 from peer.network.security.membership_file import Credentials, found
 from peer.network.transport.transport import Transport
-from peer.network.wire.fields import CHUNK, Buffer
+from peer.network.wire.fields import CHUNK, Buffer, Piece
 from peer.network.wire.messages import Model, Ping, Pong, Pull, Reply, Request
 
 
@@ -34,7 +34,9 @@ def opened(size: int, file: Path | None) -> Transport:
 
     async def handler(request: Request) -> tuple[Reply, Sequence[Buffer]]:
         if isinstance(request, Pull):
-            return Model(round=1, model_bytes=size, samples=1), chunks
+            return Model(
+                round=1, model_bytes=size, samples=1, piece=Piece(checksum="", offset=0)
+            ), chunks
         return Pong(updates=()), ()
 
     credentials = None if file is None else Credentials(IdentityKey.generate(), file)

@@ -20,7 +20,8 @@ _ENVELOPE = "v id sender plan kind reason detail wait"
 _PRESENCE = (
     "index target unanswered update updates record peer control data incarnation first_round model "
     "schema_digest proof state status published finished done round topic mean digest size present "
-    "standing stage summary leader encoding joined binding serial epoch position routes after "
+    "standing stage summary leader encoding joined binding is_about_classes "
+    "serial epoch position routes after "
     "left_out partners members time ttl number held"
 )
 _NAMES = (

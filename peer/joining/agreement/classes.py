@@ -1,8 +1,8 @@
 """How peers with arrays, images or Datasets get one list of classes.
 
 The first peers merge their classes by the agreement that tables use. A peer that finds a federation
-under way takes the classes of its schema. So do all, if one that is present takes no part, as up to
-release 0.5.0: that one could not follow a merge.
+under way takes the classes of its schema. So do all, if one that is present takes no part: that one
+could not follow a merge.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class ClassAgreement(Agreement):
         self, contacts: Contacts, merge: Callable[[Sequence[Summary]], tuple[str, ...]]
     ) -> None:
         super().__init__(contacts)
-        contacts.is_about_classes = True
+        contacts.publish(is_about_classes=True)
         self.schema: Schema | None = None
         self._merge_classes = merge
         self._asked_at: dict[str, float] = {}
@@ -105,4 +105,4 @@ class ClassAgreement(Agreement):
 
 def _takes_no_part(contact: Contact) -> bool:
     is_peer_without = contact.stage is Stage.NO_TABLE and not contact.is_bootstrap
-    return is_peer_without or contact.stage is Stage.AS_BEFORE
+    return is_peer_without or contact.stage is Stage.NO_ENCODING

@@ -14,13 +14,7 @@ from dataclasses import dataclass, field
 
 from peer.base.tasks import wait_and_clear
 from peer.errors import ProtocolError, RefusedError, SilentError, UnreachableError, UserError
-from peer.joining.agreement.requests import (
-    PRESENT_FOR,
-    Roster,
-    introduction,
-    knows_agreement,
-    on_classes,
-)
+from peer.joining.agreement.requests import PRESENT_FOR, Roster, introduction
 from peer.network.swarm import mismatches
 from peer.network.swarm.swarm import Swarm
 from peer.network.transport.transport import RENDEZVOUS_TIMEOUT, Transport
@@ -97,8 +91,6 @@ class Contacts:
         record = own if credentials is None else credentials.sign(own)
         self.own = Update(record=record, state=State.ALIVE, status=Status())
         self.standing = Standing()
-        self.is_about_classes = False
-        """Whether the stages here are those of an agreement on classes; see `on_classes`."""
         self.changed = asyncio.Event()
         self.roster = Roster(plan.places)
         self.transport = transport
@@ -114,6 +106,11 @@ class Contacts:
         self._new: asyncio.Queue[Contact] = asyncio.Queue()
         for address in (*bootstrap, *peers):
             self._add(Contact(dial_address(address), named=True, is_bootstrap=address in bootstrap))
+
+    @property
+    def is_about_classes(self) -> bool:
+        """Whether this peer takes part in an agreement on classes alone."""
+        return self.standing.is_about_classes
 
     def all(self) -> list[Contact]:
         """Return every contact, the silent ones included."""
@@ -143,20 +140,14 @@ class Contacts:
 
     def leave_classes(self) -> None:
         """Go on as a peer that has nothing to agree on."""
-        if self.is_about_classes:
-            for contact in self.all():
-                if contact.standing and contact.stage is not Stage.AS_BEFORE:
-                    contact.standing = self._as_sent(contact.standing)
-        self.is_about_classes = False
-        self.publish(stage=Stage.NO_TABLE, summary="", leader="", encoding="")
+        for contact in self.all():
+            contact.standing = contact.standing and contact.standing.for_tables()
+        self.publish(
+            stage=Stage.NO_TABLE, summary="", leader="", encoding="", is_about_classes=False
+        )
 
-    def _as_sent(self, standing: Standing) -> Standing:
-        if self.is_about_classes:
-            return standing.model_copy(update={"stage": Stage.NO_TABLE})
-        return standing
-
-    def _as_meant(self, standing: Standing) -> Standing:
-        return on_classes(standing) if self.is_about_classes else standing
+    def _as_seen_here(self, standing: Standing) -> Standing:
+        return standing if self.is_about_classes else standing.for_tables()
 
     def join(self, joined: Swarm) -> None:
         """Leave the search for peers to the swarm, and name its members to those who ask."""
@@ -190,14 +181,14 @@ class Contacts:
                 raise RefusedError(Reason.BAD_REQUEST, "the update must be the sender's own")
             self._note(request.update)
             self.hear(record)
-            theirs = self._as_meant(request.standing)
+            theirs = self._as_seen_here(request.standing)
             for contact in self.all():
                 same = contact.address == record.control or contact.record == record
                 if same and theirs not in (contact.standing, contact.rejected):
                     contact.wake.set()
         own = (self._swarm or self).own
         binding = bool(own.record.schema_digest or own.status.reached)
-        standing = self._as_sent(self.standing).model_copy(update={"binding": binding})
+        standing = self.standing.model_copy(update={"binding": binding})
         return introduction(request, standing, [self.own, *others])
 
     async def run(self) -> None:
@@ -256,8 +247,6 @@ class Contacts:
                 contact.standing, contact.pending = await self._ask(contact)
                 if before != (contact.standing, contact.pending):
                     self.changed.set()
-                if contact.stage is Stage.AS_BEFORE:
-                    return
                 # No answer takes longer, unless this machine has slept meanwhile.
                 took = min(time.monotonic() - started, 3 * RENDEZVOUS_TIMEOUT * self._slack)
                 # A slow node gets a rest. A silent address is dialled without a gap.
@@ -276,11 +265,7 @@ class Contacts:
         """Return a contact's standing and, without one, whether to expect it. Raises UserError."""
         address, patience = contact.address, RENDEZVOUS_TIMEOUT * self._slack
         try:
-            if contact.standing is None and not await knows_agreement(
-                self.transport, address, patience
-            ):
-                return Standing(stage=Stage.AS_BEFORE, joined=True), False
-            request = Meet(update=self.own, standing=self._as_sent(self.standing))
+            request = Meet(update=self.own, standing=self.standing)
             met, _ = await self.transport.request(address, request, timeout=patience)
             return self._take(contact, met), False
         except RefusedError as refusal:
@@ -318,9 +303,10 @@ class Contacts:
         contact.present = met.present
         for update in met.updates:
             self.hear(update.record)
-        if self.is_about_classes and met.standing.stage in (Stage.WAITING, Stage.FIXED):
+        has_table = met.standing.for_tables().stage in (Stage.WAITING, Stage.FIXED)
+        if self.is_about_classes and has_table:
             self.leave_classes()  # tables come first
-        standing = self._as_meant(met.standing)
+        standing = self._as_seen_here(met.standing)
         return None if standing == contact.rejected else standing
 
     def _misfit(self, contact: Contact, refusal: RefusedError) -> None:
@@ -331,7 +317,7 @@ class Contacts:
         who = f"the {'bootstrap node' if contact.is_bootstrap else 'peer at'} {address}"
         complaint = f"{who} {mismatches.MISFITS[Reason(refusal.reason)]} ({refusal.detail})"
         fatal = contact.named and not any(c.standing for c in self.all() if c is not contact)
-        if refusal.reason == Reason.INDEX_CLASH:
+        if refusal.reason in (Reason.INDEX_CLASH, Reason.DISPLACED):
             contact.clash_since = contact.clash_since or time.monotonic()
             fatal = fatal and time.monotonic() >= contact.clash_since + mismatches.CLASH_PATIENCE
         if fatal:

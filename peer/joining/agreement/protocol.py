@@ -35,17 +35,7 @@ from peer.network.wire.address import is_key_address, place
 from peer.network.wire.coding import shared
 from peer.network.wire.counters import Fault
 from peer.network.wire.fields import MAX_SHARED, Reason, Stage
-from peer.network.wire.messages import (
-    GREETING,
-    Meet,
-    Met,
-    Ping,
-    PingRequest,
-    Pong,
-    Reply,
-    Response,
-    Share,
-)
+from peer.network.wire.messages import Meet, Met, Ping, Reply, Response, Share
 from peer.plan.tables.data import Encoding
 from peer.wording import option
 
@@ -98,13 +88,13 @@ class Agreement:
         """Serve an encoding from now on; None says that tables are read without one."""
         self._summary, self._summaries = b"", {}
         self._hold(encoding)
-        stage = Stage.AS_BEFORE if encoding is None else Stage.FIXED
+        stage = Stage.NO_ENCODING if encoding is None else Stage.FIXED
         self.contacts.publish(stage=stage, summary="", leader="")
 
     async def reach(self, check: Check) -> Encoding | None:
         """After `offer`, wait for the federation's encoding, and return it.
 
-        Returns None where the others run without one, as earlier releases do. Raises UserError.
+        Returns None where the others run without one. Raises UserError.
         """
         due = time.monotonic() + QUIET
         while True:
@@ -145,7 +135,6 @@ class Agreement:
         transport.router.add(Meet, self._meet)
         transport.router.add(Share, self._share)
         transport.router.add(Ping, self._hear_ping)
-        transport.router.add(PingRequest, self._confirm_greeting)
 
     def _meet(self, request: Meet) -> Met:
         """Answer, unless this peer's check hangs and the others are a quorum without it."""
@@ -182,9 +171,6 @@ class Agreement:
             self.contacts.hear(request.updates[0].record)
         return refuse_for_now(request)
 
-    def _confirm_greeting(self, request: PingRequest) -> Reply:
-        return Pong(updates=()) if request.target == GREETING.target else refuse_for_now(request)
-
     async def _step(self, check: Check) -> None:
         contacts = self.contacts.all()
         if fixed := [c for c in contacts if c.stage is Stage.FIXED]:
@@ -196,11 +182,11 @@ class Agreement:
                 log.info(
                     "got the federation's %s from %s", self.outcome, _name(member, self.contacts)
                 )
-        elif earlier := [c for c in contacts if c.stage is Stage.AS_BEFORE]:
+        elif without := [c for c in contacts if c.stage is Stage.NO_ENCODING]:
             self.fix(None)
             log.warning(
-                "%s runs without a shared encoding, as earlier releases do; so does this peer",
-                _name(earlier[0], self.contacts),
+                "%s runs without a shared encoding; so does this peer",
+                _name(without[0], self.contacts),
             )
         elif (leader := self.contacts.leader()) is not None:
             await self._follow(leader, check)

@@ -10,7 +10,7 @@ from peer.errors import ProtocolError, RefusedError
 from peer.network.transport.transport import Transport
 from peer.network.wire.coding import fitting
 from peer.network.wire.fields import MAX_SHARED, Reason, Stage, Standing, Update
-from peer.network.wire.messages import GREETING, Meet, Met, Share
+from peer.network.wire.messages import Meet, Met, Share
 
 TRANSFER_TIMEOUT = 60.0
 """Seconds for the transfer of a summary or an encoding."""
@@ -20,31 +20,9 @@ PRESENT_FOR = 10.0
 """Seconds after its last message for which a peer stays in a `Roster`."""
 
 
-async def knows_agreement(transport: Transport, address: str, patience: float) -> bool:
-    """Return whether the node at `address` may be sent `Meet`. Raises as `Transport.request`."""
-    try:
-        await transport.request(address, GREETING, timeout=patience)
-    except RefusedError as refusal:
-        if refusal.reason in (Reason.UNREACHABLE, Reason.BAD_REQUEST):
-            return False
-        raise
-    return True
-
-
-def on_classes(standing: Standing) -> Standing:
-    """Return a received standing with its stage in an agreement on classes alone.
-
-    Such a peer says that it has no table, so that tables and earlier releases do not wait for it.
-    Its digests tell how far it is.
-    """
-    if standing.stage is not Stage.NO_TABLE or not (standing.summary or standing.encoding):
-        return standing
-    return standing.model_copy(update={"stage": Stage.WAITING if standing.summary else Stage.FIXED})
-
-
 def introduction(request: Meet, standing: Standing, known: Sequence[Update]) -> Met:
     """Return the answer to a `Meet`. Only a peer that may lead needs all of the `known` peers."""
-    leads = on_classes(request.standing).stage is Stage.WAITING and not request.standing.leader
+    leads = request.standing.stage is Stage.WAITING and not request.standing.leader
     return Met(
         standing=standing,
         updates=fitting(known if leads else known[:FEW]),
@@ -69,13 +47,12 @@ async def download(transport: Transport, address: str, digest: str) -> bytes:
 
 
 async def encoding_at(transport: Transport, address: str, patience: float) -> tuple[Met, str]:
-    """Return a node's answer to a `Meet`, and its encoding as JSON if it has fixed one.
+    """Return a node's answer to a `Meet` as tables read it, and any fixed encoding as JSON.
 
     Raises as `Transport.request`, or UnicodeError.
     """
-    if not await knows_agreement(transport, address, patience):
-        return Met(standing=Standing(stage=Stage.AS_BEFORE), updates=(), present=0), ""
     met, _ = await transport.request(address, Meet(), timeout=patience)
+    met = met.model_copy(update={"standing": met.standing.for_tables()})
     if met.standing.stage is not Stage.FIXED:
         return met, ""
     return met, (await download(transport, address, met.standing.encoding)).decode()

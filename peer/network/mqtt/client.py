@@ -201,7 +201,7 @@ class Broker:
             self._due.add(topic)
             self._soon()
 
-    def release(self, topic: str) -> None:
+    def let_go(self, topic: str) -> None:
         """Leave a topic to others: what the broker holds there is no more this client's."""
         self._held.pop(topic, None)
         self._due.discard(topic)

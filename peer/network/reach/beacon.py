@@ -25,14 +25,7 @@ from peer.network.reach import calls
 from peer.network.reach.board import RESERVATIONS, Board, Routes
 from peer.network.reach.calls import Tasks, Verb
 from peer.network.reach.gateway import Gateway
-from peer.network.reach.relay import (
-    HEARTBEAT,
-    NOTICE_BYTES,
-    RESTING_HEARTBEAT,
-    RESTS,
-    SILENCE,
-    Notice,
-)
+from peer.network.reach.relay import HEARTBEAT, NOTICE_BYTES, RESTING_HEARTBEAT, SILENCE, Notice
 from peer.network.security.identity import IdentityKey
 from peer.network.transport.activity import Activity
 from peer.network.wire.address import (
@@ -243,12 +236,11 @@ class Beacon:
         """Keep a reservation until it fails."""
         try:
             addresses = self._board.addresses_of(relay)
-            connection, told = await calls.call(self._key, relay, addresses, Verb.RESERVE, RESTS)
+            connection, told = await calls.call(self._key, relay, addresses, Verb.RESERVE)
             with connection:
                 there, here = HostPort(*connection.getpeername()[:2]), connection.getsockname()[0]
                 self._arrive(relay, _Held(there, unmapped(here.partition("%")[0]), _host_in(told)))
-                resting = RESTING_HEARTBEAT if RESTS in told else HEARTBEAT
-                await self._follow_notices(connection, resting)
+                await self._follow_notices(connection)
         except (UnreachableError, OSError, StateError):  # a full disk ends the device elsewhere
             pause = min(SLOWEST, 2 * self._failed.get(relay, (0.0, RETRY / 2))[1])
             self._failed[relay] = time.monotonic() + (0 if relay in self._held else pause), pause
@@ -294,8 +286,8 @@ class Beacon:
         self._activity.stir()
         self._on_move()
 
-    async def _follow_notices(self, connection: socket.socket, resting: float) -> None:
-        """Beat, at rest every `resting` seconds. Raises OSError if the relay is gone or silent."""
+    async def _follow_notices(self, connection: socket.socket) -> None:
+        """Beat, and answer notices. Raises OSError if the relay is gone or silent."""
 
         async def beat(limit: asyncio.Timeout) -> None:
             with suppress(OSError):
@@ -305,7 +297,7 @@ class Beacon:
                         limit.reschedule(asyncio.get_running_loop().time() + patience)
                     connection.send(b"\0")
                     traffic.count(1)
-                    await self._activity.pause(HEARTBEAT, resting)
+                    await self._activity.pause(HEARTBEAT, RESTING_HEARTBEAT)
 
         async with asyncio.timeout(None) as limit:
             beating = self._tasks.start(beat(limit))

@@ -6,7 +6,7 @@ receiver's board, and gets only what has changed since. An asker that has no pos
 names the `fingerprint` of its own routes, which saves them all if the receiver has the same.
 
 Patches turn one member list into the next, so that a join sends only what it has changed. A patch
-is the new text, compressed by Zstandard with the former text as its dictionary. It gives back the
+is the new text, compressed by Zstandard with the old text as its dictionary. It gives back the
 very bytes that the bootstrap node has signed, so it needs no signature of its own.
 """
 
@@ -29,13 +29,13 @@ from peer.network.security.member_list import ListedCredentials, Statement
 from peer.network.transport.waiting_room import WaitingRoom
 from peer.network.wire.address import HostPort, parse_address
 from peer.network.wire.fields import HOST_PORT, MAX_PLAN, Digest, PeerId, Proof
-from peer.network.wire.messages import TAKES_PATCHES, Sync
+from peer.network.wire.messages import Sync
 
 RESERVATIONS: Final = 2
 MAX_ROUTES: Final = 4096
 """Bytes of one node's routes."""
 LONGEST_WAIT: Final = 60.0
-"""Seconds. Release 0.4.0 answers after five."""
+"""Seconds for which a `Sync` may wait for news."""
 MAX_PATCHES: Final = 256
 """[choice] Changes by which a member may be behind; after more it gets the whole list."""
 
@@ -149,9 +149,9 @@ class News(BaseModel):
 
 
 class SyncReply(News):
-    """The reply to `Sync`. It has `patches` in place of `members` if the asker can use them."""
+    """The reply to `Sync`. It has `patches` in place of `members` if the asker's list is known."""
 
-    patches: Annotated[ListPatches | None, Field(exclude_if=lambda patches: patches is None)] = None
+    patches: ListPatches | None = None
 
     @property
     def has_news(self) -> bool:
@@ -168,7 +168,7 @@ class _Entry(NamedTuple):
 class Board:
     """One node's board. `node` are the addresses of the bootstrap node that this node was given.
 
-    `listeners` are called with a member's id, its former routes and its new ones. Entries that
+    `listeners` are called with a member's id, its old routes and its new ones. Entries that
     others pass on in this node's own name go to `on_own` instead, unless it only observes.
     """
 
@@ -297,7 +297,7 @@ class Board:
     def _reply(self, request: Sync, position: int) -> SyncReply:
         news = self.news(request.serial, self._epoch, position)
         patches = None
-        if news.members is not None and request.id & TAKES_PATCHES:
+        if news.members is not None:
             patches = self._history.since(request.serial, news.members)
         return SyncReply(
             epoch=news.epoch,

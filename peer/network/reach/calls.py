@@ -261,7 +261,7 @@ async def _hear_greeting(
         except OSError:
             raise no_gateway or UnreachableError(f"{address} does not greet") from None
         if not greeting.startswith(MAGIC[2:]):
-            raise OtherNodeError(f"{address} runs another release of panmesh")
+            raise OtherNodeError(f"{address} greets in another protocol")
         if greeting[-16 - NONCE : -NONCE].hex() != node:
             raise OtherNodeError(f"the node at {address} has another key")
     except BaseException:

@@ -205,7 +205,7 @@ class Overlay:
             try:
                 news = news.model_copy(update={"members": news.patches.applied_to(base)})
             except ProtocolError as error:
-                # Two releases of the node may have written the list of one serial differently.
+                # A node that is restarted signs its list anew, and an upgrade may reword it.
                 log.debug("asking for the whole member list: %s", error)
                 news = await self._ask(card, 0, 0.0)
         self.board.take(news)
@@ -269,7 +269,7 @@ class Overlay:
                 await self.transport.activity.pause(pause, self._resting_retry)
                 continue
             self._is_node_lost.clear()
-            # A node of release 0.6.0 or earlier lets only 128 requests wait.
+            # Observers with this device's key may have taken all its seats in the waiting room.
             was_turned_away = not had_news and loop.time() < began + min(wait, PATIENCE)
             if was_turned_away and not self._own_changed.is_set():
                 await self.transport.activity.pause(pause, self._resting_retry)

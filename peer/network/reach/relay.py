@@ -29,12 +29,10 @@ from peer.network.wire.counters import Fault
 HEARTBEAT: Final = 2.0
 """Seconds between two bytes of a reservation's holder; the relay answers each."""
 SILENCE: Final = 6.0
-"""Seconds without a heartbeat after which a reservation is lost."""
-RESTS: Final = "rests"
-"""In a call and its answer: the holder may beat slowly. Release 0.4.0 neither says nor reads it."""
+"""Seconds without an answer after which the holder gives its reservation up."""
 RESTING_HEARTBEAT: Final = 30.0
 RESTING_SILENCE: Final = 45.0
-"""`HEARTBEAT` of such a holder at rest, and the relay's `SILENCE` for it."""
+"""The `HEARTBEAT` of a holder at rest, and the seconds without one after which a relay drops it."""
 NOTICE_BYTES: Final = 49
 
 
@@ -106,7 +104,7 @@ class Relay:
             if reservation is None or reservation.connection.send(notice.pack()) < NOTICE_BYTES:
                 raise BlockingIOError
         except OSError:  # it does not read its notices
-            self._release(peer)
+            self._end_reservation(peer)
             raise DeniedError(Denial.ABSENT) from None
 
     def cut(self, peer: str | None = None) -> None:
@@ -116,24 +114,23 @@ class Relay:
 
     def expel(self, peer: str) -> None:
         """End the reservation and the sessions of a revoked device."""
-        self._release(peer)
+        self._end_reservation(peer)
         self.cut(peer)
         self._buckets.pop(peer, None)
 
-    def _release(self, peer: str) -> None:
+    def _end_reservation(self, peer: str) -> None:
         if (reservation := self._reservations.pop(peer, None)) is not None:
             with suppress(OSError):
                 reservation.connection.shutdown(socket.SHUT_RDWR)  # its task closes it
 
     async def _reserve(self, visit: Visit) -> None:
         peer, own = visit.call.caller, _Reservation(visit.connection, visit.host)
-        silence = RESTING_SILENCE if RESTS in visit.call.arguments else SILENCE
-        await self._gateway.answer(visit, visit.host, RESTS)
-        self._release(peer)
+        await self._gateway.answer(visit, visit.host)
+        self._end_reservation(peer)
         self._reservations[peer] = own
         try:
             while self._reservations.get(peer) is own:
-                async with time_limit(silence):
+                async with time_limit(RESTING_SILENCE):
                     await calls.read(visit.connection, 1)
                 if self._reservations.get(peer) is own:
                     self.notify(peer, Notice())

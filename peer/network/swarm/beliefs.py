@@ -384,7 +384,7 @@ class Beliefs:
         return self.is_crowd and are_done and update.state is State.LEFT
 
     def _install(self, update: Update, now: float) -> None:
-        """Store an update under its index, in place of the former holder and of the peer's former
+        """Store an update under its index, in place of the last holder and of the peer's last
         index."""
         record = update.record
         before = self._index.get(record.peer, record.index)
@@ -455,8 +455,8 @@ class Beliefs:
         self._set_own(incarnation=self.own.record.incarnation + 1, first_round=t)
 
     def leave(self, *, has_failed: bool = False) -> None:
-        """Mark this peer as leaving. One that `has_failed` calls itself dead, which every release
-        believes and passes on, so that nobody takes its end for a wanted stop."""
+        """Mark this peer as leaving. One that `has_failed` calls itself dead, so that nobody takes
+        its end for a wanted stop."""
         self._set_own(incarnation=self.own.record.incarnation + 1)
         last_state = State.DEAD if has_failed else State.LEFT
         self.own = self.own.model_copy(update={"state": last_state})

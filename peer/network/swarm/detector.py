@@ -19,16 +19,7 @@ from peer.network.swarm.view import GOSSIP, View
 from peer.network.transport.transport import RENDEZVOUS_TIMEOUT
 from peer.network.wire.address import Answer, deserted, is_key_address
 from peer.network.wire.fields import PeerRecord, Reason, Update
-from peer.network.wire.messages import (
-    BARRIER_GREETING,
-    GREETING,
-    KNOWS_CROWDS,
-    Done,
-    Leave,
-    Ping,
-    PingRequest,
-    Pong,
-)
+from peer.network.wire.messages import Done, Leave, Ping, PingRequest, Pong
 
 KNOCK = 30.0
 """Seconds between two knocks."""
@@ -57,8 +48,6 @@ class Detector:
 
     def _answer_ping(self, request: Ping) -> Pong:
         self._admit(request.sender, request.updates)
-        if not request.id & KNOWS_CROWDS and self._membership.is_present(request.sender):
-            self._view.of_earlier_releases.add(request.sender)
         return Pong(
             updates=self._membership.gossip(GOSSIP, to=request.sender),
             unanswered=self._membership.unanswered(request.sender),
@@ -108,8 +97,7 @@ class Detector:
 
     async def _ping_for(self, request: PingRequest) -> Pong:
         """Ping a member for another. Raises RefusedError when it is unknown or does not answer."""
-        if (target := request.target) in (GREETING.target, BARRIER_GREETING.target):
-            return Pong(updates=())
+        target = request.target
         found = [m for m in self._view.members() if m.record.control == target]
         if not found:
             raise RefusedError(Reason.UNREACHABLE, "not known here")
@@ -124,10 +112,10 @@ class Detector:
                 return Pong(updates=(found[0],))
             raise RefusedError(Reason.UNREACHABLE) from None
 
-    async def run(self, start: Start, formerly: str | None) -> None:
-        """Probe the members, and look for a copy of this peer where it was `formerly`."""
-        if formerly is not None:
-            start(self._look_for_double(formerly, None, named=True), "look-for-copy")
+    async def run(self, start: Start, last_address: str | None) -> None:
+        """Probe the members, and look for a copy of this peer at its `last_address`."""
+        if last_address is not None:
+            start(self._look_for_double(last_address, None, named=True), "look-for-copy")
         checked, credentials = 0, self._transport.credentials
         while True:
             if credentials is not None and credentials.version != checked:

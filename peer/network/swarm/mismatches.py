@@ -34,20 +34,20 @@ log = logging.getLogger(__name__)
 SCHEMA_PATIENCE = 5.0
 """Seconds for which a peer waits for one with its schema, where all present ones have another."""
 CLASH_PATIENCE = 30.0
-"""Seconds for which another may hold a new peer's index: its former self, not yet declared dead."""
+"""Seconds for which another may hold a new peer's index: its old process, not yet declared dead."""
 
 MISFITS = {
     Reason.PLAN_MISMATCH: "follows another plan",
     Reason.SCHEMA_MISMATCH: "means something else by inputs or classes",
     Reason.MODEL_MISMATCH: "has another model, with other layers or other initial weights",
     Reason.INDEX_CLASH: "knows another peer by this peer's index",
+    Reason.DISPLACED: "knows another peer by this peer's index",
     Reason.INDEX_HELD: "has this peer's index itself",
 }
 MISFIT_HINT = "plan, model and index must fit those of the federation"
 MODEL_HINT = (
     "this device's code may differ from the members': give it their module and classes, or their "
-    "Flower app and run config; another kind of processor can join once a member runs release "
-    "0.6.0 or later"
+    "Flower app and run config"
 )
 _SCHEMA_HINT = (
     "column names, class names, image size and colour mode, vocabulary and scale must be the same "

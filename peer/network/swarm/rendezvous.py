@@ -25,7 +25,7 @@ from peer.network.wire.address import dial_address, node_title
 from peer.network.wire.coding import fitting
 from peer.network.wire.counters import Fault
 from peer.network.wire.fields import MAX_UPDATES, PeerRecord, Reason, State
-from peer.network.wire.messages import DISPLACED, Announce, Leave, Members
+from peer.network.wire.messages import Announce, Leave, Members
 
 if TYPE_CHECKING:
     import numpy as np
@@ -45,7 +45,7 @@ ANNOUNCEMENTS = 50
 STEADY = 5.0
 """Seconds between rendezvous otherwise."""
 RESTING = 14.0
-"""Seconds between announcements at rest. Bootstrap nodes of all releases wait for 20."""
+"""Seconds between announcements at rest. A bootstrap node waits for 20."""
 STARVED = 10.0
 """The most seconds between the announcements of a starved peer, which may be late on their way."""
 COMPARE = 600.0
@@ -144,7 +144,6 @@ class Rendezvous:
         told = self._view.dependants | {record.peer for record in self._view.watched()}
         living = self._membership.living()
         near = [record.control for record in living if record.peer in told]
-        earlier = [own.control for own in living if own.peer in self._view.of_earlier_releases]
         if self._membership.is_expected_end(self._view.own):
             patience = 0.2  # those who do not answer at once have just left themselves
         else:
@@ -152,7 +151,7 @@ class Rendezvous:
             further = [record.control for record in living if record.peer not in told]
             near += self._draw(further, round(WITNESSES / self._activity.strain.slowdown))
         limits = dict.fromkeys(self._draw(near, FAREWELLS), patience)
-        limits |= dict.fromkeys(self._draw(earlier, FAREWELLS) + self.nodes, 1.0)
+        limits |= dict.fromkeys(self.nodes, 1.0)
         await asyncio.gather(
             *(self._transport.request(to, message, timeout=limit) for to, limit in limits.items()),
             return_exceptions=True,
@@ -188,7 +187,7 @@ class Rendezvous:
                 pause = min(SLOWEST, pause * GROWTH) if lost else QUICK
                 lost = True
             except RefusedError as refusal:
-                if refusal.reason == Reason.INDEX_CLASH and refusal.detail.startswith(DISPLACED):
+                if refusal.reason == Reason.DISPLACED:
                     raise UserError(
                         f"this peer is out of the federation: {refusal.detail}",
                         "its model stays usable; a plan without n, or tickets, keep every place",

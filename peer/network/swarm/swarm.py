@@ -31,7 +31,7 @@ class Swarm(View):
         transport: of this peer; its messages are stamped with this peer's id and plan from now on.
         own: this peer's record.
         bootstrap, peers: addresses as people write them. remembered: records of an earlier run.
-        formerly: where this peer was in its last life, if it is elsewhere now.
+        last_address: where this peer was in its last life, if it is elsewhere now.
         schema: what inputs and classes mean here, None where that is not known.
         rng: of probe order, helpers, jitter. reach: see Membership.
 
@@ -47,7 +47,7 @@ class Swarm(View):
         bootstrap: Sequence[str] = (),
         peers: Sequence[str] = (),
         remembered: Sequence[PeerRecord] = (),
-        formerly: str | None = None,
+        last_address: str | None = None,
         schema: Schema | None = None,
         rng: np.random.Generator,
         reach: frozenset[int] | None = None,
@@ -61,7 +61,7 @@ class Swarm(View):
         )
         super().__init__(transport, plan, own, duplicates=duplicates, rng=rng, reach=reach)
         self.given.update(map(dial_address, peers))
-        self._formerly = formerly
+        self._last_address = last_address
         self._detector = Detector(self)
         self.mismatches = Mismatches(self, schema)
         self.rendezvous = Rendezvous(self, self.mismatches, bootstrap, remembered, rng)
@@ -85,7 +85,7 @@ class Swarm(View):
         try:
             async with background() as start:
                 self.rendezvous.begin(start)
-                await self._detector.run(start, self._formerly)
+                await self._detector.run(start, self._last_address)
         finally:
             self._log.sum_up()
 

@@ -84,8 +84,6 @@ class View:
         """The peers that this one's rounds do not wait for, because they are late."""
         self.dependants: set[str] = set()
         """The ids of those that may wait for this peer's end, and must get its farewell."""
-        self.of_earlier_releases: set[str] = set()
-        """The ids of those that would take this peer for dead without a farewell of their own."""
         self._waits: dict[asyncio.Timeout, int] = {}
         self._seen = self.membership.version
         self._seen_roll = self.membership.roll

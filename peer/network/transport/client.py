@@ -34,20 +34,7 @@ from peer.network.wire.address import HostPort, is_key_address, key_of, parse_ad
 from peer.network.wire.coding import decode, encode
 from peer.network.wire.counters import Fault
 from peer.network.wire.fields import CHUNK, Reason
-from peer.network.wire.messages import (
-    KNOWS_CROWDS,
-    TAKES_PATCHES,
-    TAKES_PIECES,
-    Fetch,
-    Ping,
-    PingRequest,
-    Pong,
-    Pull,
-    Refused,
-    Reply,
-    Request,
-    Sync,
-)
+from peer.network.wire.messages import Ping, PingRequest, Pong, Refused, Reply, Request
 
 MAX_LINKS = 512
 """Connections to others that are kept open; the least recently used is closed first."""
@@ -65,15 +52,6 @@ class Dialer(Protocol):
     def attach(self, ports: Sequence[int], strain: Strain) -> str: ...
     def has_reached(self, address: str) -> bool: ...
     async def open(self, address: str) -> Tunnel: ...
-
-
-def _abilities_in(request: Request[Any]) -> int:
-    """Return the bits of a request's id that tell what earlier releases cannot do."""
-    if isinstance(request, Ping):
-        return KNOWS_CROWDS
-    if isinstance(request, Pull | Fetch):
-        return TAKES_PIECES
-    return TAKES_PATCHES if isinstance(request, Sync) else 0
 
 
 class Client:
@@ -98,7 +76,7 @@ class Client:
             self._endpoint.credentials.check()
         loop = asyncio.get_running_loop()
         started = loop.time()
-        number = next(self._ids) | _abilities_in(request)
+        number = next(self._ids)
         header = encode(request, id=number, sender=self._endpoint.sender, plan=self._endpoint.plan)
         pending = Pending(request.reply, max_payload, of, loop.create_future())
         # A request that is cancelled when its reply fails leaves an error that nobody looks at.
@@ -236,7 +214,7 @@ class Client:
         failure: UnreachableError | None = None
         try:
             tunnel = await dialer.open(address)
-            if address in self._links:  # the former has answered; an unused tunnel ends by itself
+            if address in self._links:  # the old one has answered; an unused tunnel ends by itself
                 return
             link = self._add_link(address, tunnel.url)
         except UnreachableError as error:

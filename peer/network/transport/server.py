@@ -47,6 +47,7 @@ MISTAKES: Final = frozenset(
         Reason.BEHIND,
         Reason.INDEX_CLASH,
         Reason.INDEX_HELD,
+        Reason.DISPLACED,
         Reason.BAD_REQUEST,
     }
 )

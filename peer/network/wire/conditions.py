@@ -1,8 +1,7 @@
 """A device's `Condition` as others get it, and the messages that bring it to a bootstrap node.
 
-Earlier nodes count an unknown message as an offence, so a device asks first by `GREETING`. A node
-that takes conditions answers with a receipt: the digest of what it holds of that device. The device
-tells its condition whenever the receipt is another, so a restarted or restored node is mended too.
+A condition can be long, and seldom changes. So a device asks by `CheckCondition` what the node has,
+and sends `TellCondition` only if that is another. This mends a restarted or restored node too.
 """
 
 from __future__ import annotations
@@ -18,15 +17,13 @@ from peer.base.names import printable
 from peer.metrics.groups import MOST_COLUMNS, Grouping, Place
 from peer.metrics.verdict import OMITTED_IF_NONE
 from peer.network.wire.fields import Index
-from peer.network.wire.messages import Pong
 from peer.plan import Plan
 from peer.plan.tables.common import MODULE
 
 MAX_NAMES: Final = 32
 MAX_MEMBERS: Final = 1024
-RECEIPT_INTERVAL: Final = 30.0
-"""Seconds between two requests for a receipt, while a device's condition stays the same."""
-_RECEIPT: Final = ".condition.invalid:0"
+CHECK_INTERVAL: Final = 30.0
+"""Seconds between two checks, while a device's condition stays the same."""
 _NAMING: Final = (Cause.CLASSES_LEFT_OUT, Cause.COLUMNS_LEFT_OUT, Cause.COLUMNS_LACKING)
 _WITH_MEMBERS: Final = (Cause.AWAITS_CONTRIBUTORS, Cause.AWAITS_PEERS, Cause.PASSES_OVER)
 """Only these notices name members, so that a condition always fits into one message."""
@@ -43,7 +40,7 @@ class _Told(BaseModel):
 
 
 class ToldNotice(_Told):
-    """A `Notice` without its text. The `cause` may be one that only a later release knows."""
+    """A `Notice` without its text. The `cause` may be one that only its sender knows."""
 
     cause: Annotated[str, Field(pattern=r"^[a-z-]{1,40}$")]
     since: _Time
@@ -210,13 +207,6 @@ class ToldCondition(_Told):
         return self.model_copy(update={"notices": tuple(notices), "fit": fit})
 
 
-def receipt_for(plan_digest: str, condition: str) -> str:
-    """Return the receipt for the JSON of a condition. It has the form of an address, because
-    `Pong.unanswered` carries it: earlier releases accept that field, and ignore it there."""
-    digest = hashlib.sha256(f"{plan_digest} {condition}".encode()).hexdigest()
-    return f"tcp://{digest[:16]}{_RECEIPT}"
-
-
-def receipt_in(pong: Pong) -> str | None:
-    """Return the receipt in the answer to a `GREETING`; None from a node that takes none."""
-    return next((entry for entry in pong.unanswered if entry.endswith(_RECEIPT)), None)
+def condition_digest(plan_digest: str, condition: str) -> str:
+    """Return the 32 hex digits that name the JSON of a condition under a plan."""
+    return hashlib.sha256(f"{plan_digest} {condition}".encode()).hexdigest()[:32]

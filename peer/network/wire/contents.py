@@ -23,7 +23,7 @@ _NO_COLUMNS = "no column, class or statistic, since only your own code reads the
 _WIRE = {
     "presence": "enrol announce members known ping pong ping-request leave done await reached meet "
     "met sync shared refused probe lookup pull consult collect fetch fetch-start describe share "
-    "tell-condition await-all all-reached pull-arrays",
+    "tell-condition check-condition held-condition await-all all-reached pull-arrays",
     "columns": "description guess",
     "progress": "observed conclusion",
     "model": "model parcel arrays",

@@ -45,7 +45,7 @@ class DeviceReport(BaseModel):
     headline metric there. `path`: direct if it can be dialled, relayed if not, empty if that is not
     known. `verdict` is its newest, made after `verdict_round`, when it learned with `partners`.
     Under `share = "sums"` it tells only the `overall` verdict. A revoked device `has_left` if that
-    was its own wish. `condition` is the last that it told; a device of release 0.4.0 tells none.
+    was its own wish. `condition` is the last that it told.
     A dead device `was_missed` if it fell silent while the node was off, so it may have stopped.
     `copied_at`: when a second process with its state has last ended as a copy. `incarnation` is the
     highest that the node has heard from the device; members who know a higher one know more.

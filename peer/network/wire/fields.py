@@ -10,7 +10,7 @@ from pydantic import BaseModel, ConfigDict, Field
 from peer.metrics.verdict import OMITTED_IF_NONE, PartName, Score
 from peer.plan.tables.common import MAX_PEERS
 
-PROTOCOL: Final = 2
+PROTOCOL: Final = 3
 """Version of all messages; a message of another version is an error."""
 
 MAX_HEADER = 64 * 1024
@@ -66,9 +66,11 @@ class Reason(StrEnum):
     BEHIND = "behind"
     INDEX_CLASH = "index-clash"
     INDEX_HELD = "index-held"
+    DISPLACED = "displaced"
     FULL = "full"
     BUSY = "busy"
     NOT_YET = "not-yet"
+    OTHERS_LAG = "others-lag"
     GONE = "gone"
     BAD_REQUEST = "bad-request"
     UNREACHABLE = "unreachable"
@@ -198,13 +200,13 @@ class Stage(StrEnum):
     """Where a node is in the agreement on the encoding.
 
     no-table: it has nothing to agree on. waiting: it has a summary. fixed: it has the encoding.
-    as-before: it reads tables without a shared encoding, as earlier releases do.
+    no-encoding: its model reads the data without a shared encoding, and can take none any more.
     """
 
     NO_TABLE = "no-table"
     WAITING = "waiting"
     FIXED = "fixed"
-    AS_BEFORE = "as-before"
+    NO_ENCODING = "as-before"
 
 
 class Standing(Part):
@@ -213,6 +215,7 @@ class Standing(Part):
     `summary`: digest of its summary. `leader`: id of the peer that it follows. `encoding`: digest
     of the encoding that it proposes, accepts or has fixed. `joined`: whether it has its model and
     is in the swarm. `binding`: whether it is there with a schema, or has trained.
+    `is_about_classes`: it has no table, and the stage is that of an agreement on classes alone.
     """
 
     stage: Annotated[Stage, Field(strict=False)] = Stage.NO_TABLE
@@ -221,3 +224,8 @@ class Standing(Part):
     encoding: Digest = ""
     joined: bool = False
     binding: bool = False
+    is_about_classes: bool = False
+
+    def for_tables(self) -> Standing:
+        """Return what this means for the agreement on tables, which waits for no classes."""
+        return self.model_copy(update={"stage": Stage.NO_TABLE}) if self.is_about_classes else self

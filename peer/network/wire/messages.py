@@ -8,10 +8,6 @@ models) that this module never looks into; `peer.network.wire.vectors` decodes t
 Every request carries an `id` that its reply repeats. Every message, replies and refusals too, names
 its sender by its peer id ("" from a node that is no peer), and carries the digest of the sender's
 plan ("" from one that has no plan yet). Who asks a peer takes an answer from nobody else.
-
-A new message is its classes here, a handler that is added to a `Router`, and a call of
-`Transport.request`. Earlier releases count an unknown kind as an offence, so send it only to nodes
-that know it.
 """
 
 from __future__ import annotations
@@ -52,26 +48,11 @@ from peer.network.wire.fields import (
 )
 from peer.plan.tables.common import MAX_PEERS
 
-KNOWS_CROWDS: Final = 2**31
-"""A bit in the `id` of a `Ping`: its sender learns of a departure by gossip. Releases up to 0.5.0
-count their ids from 0, and would refuse a new field."""
-
-TAKES_PATCHES: Final = 2**31
-"""The same bit in the `id` of a `Sync`: its sender takes patches in place of a whole member list.
-Releases up to 0.6.0 do not."""
-
-TAKES_PIECES: Final = 2**31
-"""The same bit in the `id` of a `Pull` or a `Fetch`: its sender takes a model in pieces. Releases
-up to 0.6.0 do not."""
-
-DISPLACED = "another peer took its place"
-"""How a bootstrap node's refusal begins when it has given an absent peer's index away."""
-
 
 class Message(Part):
     """What all messages have. A subclass with a `kind` is known to `decode` from then on."""
 
-    v: Literal[2] = PROTOCOL
+    v: Literal[3] = PROTOCOL
     id: Annotated[int, Field(ge=0, lt=2**32)] = 0
     sender: Annotated[str, Field(pattern=r"^([0-9a-f]{32})?$")] = ""
     plan: Digest = ""
@@ -237,10 +218,10 @@ class Lookup(Request[Entries]):
 
 
 class Model(Reply):
-    """Reply to `Pull`: chunks that hold the model's `model_bytes`, then g's `gradient_bytes`.
+    """Reply to `Pull`: the chunks are a `piece` of the model's `model_bytes` and g's
+    `gradient_bytes`, which follow them.
 
-    `samples` is the sender's number of training samples, for averages weighted by it. With a
-    `piece`, the chunks are only a part of those bytes.
+    `samples` is the sender's number of training samples, for averages weighted by it.
     """
 
     kind: Literal["model"] = "model"
@@ -248,21 +229,19 @@ class Model(Reply):
     model_bytes: Annotated[int, Field(ge=1, le=2**40)]
     gradient_bytes: Annotated[int, Field(ge=0, le=2**40)] = 0
     samples: Annotated[int, Field(ge=1, le=2**40)]
-    piece: Annotated[Piece | None, OMITTED_IF_NONE] = None
+    piece: Piece
 
 
 class Pull(Request[Model]):
-    """Send your snapshot of `round`: the model, and the local update g with it if asked for.
-
-    Only a peer that has answered with a `Piece` is told what is `wanted`.
-    """
+    """Send the `wanted` piece of your snapshot of `round`: of the model, and of the local update g
+    with it if asked for."""
 
     kind: Literal["pull"] = "pull"
     round: Round
     staleness: Annotated[int, Field(ge=0, le=1000)] | None
     wait: Annotated[float, Field(ge=0, le=60)]
     gradient: bool = False
-    wanted: Annotated[Wanted | None, OMITTED_IF_NONE] = None
+    wanted: Wanted = Wanted()
 
 
 class _WithSummary(Message):
@@ -282,7 +261,7 @@ class Summary(_WithSummary, Reply):
 class Consult(Request[Summary]):
     """Send the summary of your blend's candidates, as your snapshot of `round` has it; see `Probe`.
 
-    Only plans with a blend have it, and earlier releases refuse those.
+    Only plans with a blend have it.
     """
 
     kind: Literal["consult"] = "consult"
@@ -336,7 +315,7 @@ class AwaitAll(Request[AllReached]):
     """Answer when all peers but the `excused` have finished `round`, or refuse after `wait` s.
 
     With `branch`, only those count that are below you in the tree of `peer.rounds.live.barrier`,
-    and you. Earlier releases do not know this kind: see `BARRIER_GREETING`.
+    and you.
     """
 
     kind: Literal["await-all"] = "await-all"
@@ -382,8 +361,8 @@ class Report(_WithSummary, Request[Assignment]):
 
 
 class Parcel(Reply):
-    """Reply to `Fetch`: chunks that hold the `size` bytes of one vector; none of a model that is
-    still the initial one. With a `piece`, the chunks are only a part of those bytes."""
+    """Reply to `Fetch`: the chunks are a `piece` of the `size` bytes of one vector. There is no
+    piece of a model that is still the initial one."""
 
     kind: Literal["parcel"] = "parcel"
     round: Round
@@ -399,7 +378,7 @@ class Fetch(Request[Parcel]):
     kind: Literal["fetch"] = "fetch"
     round: Round
     number: ModelNumber
-    wanted: Annotated[Wanted | None, OMITTED_IF_NONE] = None
+    wanted: Wanted = Wanted()
 
 
 class Description(Reply):
@@ -428,10 +407,7 @@ class Met(Reply):
 
 
 class Meet(Request[Met]):
-    """Exchange standings; `update` is the sender's, without a model (None from a coordinator).
-
-    Earlier releases do not know this kind: see `GREETING`.
-    """
+    """Exchange standings; `update` is the sender's, without a model (None from a coordinator)."""
 
     kind: Literal["meet"] = "meet"
     update: Update | None = None
@@ -467,10 +443,7 @@ class ShowPlan(Request[ShownPlan]):
 
 class ShowDevices(Request[Shared]):
     """An observer asks a bootstrap node for its `peer.network.wire.devices.DeviceReport` of every
-    device.
-
-    Like the three kinds below, it is only sent to nodes that know `Meet`.
-    """
+    device."""
 
     is_for_observers = True
     kind: Literal["show-devices"] = "show-devices"
@@ -482,27 +455,35 @@ class Conclusion(Request[Done]):
 
     kind: Literal["conclusion"] = "conclusion"
     round: Round
-    verdict: Annotated[Verdict | None, OMITTED_IF_NONE] = None
+    verdict: Verdict | None = None
     partners: Indices = ()
-    overall: Annotated[Overall | None, OMITTED_IF_NONE] = None
+    overall: Overall | None = None
 
 
 class TellCondition(Request[Done]):
-    """To the bootstrap node: my `condition` as JSON, and the Unix `time` by my clock.
-
-    Release 0.4.0 does not know this kind: see `peer.network.wire.conditions`.
-    """
+    """To the bootstrap node: my `condition` as JSON, and the Unix `time` by my clock."""
 
     kind: Literal["tell-condition"] = "tell-condition"
     condition: Annotated[str, Field(max_length=24_000)] = "{}"
     time: Annotated[float, Field(ge=0, le=1e11)]
 
 
-class Guess(Request[Done]):
-    """To the bootstrap node: what my label holds, and how many rows I have.
+class HeldCondition(Reply):
+    """Reply to `CheckCondition`: the `digest` of the receiver's condition as the sender has it;
+    empty if it has none, or wants it again."""
 
-    Only plans with `task.infer` have it, and earlier releases refuse those.
-    """
+    kind: Literal["held-condition"] = "held-condition"
+    digest: Digest = ""
+
+
+class CheckCondition(Request[HeldCondition]):
+    """To the bootstrap node: which of my conditions do you have?"""
+
+    kind: Literal["check-condition"] = "check-condition"
+
+
+class Guess(Request[Done]):
+    """To the bootstrap node: what my label holds, and how many rows I have. See `task.infer`."""
 
     kind: Literal["guess"] = "guess"
     is_quantity: bool = False
@@ -558,10 +539,3 @@ class Refused(Reply):
     kind: Literal["refused"] = "refused"
     reason: Annotated[Reason, Field(strict=False)]
     detail: Annotated[str, Field(pattern=r"^[ -~]{0,300}$")] = ""
-
-
-GREETING: Final = PingRequest(target="tcp://agreement.invalid:0")
-"""Asks whether a node knows `Meet`, which an empty `Pong` confirms; nobody dials the target. An
-earlier release counts an unknown kind of message as an offence, but only refuses this one."""
-BARRIER_GREETING: Final = PingRequest(target="tcp://barrier.invalid:0")
-"""Asks in the same way whether a peer knows `AwaitAll`."""

@@ -58,8 +58,7 @@ class NamedArrays(Reply):
 
 class PullArrays(Request[NamedArrays]):
     """Send the message that your algorithm has for me, the `receiver`, in `round`. Wait up to
-    `wait` seconds for it. Only plans with an algorithm have this, and no earlier release runs one.
-    """
+    `wait` seconds for it. Only plans with an algorithm have this."""
 
     kind: Literal["pull-arrays"] = "pull-arrays"
     round: Round

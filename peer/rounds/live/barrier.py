@@ -4,8 +4,8 @@ Among a few, it asks each one that is not known to be so far. In a crowd that wo
 requests, so the indices form a tree. The question goes up to the root, and from there down every
 branch. Each peer passes it on once for all who ask, so a barrier costs it about two requests.
 
-A peer that is absent, does not answer or is of an earlier release is left out of the tree: those
-below it turn to the next one above. If there is none, they ask the other branches themselves.
+A peer that is absent or does not answer is left out of the tree: those below it turn to the next
+one above. If there is none, they ask the other branches themselves.
 """
 
 from __future__ import annotations
@@ -23,15 +23,7 @@ from peer.network.swarm.swarm import Swarm
 from peer.network.transport.router import Router
 from peer.network.transport.strain import time_limit
 from peer.network.wire.fields import MAX_UPDATES, PeerRecord, Reason, Status
-from peer.network.wire.messages import (
-    BARRIER_GREETING,
-    AllReached,
-    Await,
-    AwaitAll,
-    Reached,
-    ReplyT,
-    Request,
-)
+from peer.network.wire.messages import AllReached, Await, AwaitAll, Reached, ReplyT, Request
 from peer.plan import Plan
 from peer.rounds.live.snapshots import PATIENCE, SnapshotStore
 
@@ -43,8 +35,6 @@ DISTRUST: Final = 10
 """[choice] The same in round time-outs, for one that has said for a whole one that others lag."""
 RETRY: Final = 0.2
 """Seconds until a question without a useful answer is put again."""
-_WAITING: Final = "others have not finished"
-"""Tells the refusal of a peer that works from that of one that is still starting."""
 
 
 class Ask(Protocol):
@@ -84,7 +74,7 @@ class Barrier:
         self.overdue: set[tuple[int, str]] = set()
         self._finished: dict[int, tuple[PeerRecord, int]] = {}
         """The rounds that peers are known to have finished, whatever their status says."""
-        self._knows_tree: dict[int, tuple[PeerRecord, bool]] = {}
+        self._asked_for_all: set[int] = set()
         self._bypassed_until: dict[int, float] = {}
         self._questions: dict[tuple[int, Await | AwaitAll], asyncio.Future[bool]] = {}
         self._late_below: dict[int, tuple[int, ...]] = {}  # by the top of each branch
@@ -127,7 +117,7 @@ class Barrier:
             await self.progress(self._behind(t))
             if not self._behind(t):  # so it was the tree that failed
                 until = time.monotonic() + DISTRUST * self._plan.network.round_timeout
-                self._bypassed_until |= dict.fromkeys(self._knows_tree, until)
+                self._bypassed_until |= dict.fromkeys(self._asked_for_all, until)
         for index in self._behind(t):
             self.give_up(index, "await")
 
@@ -192,7 +182,7 @@ class Barrier:
                 status = Status(finished=max(request.round, min([own, *rounds])))
                 late = sorted(self.passed_over_by_any(branch=request.branch))
                 return AllReached(status=status, passed_over=tuple(late[:MAX_UPDATES]))
-        raise RefusedError(Reason.NOT_YET, _WAITING)
+        raise RefusedError(Reason.OTHERS_LAG)
 
     # Questions.
 
@@ -247,31 +237,16 @@ class Barrier:
 
     async def _is_answered(self, index: int, question: Await | AwaitAll) -> bool:
         """Ask a peer, and tell whether that has brought news. Raises ProtocolError."""
+        if isinstance(question, AwaitAll):
+            self._asked_for_all.add(index)
         try:
-            if isinstance(question, AwaitAll) and not await self._greet(index):
-                return True
             return (await self._status_from(index, question)).finished >= question.round
         except (RefusedError, UnreachableError) as error:
             # It is busy, starting or gone, and membership says which before long.
-            is_waiting = isinstance(error, RefusedError) and error.detail == _WAITING
+            is_waiting = isinstance(error, RefusedError) and error.reason == Reason.OTHERS_LAG
             if not is_waiting:
                 self._bypassed_until[index] = time.monotonic() + BYPASS
             return False
-
-    async def _greet(self, index: int) -> bool:
-        """Find out once whether a peer knows `AwaitAll`. Raises like a request."""
-        if (member := self._swarm.member(index)) is None:
-            return False
-        if self._knows_tree.get(index, (None, False))[0] != member.record:
-            knows = True
-            try:
-                await self._ask(index, "control", BARRIER_GREETING, 0)
-            except RefusedError as refusal:
-                if refusal.reason != Reason.UNREACHABLE:
-                    raise
-                knows = False
-            self._knows_tree[index] = member.record, knows
-        return self._knows_tree[index][1]
 
     async def _status_from(self, index: int, question: Await | AwaitAll) -> Status:
         """Note and return the status with which a peer answers.
@@ -332,12 +307,7 @@ class Barrier:
         """Return the indices of those that may answer for others."""
         now = time.monotonic()
         found = set(self._swarm.trusted(max(1, self._plan.horizon - 1))).difference(excused)
-        found -= {index for index, until in self._bypassed_until.items() if now < until}
-        return found - {
-            index
-            for index, (who, knows) in self._knows_tree.items()
-            if index in found and not knows and who == self._record(index)
-        }
+        return found - {index for index, until in self._bypassed_until.items() if now < until}
 
     def _above(self, excused: Collection[int] = ()) -> int | None:
         """Return the nearest peer above this one that may answer for all, if there is one."""

@@ -52,8 +52,9 @@ from peer.wording import flag
 
 log = logging.getLogger(__name__)
 
-_FORMER_P = "permutation"
-"""Key of a checkpoint whose peer permutes as release f270cb2 did."""
+PERMUTED_BY = "permuted_by"
+"""Key of a checkpoint whose P derives from this digest, and not from that of its plan. A tree of
+permuted updates can only go on with the P that it was begun with."""
 
 QUICK, SLOWEST, GROWTH = 0.1, 5.0, 1.6
 """Seconds between attempts at a silent coordinator: the first, the most, and the growth."""
@@ -65,7 +66,8 @@ class Coordinated(LiveRounds):
     """The rounds of a peer that a coordinator leads.
 
     `coordinator` is its address, tcp://HOST:PORT, and `coordinator_peer` its id in a federation
-    with keys: nobody else gets this peer's updates. `permutation` is P where the plan permutes.
+    with keys: nobody else gets this peer's updates. Where the plan permutes, `permutation_by`
+    returns the P of a digest.
     """
 
     def __init__(
@@ -75,8 +77,7 @@ class Coordinated(LiveRounds):
         *,
         coordinator: str,
         coordinator_peer: str | None,
-        permutation: Permutation | None,
-        former_permutation: Callable[[], Permutation] | None = None,
+        permutation_by: Callable[[str], Permutation] | None,
     ) -> None:
         super().__init__(context, finisher)
         plan = self.plan
@@ -85,9 +86,8 @@ class Coordinated(LiveRounds):
         self._coordinator = coordinator
         self._coordinator_peer = coordinator_peer
         self._data = self._coordinator_id = ""
-        self._p = permutation
-        # P derives from the plan's digest, and a tree keeps the P that it was begun with.
-        self._other_p, self._p_is_former = former_permutation, False
+        self._permutation_by, self._permuted_by = permutation_by, plan.digest
+        self._p = permutation_by(plan.digest) if permutation_by else None
         self._initial = context.initial
         self._translation = Translation(plan, self.learner.manifest, self._initial)
         size = self._initial.size * WIDTH[plan.network.precision]
@@ -164,13 +164,9 @@ class Coordinated(LiveRounds):
             restore(self.learner, with_model_in_use(checkpoint, self.plan, self.state.path).local)
         except (ValueError, ProtocolError):
             raise StateError(f"the checkpoint in {self.state.path} is of no use") from None
-        if (
-            self._other_p
-            and self._p
-            and (checkpoint.is_version_1 or _FORMER_P in checkpoint.matcher)
-        ):
-            current = self._p
-            self._p, self._other_p, self._p_is_former = self._other_p(), lambda: current, True
+        if self._permutation_by and (digest := checkpoint.matcher.get(PERMUTED_BY)):
+            self._permuted_by = str(digest)
+            self._p = self._permutation_by(self._permuted_by)
         self._recorder.resume(checkpoint)
         self.service.resume(checkpoint.t)
         self._model = checkpoint.exported
@@ -223,7 +219,7 @@ class Coordinated(LiveRounds):
             self.state.condition.clear(Cause.AWAITS_START)
         if task is None or (self._result is not None and task == self._result.task):
             if loop.time() < asked + IDLE:
-                # A coordinator of release 0.6.0 or earlier lets only 128 reports wait.
+                # It was not let wait, as when its seats at the coordinator are taken.
                 resting = PATIENCE if task is None else IDLE
                 await self._transport.activity.pause(IDLE, resting)
             return None
@@ -299,10 +295,6 @@ class Coordinated(LiveRounds):
     async def _refused(self, refusal: RefusedError) -> None:
         """Wait after a refusal. Raises UserError when a person must act."""
         if refusal.reason == Reason.PERMUTATION_MISMATCH and not self._accepted:
-            if self._other_p is not None:
-                self._p, self._other_p = await self._in_worker(self._other_p), None
-                self._p_is_former = not self._p_is_former
-                return
             raise UserError(
                 f"the coordinator refuses this peer's secret: {refusal.detail}",
                 "give every peer the same secret: " + flag("secret_file", "FILE"),
@@ -410,8 +402,8 @@ class Coordinated(LiveRounds):
         )
         note_renewal(self.state.condition, self.learner)
         kept = {"standing": assignment.encode(self.plan.places).hex()}
-        if self._p_is_former:
-            kept[_FORMER_P] = "f270cb2"
+        if self._permuted_by != self.plan.digest:
+            kept[PERMUTED_BY] = self._permuted_by
         personal = None if self._model is model else self._model  # what the final steps have made
         state = PeerState(t, model, model, kept, local=local_state(self.learner), personal=personal)
         await self._commit(lambda: state)

@@ -1,8 +1,8 @@
 """Names the peers that this device waits for, and under a pace goes on without them.
 
-Most slow devices step aside by themselves a moment sooner. This is for those that cannot: one of
-an earlier release, one whose link is cut, or one that hangs outside its rounds. The time in which a
-model is under way counts against nobody.
+Most slow devices step aside by themselves a moment sooner. This is for those that cannot: one
+whose link is cut, or one that hangs outside its rounds. The time in which a model is under way
+counts against nobody.
 """
 
 from __future__ import annotations

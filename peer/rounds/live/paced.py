@@ -1,8 +1,8 @@
 """The rounds among peers under a pace, in which nobody waits for a slow device or a newcomer.
 
 Such a device *steps aside*: it announces the plan's horizon as its first round, and refuses those
-who are waiting for it. Every release understands both. It then makes up rounds by itself, with the
-newest models of the others, and rejoins once it has the last renewal and is fast enough.
+who are waiting for it. It then makes up rounds by itself, with the newest models of the others, and
+rejoins once it has the last renewal and is fast enough.
 """
 
 from __future__ import annotations

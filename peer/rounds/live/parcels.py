@@ -1,7 +1,6 @@
 """Both sides of a vector's transfer between a peer and its coordinator, in either direction.
 
-It travels in pieces, and as a change if the receiver has its base. A side of release 0.6.0 or
-earlier neither sets `TAKES_PIECES` nor answers with a `Piece`, and gets whole vectors at once.
+It travels in pieces, and as a change if the receiver has its base.
 """
 
 from __future__ import annotations
@@ -15,9 +14,8 @@ from functools import partial
 from peer.base.condition import Condition
 from peer.errors import ProtocolError, RefusedError, UnreachableError
 from peer.network.wire.changes import changed
-from peer.network.wire.coding import split
 from peer.network.wire.fields import Piece, Reason, Wanted
-from peer.network.wire.messages import TAKES_PIECES, Fetch, Parcel, Response
+from peer.network.wire.messages import Fetch, Parcel, Response
 from peer.network.wire.vectors import WIDTH, Vector, check_values, encode_vector, receive_vector
 from peer.plan import Plan
 from peer.rounds.feedback import Sent, digest_of
@@ -85,17 +83,13 @@ class Parcels:
         """Return the offer of which a request wants a further piece. Without it, a peer whose
         transfers outlast the rounds would never get a model."""
         name, offer = self._served.get(request.sender, (None, None))
-        goes_on = request.wanted is not None and request.wanted.offset > 0
+        goes_on = request.wanted.offset > 0
         return offer if goes_on and name == (request.round, request.number) else None
 
     def answer(self, request: Fetch, offer: Offer) -> Response:
         """Return the reply to a request for a vector."""
-        wanted = request.wanted or Wanted()
-        takes_pieces = request.id & TAKES_PIECES
-        base, content, checksum = offer.form_for(wanted.base if takes_pieces else "")
-        parcel = partial(Parcel, round=request.round, number=request.number, size=len(content))
-        if not takes_pieces:
-            return parcel(), split(content)
+        wanted = request.wanted
+        base, content, checksum = offer.form_for(wanted.base)
         size = piece_size(len(content), wanted.rate)
         if not wanted.offset:
             self._transfers.end(request.sender)
@@ -103,7 +97,8 @@ class Parcels:
             self._served[request.sender] = (request.round, request.number), offer
         self._transfers.note(request.sender, wanted.offset + size, len(content))
         piece = Piece(checksum=checksum, offset=wanted.offset, base=base)
-        return parcel(piece=piece), piece_of([content], wanted.offset, size)
+        parcel = Parcel(round=request.round, number=request.number, size=len(content), piece=piece)
+        return parcel, piece_of([content], wanted.offset, size)
 
     async def fetch(
         self, index: int, ask: Ask, request: Fetch, expected: Expected
@@ -131,9 +126,9 @@ class Parcels:
                 self._arrivals.pop(index, None)
             raise
         self._arrivals.pop(index, None)
-        if reply.size == 0:
+        if reply.piece is None:
             return None
-        if base is not None and reply.piece is not None and reply.piece.base:
+        if base is not None and reply.piece.base:
             return await asyncio.to_thread(_changed, chunks[0], base, expected)
         return await receive_vector(
             chunks, expected.size, network.precision, expected.norm, expected.trainable
@@ -152,26 +147,24 @@ class Parcels:
         """Return the last reply and all bytes, for a receiver whose base has this `digest`."""
         whole = expected.size * WIDTH[self._plan.network.precision]
         while True:
-            offset, wanted, asked = len(arrival.content), Wanted(), request
-            if offset or digest:  # either shows that the sender knows the field
-                wanted = Wanted(base=digest, offset=offset, rate=self._transfers.rate_of(index))
-                asked = request.model_copy(update={"wanted": wanted})
+            rate = self._transfers.rate_of(index)
+            wanted = Wanted(base=digest, offset=len(arrival.content), rate=rate)
             began = time.monotonic()
-            reply, chunks = await ask(asked, whole)
+            reply, chunks = await ask(request.model_copy(update={"wanted": wanted}), whole)
             if (reply.round, reply.number) != (request.round, request.number):
                 raise ProtocolError("not the vector that was asked for")
-            base = "" if reply.piece is None else reply.piece.base
+            if reply.piece is None:
+                if reply.size or chunks:
+                    raise ProtocolError("a vector that does not say which piece it is")
+                return reply, chunks
+            base = reply.piece.base
             if base not in ("", digest):
                 raise ProtocolError("a change against another base than was asked for")
-            if reply.size == 0 and not chunks:
-                return reply, chunks
             if reply.size > whole or (reply.size < whole and not base):
                 raise ProtocolError(f"a vector of {reply.size} bytes, not {whole}")
-            if reply.piece is None:
-                return reply, chunks
             content = self._transfers.receive(
                 index, arrival, reply.piece, chunks,
-                t=reply.round, total=reply.size, rate=wanted.rate, began=began,
+                t=reply.round, total=reply.size, rate=rate, began=began,
             )  # fmt: skip
             if content is not None:
                 return reply, [content]

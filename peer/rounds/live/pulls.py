@@ -1,8 +1,4 @@
-"""Both sides of the transfer of a snapshot's model: whole or in pieces, and whole or as a change.
-
-A peer of release 0.6.0 or earlier neither sets `TAKES_PIECES` nor answers with a `Piece`. It gets
-and gives whole models in one message, and is sent no field that it would refuse.
-"""
+"""Both sides of the transfer of a snapshot's model: in pieces, and whole or as a change."""
 
 from __future__ import annotations
 
@@ -16,8 +12,8 @@ from typing import TypeVar
 from peer.errors import ProtocolError, RefusedError, UnreachableError
 from peer.network.swarm.swarm import Swarm
 from peer.network.wire.changes import Packed
-from peer.network.wire.fields import CHUNK, Buffer, PeerRecord, Piece, Reason, State, Wanted
-from peer.network.wire.messages import TAKES_PIECES, Model, Pull, Response
+from peer.network.wire.fields import Buffer, Piece, Reason, State, Wanted
+from peer.network.wire.messages import Model, Pull, Response
 from peer.network.wire.quantisation import Rounded, Values, decoded
 from peer.network.wire.vectors import INLINE, WIDTH, Vector, check_values, take_vector
 from peer.plan import Plan
@@ -29,7 +25,6 @@ from peer.rounds.live.transfers import (
     Arrival,
     Transfers,
     checksum_of,
-    chunks_of,
     piece_of,
     piece_size,
 )
@@ -68,14 +63,13 @@ class Pulls:
         self._size = size
         self._bases = bases
         self._transfers = transfers
-        self._takes_pieces: dict[int, PeerRecord] = {}  # it is known of this life of each peer
 
     async def _computed(self, work: Callable[[], Item]) -> Item:
         return work() if self._size <= INLINE else await asyncio.to_thread(work)
 
     async def answer(self, request: Pull, snapshot: Snapshot, samples: int) -> Response:
         """Return the reply to a request for a snapshot. Raises RefusedError."""
-        wanted = request.wanted or Wanted()
+        wanted = request.wanted
         model, base, digest = snapshot.model, "", ""
         if isinstance(model, Packed):
             digest = model.digest
@@ -84,15 +78,6 @@ class Pulls:
             raise RefusedError(Reason.BAD_REQUEST, "this plan sends no gradients")
         parts = [model, snapshot.gradient] if request.gradient else [model]
         total = sum(map(len, parts))
-        reply = partial(
-            Model,
-            round=snapshot.t,
-            model_bytes=len(model),
-            gradient_bytes=total - len(model),
-            samples=samples,
-        )
-        if not request.id & TAKES_PIECES:
-            return reply(), chunks_of(parts)
         form = base, request.gradient
         if form not in snapshot.checksums:
             snapshot.checksums[form] = await self._computed(partial(checksum_of, parts))
@@ -100,8 +85,14 @@ class Pulls:
         if self._swarm.membership.is_present(request.sender):
             self._transfers.note((request.sender, snapshot.t), wanted.offset + size, total)
         checksum = snapshot.checksums[form]
-        piece = Piece(checksum=checksum, offset=wanted.offset, base=base, model=digest)
-        return reply(piece=piece), piece_of(parts, wanted.offset, size)
+        reply = Model(
+            round=snapshot.t,
+            model_bytes=len(model),
+            gradient_bytes=total - len(model),
+            samples=samples,
+            piece=Piece(checksum=checksum, offset=wanted.offset, base=base, model=digest),
+        )
+        return reply, piece_of(parts, wanted.offset, size)
 
     async def fetch(
         self, index: int, request: Pull, arrival: Arrival, check_round: Callable[[int], None]
@@ -151,29 +142,22 @@ class Pulls:
         width = WIDTH[self._plan.network.precision]
         most = self._size * width, self._initial.size * width if request.gradient else 0
         while True:
-            member = self._swarm.member(index)
-            offset, wanted, asked = len(arrival.content), Wanted(), request
-            if offset or (member and self._takes_pieces.get(index) == member.record):
-                rate = self._transfers.rate_of(index)
-                wanted = Wanted(base=base.digest if base else "", offset=offset, rate=rate)
-                exactly = {"round": arrival.round, "staleness": 0} if offset else {}
-                asked = request.model_copy(update={"wanted": wanted, **exactly})
+            offset, rate = len(arrival.content), self._transfers.rate_of(index)
+            wanted = Wanted(base=base.digest if base else "", offset=offset, rate=rate)
+            exactly = {"round": arrival.round, "staleness": 0} if offset else {}
+            asked = request.model_copy(update={"wanted": wanted, **exactly})
             began = time.monotonic()
             reply, chunks = await self._ask(index, "data", asked, sum(most))
             is_short = reply.model_bytes < most[0] and not self._plan.quantisation
             if is_short or reply.model_bytes > most[0] or reply.gradient_bytes != most[1]:
                 raise ProtocolError(f"a model of {reply.model_bytes} bytes, not {most[0]}")
             check_round(reply.round)
-            if reply.piece is None:
-                return reply, chunks
             if not self._plan.quantisation and any(len(chunk) % width for chunk in chunks):
                 raise ProtocolError("a chunk splits a value")
-            if member is not None:
-                self._takes_pieces[index] = member.record
             total = reply.model_bytes + reply.gradient_bytes
             content = self._transfers.receive(
                 index, arrival, reply.piece, chunks,
-                t=reply.round, total=total, rate=wanted.rate, began=began,
+                t=reply.round, total=total, rate=rate, began=began,
             )  # fmt: skip
             if content is not None:
                 return reply, [content[: reply.model_bytes], content[reply.model_bytes :]]
@@ -185,11 +169,9 @@ class Pulls:
         network, trainable, g = self._plan.network, self._initial.size, None
         piece = reply.piece
         if reply.gradient_bytes:
-            count = -(-reply.gradient_bytes // CHUNK) if piece is None else 1
-            last, chunks[-count:] = chunks[-count:], []
-            g = take_vector([*last], trainable, network.precision, network.norm_limit)
+            g = take_vector([chunks.pop()], trainable, network.precision, network.norm_limit)
         model: Values
-        if piece is not None and piece.base:
+        if piece.base:
             if base is None or base.digest != piece.base:
                 raise ProtocolError("a change against another base than was asked for")
             model = self._bases.model_of(chunks[0], base)
@@ -200,7 +182,7 @@ class Pulls:
             taken: list[Buffer] = [*chunks]
             chunks.clear()  # so that each is freed once it is copied
             model = take_vector(taken, self._size, network.precision, network.norm_limit, trainable)
-        if piece is not None and isinstance(model, Rounded) and self._plan.sends_changes:
+        if isinstance(model, Rounded) and self._plan.sends_changes:
             check_digest(model, piece.model)
             self._bases.keep(index, reply.round, model)
         return Received(model, g, reply.samples, reply.round)

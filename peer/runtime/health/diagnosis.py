@@ -128,7 +128,7 @@ async def _check_invited(settings: PeerSettings) -> tuple[list[Finding], Preview
     name, version, uses_left, *_ = *answer, "", "", ""
     if uses_left.isdecimal():
         keys = "the ticket for {} is valid; uses left: " + uses_left
-    with suppress(UnreachableError, ValidationError):  # earlier releases show none
+    with suppress(UnreachableError, ValidationError):  # the node may be busy
         stored = preview.members
         preview = Preview.model_validate_json(await ask_sealed(key, node, addresses, Verb.CHECK))
         preview.members = preview.members or stored

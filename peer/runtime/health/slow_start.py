@@ -20,7 +20,7 @@ InWorker = Callable[..., Awaitable[Any]]
 _TEXTS = {
     Cause.STARTS_SLOWLY: "reading the data or trying the module takes long, so this start has not "
     "come to its rounds",
-    Cause.HANGS: "the training by the former plan has not ended, and may hang; if that lasts, "
+    Cause.HANGS: "the training by the previous plan has not ended, and may hang; if that lasts, "
     "check the module and the data, and restart this device",
 }
 LAST_STEP = 10.0

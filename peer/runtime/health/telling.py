@@ -15,9 +15,9 @@ from peer.base.files.full_disk import end_on_full_disk, is_disk_full, says_disk_
 from peer.errors import PanmeshError, ProtocolError, RefusedError, UnreachableError
 from peer.network.transport.transport import Transport
 from peer.network.wire.address import dial_address
-from peer.network.wire.conditions import RECEIPT_INTERVAL, ToldCondition, receipt_for, receipt_in
+from peer.network.wire.conditions import CHECK_INTERVAL, ToldCondition, condition_digest
 from peer.network.wire.fields import Reason
-from peer.network.wire.messages import GREETING, TellCondition
+from peer.network.wire.messages import CheckCondition, TellCondition
 from peer.plan import Plan
 
 LOOK: Final = 2.0
@@ -51,16 +51,14 @@ async def tell_of_error(transport: Transport, bootstrap: Sequence[str], error: E
 async def _tell_last_word(
     transport: Transport, bootstrap: Sequence[str], told: ToldCondition, seconds: float
 ) -> None:
-    """Try for some `seconds` to tell a condition to those nodes that take one."""
+    """Try for some `seconds` to tell a condition to the `bootstrap` nodes."""
     text = told.model_dump_json(exclude_defaults=True)
 
     async def tell(address: str) -> None:
         while True:
             with suppress(UnreachableError):
-                pong, _ = await transport.request(address, GREETING, timeout=LOOK)
-                if receipt_in(pong) is not None:
-                    message = TellCondition(condition=text, time=time.time())
-                    await transport.request(address, message, timeout=LOOK)
+                message = TellCondition(condition=text, time=time.time())
+                await transport.request(address, message, timeout=LOOK)
                 return
             await asyncio.sleep(LOOK / 4)
 
@@ -79,7 +77,7 @@ class Teller:
         self._nodes = [dial_address(address) for address in bootstrap]
         self._plan = plan
         self._condition = condition
-        self._has_greeted = False
+        self._is_known = False
         self.node_is_new = asyncio.Event()
         """Set when a node first knows this device, and when one seems to have been restarted."""
 
@@ -100,7 +98,7 @@ class Teller:
         async def tell(address: str) -> None:
             with suppress(PanmeshError, TimeoutError):
                 async with asyncio.timeout(LAST_WORD):
-                    await self._tell(address, ending)
+                    await self._tell(address, self._text(ending))
 
         await asyncio.gather(*map(tell, self._nodes))
 
@@ -116,28 +114,34 @@ class Teller:
             may_be_new = self._transport.connected_at(address) != connected_at
             if current != told or may_be_new or time.monotonic() >= due:
                 try:
-                    await self._tell(address)
+                    await self._bring_up_to_date(address)
                 except (UnreachableError, ProtocolError, RefusedError) as error:
                     if isinstance(error, RefusedError) and error.reason == Reason.BAD_REQUEST:
                         await asyncio.sleep(AFTER_REFUSAL)
                     due = time.monotonic() + retry
-                    retry = min(2 * retry, RECEIPT_INTERVAL)
+                    retry = min(2 * retry, CHECK_INTERVAL)
                 else:
-                    due = time.monotonic() + RECEIPT_INTERVAL
+                    due = time.monotonic() + CHECK_INTERVAL
                     retry = LOOK
                 told = current
                 connected_at = self._transport.connected_at(address)
             await self._transport.activity.back_off(LOOK, RESTING_LOOK, 2 * RESTING_LOOK)
 
-    async def _tell(self, address: str, ending: Ending | None = None) -> None:
-        """Tell a node the condition if it takes one and lacks it. Raises as a request does."""
-        pong, _ = await self._transport.request(address, GREETING, timeout=PATIENCE)
-        receipt = receipt_in(pong)
-        if receipt is not None and (not self._has_greeted or receipt == receipt_for("", "")):
-            self._has_greeted = True
-            self.node_is_new.set()
+    def _text(self, ending: Ending | None = None) -> str:
+        """Return the JSON of what may leave the device."""
         told = ToldCondition.of(self._condition, ending).for_others(self._plan)
-        text = told.model_dump_json(exclude_defaults=True)
-        if receipt not in (None, receipt_for(self._transport.plan, text)):
-            message = TellCondition(condition=text, time=time.time())
-            await self._transport.request(address, message, timeout=PATIENCE)
+        return told.model_dump_json(exclude_defaults=True)
+
+    async def _bring_up_to_date(self, address: str) -> None:
+        """Tell a node the condition if it lacks it. Raises as a request does."""
+        held, _ = await self._transport.request(address, CheckCondition(), timeout=PATIENCE)
+        if not (self._is_known and held.digest):
+            self._is_known = True
+            self.node_is_new.set()
+        text = self._text()
+        if held.digest != condition_digest(self._transport.plan, text):
+            await self._tell(address, text)
+
+    async def _tell(self, address: str, text: str) -> None:
+        message = TellCondition(condition=text, time=time.time())
+        await self._transport.request(address, message, timeout=PATIENCE)

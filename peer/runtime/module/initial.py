@@ -12,7 +12,7 @@ from typing import Final
 import numpy as np
 
 from peer.errors import InitialTaken, ProtocolError, RefusedError, UnreachableError
-from peer.joining.agreement.requests import TRANSFER_TIMEOUT, knows_agreement
+from peer.joining.agreement.requests import TRANSFER_TIMEOUT
 from peer.learning.last_digits import InitialModel
 from peer.learning.learner import Learner
 from peer.learning.trial import other_model
@@ -104,9 +104,7 @@ class InitialWeights:
             return
         digits = b""
         try:
-            # The first releases would count the request as an offence.
-            if await knows_agreement(self._transport, member.control, RENDEZVOUS_TIMEOUT):
-                digits = await self._download(member)
+            digits = await self._download(member)
         except (UnreachableError, RefusedError, ProtocolError) as error:
             if _may_pass(error):
                 return

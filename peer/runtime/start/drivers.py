@@ -9,7 +9,6 @@ from peer.base.parts import part
 from peer.learning.blend.access import can_finish, gives_rows
 from peer.learning.learner import Learner
 from peer.network.wire.address import dial_address
-from peer.plan.history import former_digests
 from peer.rounds.blending import BLENDING
 from peer.rounds.finisher import PLAIN, Finisher
 from peer.rounds.hooks import Hooks
@@ -64,17 +63,13 @@ def _coordinated(context: PeerContext, finisher: Finisher, settings: PeerSetting
     manifest = context.learner.manifest
     credentials = context.credentials
     secret = settings.shared_secret()
-    permutation = None
-    former: Callable[[], Permutation] | None = None
+    permutation_by = None
     if plan.permutes and secret is not None:
-        permutation = Permutation(secret, plan.digest, manifest)
-        for old in former_digests(plan):
-            former = partial(Permutation, secret, old, manifest)
+        permutation_by = partial(Permutation, secret, manifest=manifest)
     return Coordinated(
         context,
         finisher,
         coordinator=dial_address(settings.bootstrap[0]),
         coordinator_peer=None if credentials is None else credentials.federation.bootstrap.peer,
-        permutation=permutation,
-        former_permutation=former,
+        permutation_by=permutation_by,
     )

@@ -92,7 +92,7 @@ def rehearse(
     kind = kind_of_source(settings)
     source = kind(plan, settings, _Unheld(settings.state), first, guard, is_trial=True)
     if (summary := source.read(index, checkpoint)) is not None:
-        if agreed is None and preview.stage is not Stage.AS_BEFORE:
+        if agreed is None and preview.stage is not Stage.NO_ENCODING:
             agreed, unchecked = merge({index: summary}, plan), unchecked or _NOT_SHOWN
             if len(agreed.classes) == 1:  # no model can be built, until others bring more
                 return None, _ONE_CLASS

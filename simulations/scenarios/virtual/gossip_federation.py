@@ -309,7 +309,7 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
             self._held.remove(peer)
             self._publish(peer)
 
-    def _release(self) -> None:
+    def _let_go(self) -> None:
         """Let those go on whom nobody holds up any more."""
         for peer in self._held.copy():
             if peer in self._held and not self._outruns(peer):
@@ -384,7 +384,7 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
             notes=end.notes,
             weights=work.applied,
         )
-        self._release()
+        self._let_go()
         if peer.t >= self.plan.rounds:
             self._progress.drop(peer.index)
         elif self._staleness is None:
@@ -542,7 +542,7 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
         for peer in self.peers:
             gone = [x for x in peer.asked.values() if not self.world.believes(x.i, x.j)]
             self._give_up_all(gone)
-        self._release()
+        self._let_go()
 
     def _ask_again(self) -> None:
         """In lockstep the living are asked until they answer."""
@@ -601,7 +601,7 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
         waiting, peer.waiting = peer.waiting, []
         for exchange in waiting:
             self._serve(peer, exchange)
-        self._release()
+        self._let_go()
 
 
 def _work(plan: Plan, learning: DeferredTraining, neighbourhood: Neighbourhood) -> LocalWork:

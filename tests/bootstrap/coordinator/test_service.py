@@ -21,7 +21,17 @@ from bootstrap.server import BootstrapNode
 from peer.errors import RefusedError, StateError, UserError
 from peer.learning.learner import Vector
 from peer.network.transport.transport import Transport
-from peer.network.wire.fields import Buffer, PeerRecord, Reason, State, Status, Task, Update, Work
+from peer.network.wire.fields import (
+    Buffer,
+    PeerRecord,
+    Piece,
+    Reason,
+    State,
+    Status,
+    Task,
+    Update,
+    Work,
+)
 from peer.network.wire.messages import (
     Announce,
     Assignment,
@@ -129,7 +139,12 @@ class Puppet:
         """Keep a vector for the coordinator to fetch, its header changed as told."""
         content = encode_vector(values, "float32")
         assert task.model is not None
-        parcel = Parcel(round=task.round, number=task.model, size=len(content))
+        parcel = Parcel(
+            round=task.round,
+            number=task.model,
+            size=len(content),
+            piece=Piece(checksum="", offset=0),
+        )
         self.offers[task.round, task.model] = (
             parcel.model_copy(update=changes), [content] if len(content) else []
         )  # fmt: skip
@@ -312,7 +327,10 @@ async def test_what_was_not_asked_is_not_heard() -> None:
                        {"work": Work.CHOOSE}, {"work": Work.CLOSE}, {"draw": 3}):  # fmt: skip
             odd = task.model_copy(update=change)
             for offered in ((task.round, 0), (odd.round, odd.model or 0)):
-                a.offers[offered] = (Parcel(round=1, number=0, size=16), [bytes(16)])
+                a.offers[offered] = (
+                    Parcel(round=1, number=0, size=16, piece=Piece(checksum="", offset=0)),
+                    [bytes(16)],
+                )
             assert (await a.report(odd))[0] == task
         assert a.faults.get("content", 0) == 0
         await a.train(1, 2, 3, 4)

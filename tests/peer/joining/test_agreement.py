@@ -52,7 +52,7 @@ class Site:
         self.transport.router.answer = self._noted
         self.outcome: asyncio.Future[Encoding | None] = asyncio.Future()
         self.listening, self._begun = asyncio.Event(), asyncio.Event()
-        self.refusal, self.fits = Reason.NOT_YET, True
+        self.fits = True
         self.asked: list[str] = []
         self.task = asyncio.create_task(self._run())
 
@@ -72,10 +72,10 @@ class Site:
         self._begun.set()
 
     def _refuse(self, request: Request) -> Reply:
-        raise RefusedError(self.refusal)
+        raise RefusedError(Reason.NOT_YET)
 
     async def _noted(self, request: Request) -> Response:
-        self.asked.append(request.kind)
+        self.asked.append(request.sender)
         return await Router.answer(self.transport.router, request)
 
     async def _check(self, _: Encoding) -> None:
@@ -166,7 +166,7 @@ async def test_followers_do_not_ask_each_other(sites: list[Site]) -> None:
         site.begin(plan, index, peers=[sites[0].address])
         await until(lambda: len(sites[0].contacts.answering()) == index)  # noqa: B023
     await outcomes(*sites)
-    assert [site.asked.count("ping-request") for site in sites[1:]] == [1] * 5
+    assert [set(site.asked) for site in sites[1:]] == [{sites[0].peer}] * 5
 
 
 async def test_only_the_leader_gets_a_summary(sites: list[Site]) -> None:
@@ -211,13 +211,12 @@ async def test_too_large_a_summary_is_refused(
         sites[0].begin(Plan(n=2), 0)
 
 
-@pytest.mark.parametrize("refusal", [Reason.UNREACHABLE, Reason.BAD_REQUEST])
-async def test_an_earlier_release_gets_no_new_message(sites: list[Site], refusal: Reason) -> None:
-    sites[0].refusal = refusal
+async def test_a_member_without_an_encoding_is_followed(sites: list[Site]) -> None:
+    sites[0].begin(Plan(n=3), 0)
+    sites[0].agreement.fix(None)
     sites[1].begin(Plan(n=3), 1, peers=[sites[0].address])
     sites[2].begin(Plan(n=3), 2, peers=[sites[1].address])
     assert await outcomes(*sites[1:3]) == [None, None]
-    assert set(sites[0].asked) == {"ping-request"}
 
 
 @pytest.mark.parametrize(

@@ -211,7 +211,7 @@ async def test_members_take_the_plan_that_their_root_has_signed(
         other = PLAN.model_copy(update={"name": "city"})
         members.watcher.hold("panmesh/town/plan", sign_plan(root, other))
         await members.watcher.wait_settled()
-        members.watcher.release("panmesh/town/plan")
+        members.watcher.let_go("panmesh/town/plan")
         await publish(server.login, PLAN, root)
         for name in "bcd":
             members.join(name, plan=None, federation=file)
@@ -476,7 +476,7 @@ async def overwrite(members: MqttFederation, topic: str) -> None:
     for payload in (b"", b"forged"):
         members.watcher.hold(topic, payload)
         await members.watcher.wait_settled()
-        members.watcher.release(topic)
+        members.watcher.let_go(topic)
         await members.until(lambda: len(members.heard[topic]) > 100)
 
 

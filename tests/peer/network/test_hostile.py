@@ -396,7 +396,7 @@ def test_what_no_peer_answers(siege: Siege) -> None:
         old.send(msgpack.packb({"v": 0, "id": 1, "kind": "members"}))
         answer = old.receive(5.0)
     assert isinstance(answer, Refused)
-    assert (answer.reason, answer.detail) == (Reason.VERSION, "protocol 2 is spoken here")
+    assert (answer.reason, answer.detail) == (Reason.VERSION, "protocol 3 is spoken here")
     siege.check_calm()
 
 

@@ -125,7 +125,7 @@ async def test_what_is_held_survives_the_broker(server: Mosquitto) -> None:
             for payload in (b"forged", b""):
                 c.broker.hold("panmesh/town/x", payload)
                 await c.broker.wait_settled()
-                c.broker.release("panmesh/town/x")
+                c.broker.let_go("panmesh/town/x")
                 await until(lambda: c.heard.get("panmesh/town/x") == b"2")
 
 
@@ -138,7 +138,7 @@ async def test_the_will_clears_the_topic_of_one_that_is_gone(server: Mosquitto) 
     ):
         dying.broker.hold(topic, b"here")
         await until(lambda: watcher.heard.get(topic) == b"here")
-        dying.broker.release(topic)
+        dying.broker.let_go(topic)
         # A second client of that name ends the first one's connection, without a goodbye.
         async with client(server.login, "dying"):
             await until(lambda: watcher.heard.get(topic) == b"")

@@ -24,7 +24,7 @@ from peer.network.transport.transport import Transport
 from peer.network.wire.address import dial_address, key_of
 from peer.network.wire.coding import encode
 from peer.network.wire.counters import Counters, Fault
-from peer.network.wire.fields import CHUNK, Buffer, PeerRecord, Reason
+from peer.network.wire.fields import CHUNK, Buffer, PeerRecord, Piece, Reason
 from peer.network.wire.messages import Model, Ping, Pong, Pull, Reply, Request
 
 PATIENCE = 20.0
@@ -345,7 +345,9 @@ async def test_models_arrive_whole(file: Path) -> None:
     chunks = [bytes([number]) * CHUNK for number in range(8)]
 
     async def handler(request: Request) -> tuple[Reply, Sequence[Buffer]]:
-        return Model(round=1, model_bytes=8 * CHUNK, samples=1), chunks
+        return Model(
+            round=1, model_bytes=8 * CHUNK, samples=1, piece=Piece(checksum="", offset=0)
+        ), chunks
 
     credentials = Credentials(IdentityKey.generate(), file)
     async with (

@@ -97,7 +97,7 @@ async def node(
     peers: Sequence[str] = (),
     remembered: Sequence[PeerRecord] = (),
     incarnation: int = 1,
-    formerly: str | None = None,
+    last_address: str | None = None,
     settings: NetworkPlan = NETWORK,
 ) -> AsyncIterator[Node]:
     async with Wire() as transport:
@@ -117,7 +117,7 @@ async def node(
             bootstrap=bootstrap,
             peers=peers,
             remembered=remembered,
-            formerly=formerly,
+            last_address=last_address,
             rng=np.random.default_rng(index),
         )
         swarm.serve()
@@ -339,12 +339,12 @@ async def test_of_two_copies_at_once_one_ends() -> None:
 async def test_a_copy_finds_out_where_it_was_before() -> None:
     async with node(0) as first:
         before = first.transport.control
-        async with node(0, formerly=before) as double:
+        async with node(0, last_address=before) as double:
             await eventually(double.running.done, 30)
             with pytest.raises(UserError, match=COPY):
                 double.running.result()
             assert not first.running.done()
-    async with node(0, formerly=before) as moved:  # nobody is there any more
+    async with node(0, last_address=before) as moved:  # nobody is there any more
         await asyncio.sleep(5)
         assert not moved.running.done()
 

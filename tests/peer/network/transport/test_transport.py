@@ -30,7 +30,7 @@ from peer.network.transport.channel import Channel
 from peer.network.transport.router import Handler
 from peer.network.transport.transport import Transport
 from peer.network.wire.coding import encode, split
-from peer.network.wire.fields import CHUNK, Buffer, Reason, Status
+from peer.network.wire.fields import CHUNK, Buffer, Piece, Reason, Status
 from peer.network.wire.messages import (
     Await,
     Members,
@@ -60,7 +60,12 @@ async def answer(request: Request) -> tuple[Reply, Sequence[Buffer]]:
             return Reached(status=Status(finished=request.round)), ()
         case Pull():
             encoded = encode_vector(MODEL, "float32")
-            reply = Model(round=request.round, model_bytes=len(encoded), samples=1)
+            reply = Model(
+                round=request.round,
+                model_bytes=len(encoded),
+                samples=1,
+                piece=Piece(checksum="", offset=0),
+            )
             return reply, list(split(encoded))
         case Members():
             raise ZeroDivisionError
@@ -404,8 +409,8 @@ async def test_flood_of_requests_is_bounded(monkeypatch: pytest.MonkeyPatch) -> 
         ([b"\x00" * 100], "undecodable"),
         ([np.random.default_rng(0).bytes(60_000)], "undecodable"),
         ([encode(Pong(updates=()))], "not-a-request"),
-        ([msgpack.packb({"v": 3, "kind": "ping", "updates": []})], "version"),
-        ([msgpack.packb({"v": 2, "kind": "ping", "updates": [], "more": 1})], "undecodable"),
+        ([msgpack.packb({"v": 4, "kind": "ping", "updates": []})], "version"),
+        ([msgpack.packb({"v": 3, "kind": "ping", "updates": [], "more": 1})], "undecodable"),
         ([encode(PING)] * 17, "frames"),
         ([b""] * 1000, "frames"),
     ],

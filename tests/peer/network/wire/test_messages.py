@@ -16,6 +16,7 @@ from peer.network.wire.fields import (
     MAX_HEADER,
     MAX_UPDATES,
     PeerRecord,
+    Piece,
     Reason,
     State,
     Status,
@@ -60,7 +61,7 @@ MESSAGES: list[Message] = [
     Pong(updates=()),
     Pull(round=1, staleness=None, wait=0.5, gradient=True),
     Await(round=1, wait=3),
-    Model(round=1, model_bytes=4, samples=1),
+    Model(round=1, model_bytes=4, samples=1, piece=Piece(checksum="", offset=0)),
     Refused(reason=Reason.BUSY, detail="later"),
     Report(update=UPDATE, size=9, trainable=8, samples=1, done=TASK, choice=1, wait=0.5),
     Report(update=UPDATE, size=9, trainable=8, samples=1, fingerprint="0" * 16, failed=True),
@@ -89,7 +90,7 @@ def packed(**changes: Any) -> bytes:
 @pytest.mark.parametrize(
     "changes",
     [
-        {"v": 3},
+        {"v": 2},
         {"v": None},
         {"kind": "no-such-kind"},
         {"kind": ["pull"]},

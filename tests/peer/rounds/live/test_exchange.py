@@ -17,7 +17,7 @@ from peer.network.security.limits import Allowance
 from peer.network.security.offences import Offence
 from peer.network.swarm.swarm import Swarm
 from peer.network.transport.transport import Transport
-from peer.network.wire.fields import PeerRecord, Reason, State, Status, Update
+from peer.network.wire.fields import PeerRecord, Piece, Reason, State, Status, Update
 from peer.network.wire.messages import Entries, Lookup, Model, Reached, Reply, Sketches
 from peer.network.wire.vectors import encode_vector
 from peer.plan import Plan
@@ -222,7 +222,10 @@ async def pulled(
     other.answer = (Sketches(round=sketched, buckets=len(taken.sketches.g)), both)
     probed = await exchange.probe(1, 4)
     content = encode_vector(model + np.float32(by), "float32")
-    other.answer = (Model(round=sent, model_bytes=4 * E, samples=1), [content])
+    other.answer = (
+        Model(round=sent, model_bytes=4 * E, samples=1, piece=Piece(checksum="", offset=0)),
+        [content],
+    )
     return await exchange.pull(1, 4, probed=probed, newest=newest)
 
 
@@ -325,7 +328,9 @@ async def test_a_peer_is_blamed_only_for_an_entry_that_it_has_sent_itself(
             return Entries(round=4, owners=(1,), proofs=("",)), [
                 memoryview(right if honest else wrong)
             ]
-        return Model(round=4, model_bytes=4 * E, samples=1), [encode_vector(model, "float32")]
+        return Model(round=4, model_bytes=4 * E, samples=1, piece=Piece(checksum="", offset=0)), [
+            encode_vector(model, "float32")
+        ]
 
     monkeypatch.setattr(other, "request", request)
     received = await exchange.pull(1, 4, probed=Probed.of(Entry(4, wrong, relayed=relayed)))

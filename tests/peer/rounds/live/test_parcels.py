@@ -5,7 +5,7 @@ import pytest
 
 from peer.base.condition import Condition
 from peer.errors import ProtocolError, UnreachableError
-from peer.network.wire.messages import TAKES_PIECES, Fetch
+from peer.network.wire.messages import Fetch
 from peer.plan import Plan
 from peer.rounds.feedback import ErrorFeedback
 from peer.rounds.live.parcels import Expected, Offer, Parcels
@@ -20,12 +20,12 @@ REQUEST = Fetch(round=2, number=0)
 class Sender:
     """Answers with `SENT`, and loses the answers whose numbers are `lost`."""
 
-    def __init__(self, lost=(), abilities=TAKES_PIECES):
+    def __init__(self, lost=()):
         self.parcels = Parcels(PLAN, Condition())
         self.offer = Offer(PLAN, SENT)
         self.sizes = []
         self._lost = lost
-        self._envelope = {"id": abilities, "sender": "1" * 32}
+        self._envelope = {"sender": "1" * 32}
 
     async def ask(self, request, _):
         request = request.model_copy(update=self._envelope)
@@ -40,14 +40,12 @@ def fetch(receiver, ask, base=None):
     return receiver.fetch(0, ask, REQUEST, Expected(SIZE, SIZE - 5, 1e6, base))
 
 
-@pytest.mark.parametrize("abilities", [0, TAKES_PIECES])
 @pytest.mark.parametrize("base", [None, BASE, STEP], ids=["none", "same", "other"])
-async def test_any_base_gives_the_same_bits_and_only_the_right_one_a_change(base, abilities):
-    sender = Sender(abilities=abilities)
+async def test_any_base_gives_the_same_bits_and_only_the_right_one_a_change(base):
+    sender = Sender()
     vector = await fetch(Parcels(PLAN, Condition()), sender.ask, base)
     assert vector.tobytes() == SENT.vector.tobytes()
-    is_change = base is BASE and abilities
-    assert sum(sender.sizes) == (len(SENT.change.content) if is_change else 4 * SIZE)
+    assert sum(sender.sizes) == (len(SENT.change.content) if base is BASE else 4 * SIZE)
 
 
 async def test_a_cut_transfer_goes_on_even_after_its_version():
@@ -61,6 +59,15 @@ async def test_a_cut_transfer_goes_on_even_after_its_version():
     assert (await fetch(receiver, sender.ask)).tobytes() == SENT.vector.tobytes()
     assert sum(sender.sizes) - sender.sizes[1] == 4 * SIZE
     assert not receiver.is_moving(0, "")
+
+
+async def test_a_vector_without_its_piece_is_refused():
+    async def ask(request, most):
+        reply, chunks = await Sender().ask(request, most)
+        return reply.model_copy(update={"piece": None}), chunks
+
+    with pytest.raises(ProtocolError, match="which piece"):
+        await fetch(Parcels(PLAN, Condition()), ask)
 
 
 @pytest.mark.parametrize("lie", [{"base": "a" * 32}, {"offset": 1}])
