@@ -1,6 +1,6 @@
 """How a peer gets the exact w_0 of another peer that has the same module.
 
-One seed gives slightly different weights on different processors and with different releases of
+One seed gives slightly different weights on different processors and with different versions of
 torch. A member sends only the remainders of its weights modulo `STEP`. The receiver takes the
 leading digits from its own weights, which gives the member's if none is off by `TOLERANCE` or more.
 A digest tells whether that has worked. So whoever has another module is not sent the weights.

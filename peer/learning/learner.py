@@ -136,7 +136,7 @@ class Manifest:
 
     def digest(self, initial: Vector, state: LocalState | None = None) -> str:
         """Return 32 hex digits of the layout, w_0 [e], the frozen and the initial local tensors;
-        without a `state`, the digest of release f270cb2."""
+        without a `state`, it leaves the local tensors out."""
         layout = json.dumps([[e.name, list(e.shape), e.trainable] for e in self.entries])
         sha = hashlib.sha256(layout.encode())
         sha.update(np.ascontiguousarray(initial, dtype="<f4").data)
@@ -244,7 +244,7 @@ class Learner(Protocol):
         A learner keeps its model in one vector. examples/extending/softmax.py is a whole learner.
 
         >>> import numpy as np
-        >>> from peer.learning.learner import Entry, Manifest
+        >>> from panmesh import Entry, Manifest
         >>> manifest = Manifest((Entry("weight", (64, 10)), Entry("bias", (10,))))
         >>> model = np.zeros(manifest.size, np.float32)  # what `initial` returns
         >>> manifest.unflatten(model)["weight"].shape  # a view, for `fit` to train in a copy

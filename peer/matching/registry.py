@@ -27,9 +27,7 @@ def method(name: str) -> Callable[[_Class], _Class]:
     Raises ValueError when the name is taken.
 
     Examples:
-        >>> from panmesh import Plan, run
-        >>> from peer.matching.common import BaseMatcher
-        >>> from peer.matching.registry import method
+        >>> from panmesh import BaseMatcher, Plan, method, run
         >>> @method("everybody")
         ... class Everybody(BaseMatcher):
         ...     def choose(self, now):

@@ -21,7 +21,7 @@ from peer.plan import Plan
 _LAG = 2
 """[choice] The rounds by which a running device may be behind the others."""
 _FIRST_SEARCH = 2
-"""The round from which tailored `auto` of every release has tested for groups."""
+"""The round by which tailored `auto` has surely tested for groups."""
 _BLIND = frozenset({"fedavg", "ditto", "dpsgd", "epidemic"})
 """Beside the baselines, these methods choose partners without looking at them."""
 

@@ -234,12 +234,12 @@ def positive_of(plan: Plan, names: Sequence[str] | None = None) -> str | None:
 
 
 def headline_in(summary: Mapping[str, Any]) -> Headline:
-    """Return the metric of a summary; accuracy if it names none, as those of older runs."""
+    """Return the metric of a summary; accuracy if it names none, as a bootstrap node's may."""
     return headline_named(summary.get("metric", "accuracy"), summary.get("direction"))
 
 
 def scores_in(summary: Mapping[str, Any]) -> tuple[float | None, float | None]:
-    """Return the mean and the worst score of a summary, of an older one too."""
+    """Return the mean and the worst score of a summary, also of one that names no metric."""
     key = "score" if "metric" in summary else "accuracy"
     return summary.get(f"{key}_mean"), summary.get(f"{key}_worst")
 

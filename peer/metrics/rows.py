@@ -27,7 +27,7 @@ def metric(name: str) -> Callable[[OwnMetric], OwnMetric]:
 
     Examples:
         >>> from sklearn.metrics import cohen_kappa_score
-        >>> from peer.metrics import metric
+        >>> from panmesh import metric
         >>> @metric("kappa")
         ... def kappa(labels, predicted):
         ...     return cohen_kappa_score(labels, predicted)
@@ -51,7 +51,7 @@ BY_GRAPH_WEIGHTS = "by_graph_weights"
 
 
 class _Row(BaseModel):
-    """A line of a run's files. Keys of later versions are ignored; NaN and Inf become null."""
+    """A line of a run's files. Unknown keys are ignored; NaN and Inf become null."""
 
     model_config = ConfigDict(extra="ignore", frozen=True, ser_json_inf_nan="null")
 
@@ -143,8 +143,6 @@ class MetricRow(_Row):
         """Return the row as it may leave the device under a plan. The time of a training tells the
         number of samples, which sums are to hide, too."""
         row = self.model_copy(update={"scored_samples": None})  # nobody else needs it
-        if row.verdict is not None:
-            row = row.model_copy(update={"verdict": row.verdict.for_others()})
         row = row.impersonal() if plan.hides_scores else row
         hidden = {"seconds": Seconds(), "diverged": False, "notes": {}}
         return row.model_copy(update=hidden) if plan.by_sums else row

@@ -8,14 +8,15 @@ from __future__ import annotations
 import math
 from typing import Annotated, Any, Literal
 
-from pydantic import BaseModel, ConfigDict, Field, SerializerFunctionWrapHandler, model_serializer
+from pydantic import BaseModel, ConfigDict, Field, field_serializer, model_validator
 
 from peer.metrics.difference import LEAST_UNITS, Errors, of_site
 from peer.metrics.difference import MAX_SCORE as MAX_SCORE  # noqa: PLC0414
 from peer.metrics.difference import Outcome as Outcome  # noqa: PLC0414
+from peer.migrate import verdicts
 
 OMITTED_IF_NONE = Field(exclude_if=lambda value: value is None)
-"""For a key that an earlier release does not know, and may refuse even with a null."""
+"""For a key that is mostly without a value, and is then left out of files and messages."""
 Score = Annotated[float, Field(ge=-MAX_SCORE, le=MAX_SCORE)]
 PartName = Annotated[str, Field(pattern=r"^[a-z-]{1,32}$")]
 Flaw = Literal["ignores-module", "ignores-loader", "not-finite"]
@@ -35,7 +36,7 @@ _IF_AT_CHANCE = (
     "check the site's sensor, inputs and labels, or the training if most sites are at chance"
 )
 _OWN_BY_DEFAULT = frozenset({"network", "linear", "trees"})
-"""The own parts of release 4d309dc, whose verdicts do not list them."""
+"""The usual own parts. A verdict lists its own parts only if they are others."""
 _FROM_SUMS = ("common-", "group-", "personal-")
 
 
@@ -44,8 +45,7 @@ class Verdict(BaseModel):
 
     Scores are None where these rows do not define them. `interval` is the 95 % confidence interval
     of `difference`, None where the rows are too few for one. The `outcome` goes by `error`, and by
-    that interval in a verdict without one: that of a user's `evaluate`, or of a release up to
-    4d309dc.
+    that interval in a verdict without one, such as that of a user's `evaluate`.
     """
 
     model_config = ConfigDict(extra="ignore", frozen=True)
@@ -63,7 +63,10 @@ class Verdict(BaseModel):
         description="weights of the ensemble; empty without one",
     )
     own_parts: frozenset[PartName] = Field(
-        default=_OWN_BY_DEFAULT, max_length=32, description="the parts that are trained alone"
+        default=_OWN_BY_DEFAULT,
+        max_length=32,
+        exclude_if=lambda parts: parts == _OWN_BY_DEFAULT,
+        description="the parts that are trained alone",
     )
     error: Annotated[Errors | None, OMITTED_IF_NONE] = None
     """The errors that decide the outcome."""
@@ -75,15 +78,14 @@ class Verdict(BaseModel):
     warnings: dict[PartName, _Sentence] = Field(
         default_factory=dict, max_length=4, description="faults of the exported model, by kind"
     )
-    measured_by: Annotated[Literal["evaluate", "nothing", "task"] | None, OMITTED_IF_NONE] = Field(
+    measured_by: Annotated[Literal["evaluate", "nothing"] | None, OMITTED_IF_NONE] = Field(
         default=None,
         description="evaluate: the user's function decides, by `interval`; nothing: there is none, "
-        "and panmesh is not sure what to measure; task: as None, see `augmented`",
+        "and panmesh is not sure what to measure",
     )
     augmented: Annotated[bool | None, OMITTED_IF_NONE] = Field(
         default=None,
-        description="set where the task's measure decides for a step that augments its inputs; "
-        "release 0.7.0 measured nothing there, so its programs read `measured_by`",
+        description="set where the task's measure decides for a step that augments its inputs",
     )
     shared: Annotated[bool | None, OMITTED_IF_NONE] = Field(
         default=None, description="set where evaluate is known to test all sites on the same rows"
@@ -96,22 +98,19 @@ class Verdict(BaseModel):
         description="set if a Flower app has scored; optimistic if the same data have chosen",
     )
 
-    @model_serializer(mode="wrap")
-    def _without_default_parts(self, serialise: SerializerFunctionWrapHandler) -> dict[str, Any]:
-        fields: dict[str, Any] = serialise(self) | {"own_parts": sorted(self.own_parts)}
-        if self.own_parts == _OWN_BY_DEFAULT:
-            del fields["own_parts"]
-        return fields
+    @model_validator(mode="before")
+    @classmethod
+    def _converted(cls, fields: Any) -> Any:
+        return verdicts.converted(fields)
 
-    def for_others(self) -> Verdict:
-        """Return the verdict as it travels. Release 0.7.0 would refuse a `measured_by` of "task",
-        so only `augmented` tells it."""
-        return self.model_copy(update={"measured_by": None}) if self.augmented else self
+    @field_serializer("own_parts")
+    def _in_order(self, parts: frozenset[str]) -> list[str]:
+        return sorted(parts)
 
     @property
     def is_by_task(self) -> bool:
         """Whether panmesh's own measure of the task decides."""
-        return self.measured_by in (None, "task")
+        return self.measured_by is None
 
     @property
     def difference(self) -> float | None:

@@ -44,18 +44,12 @@ class PeerVerdict:
             "outcome": verdict.outcome,
             "difference": verdict.difference,
             **verdict.model_dump(mode="json"),
-            **_measure_of_augmented([verdict]),
             "error": verdict.error
             and verdict.error.model_dump() | of_site(verdict.error).to_json(),
             "rows_needed": verdict.rows_needed,
             "own_only": verdict.is_own_only,
             "learned_with": None if self.partners is None else list(self.partners),
         }
-
-
-def _measure_of_augmented(verdicts: Sequence[Verdict]) -> dict[str, str]:
-    """Return the key `measured_by` if a step augments its inputs, as release 0.7.0 had it there."""
-    return {"measured_by": "task"} if any(verdict.augmented for verdict in verdicts) else {}
 
 
 def error_figures(verdict: Verdict) -> dict[str, Any]:
@@ -122,8 +116,7 @@ def federation_verdict(verdicts: Sequence[Verdict]) -> dict[str, Any] | None:
     if len(sites) < 2:
         return measured_federation(verdicts)
     found = of_federation(sites)
-    figures = {"outcome": found.outcome, "sites": len(sites), **found.to_json()}
-    return figures | _measure_of_augmented(verdicts)
+    return {"outcome": found.outcome, "sites": len(sites), **found.to_json()}
 
 
 def lacks_interval(verdict: Verdict) -> bool:
@@ -163,8 +156,6 @@ def count_verdicts(verdicts: Iterable[Verdict | None]) -> dict[str, Any]:
         "step_fails": sum(STEP_FAILS in own.warnings for own in found),
     }
     counts |= {name: count for name, count in rare.items() if count}
-    if any(verdict.augmented for verdict in found):  # programs of release 0.7.0 read this count
-        counts["unmeasured"] = rare["unmeasured"]
     if from_sums := fmean(verdict.from_sums for verdict in found):
         counts["from_sums"] = from_sums
     return {"verdicts": counts}

@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from peer.migrate import local_states
 from peer.migrate.plans import first_digests
 
 if TYPE_CHECKING:
@@ -83,9 +84,21 @@ def _name_permutation(stored: Stored) -> None:
             matcher["permuted_by"] = digest
 
 
+def _learner_to_8(stored: Stored) -> None:
+    if (stored.meta.get("data_schema") or {}).get("classes") == 1:
+        stored.convert_local(local_states.regression_to_8)
+
+
+def _learner_to_16(stored: Stored) -> None:
+    stored.convert_local(local_states.to_16)
+    stored.meta["matcher"] = local_states.matcher_to_16(stored.meta["matcher"])
+
+
 _STEPS: Final[tuple[tuple[int, Callable[[Stored], None]], ...]] = (
     (1, _to_1),
     (8, _to_8),
+    (8, _learner_to_8),
+    (16, _learner_to_16),
     (16, _name_permutation),
 )
 """Each step with the version that it leads to, in the order in which they run."""

@@ -15,11 +15,7 @@ def to_wire(summary: ErrorSummary | None) -> dict[str, Any]:
     """Return the fields of a message that carry a summary."""
     if summary is None:
         return {}
-    products = summary.products
-    errors_by_candidate = {
-        name: tuple(products[place, : place + 1].tolist())
-        for place, name in enumerate(summary.names)
-    }
+    errors_by_candidate = {name: (*row.tolist(),) for name, row in summary.by_candidate().items()}
     fields: dict[str, Any] = {"rows": summary.rows, "errors_by_candidate": errors_by_candidate}
     if summary.folds is not None and summary.folds.is_possible():
         fields["folds"] = tuple(summary.folds.values.tolist())
@@ -32,7 +28,7 @@ def from_wire(message: Summary | Report | Assignment) -> ErrorSummary | None:
         return None
     errors = {name: np.array(row, np.float32) for name, row in message.errors_by_candidate.items()}
     try:
-        summary = ErrorSummary.joined(np.array([message.rows or 0], np.float32), errors)
+        summary = ErrorSummary.joined(message.rows or 0, errors)
         summary = summary.with_folds(np.array(message.folds or (), np.float32))
     except ValueError as error:
         raise ProtocolError(str(error)) from None

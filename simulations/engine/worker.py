@@ -86,9 +86,9 @@ class Worker(Distances, Mixer):
         self._rows[i], self._test_rows[i] = self._rows[place], self._test_rows[place]
         if self._held:
             self._held[i] = self._held[place]
-        former = self._learners.pop(i, None)
-        if former is not None:
-            state = local_state(former)
+        replaced = self._learners.pop(i, None)
+        if replaced is not None:
+            state = local_state(replaced)
             state.pop(PRIOR, None)  # it is that of the new samples
             restore(self._learner(i), state)
         self.__dict__.pop("_tested_alike", None)

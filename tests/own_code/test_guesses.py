@@ -319,20 +319,17 @@ def test_an_uncertain_guess_decides_nothing():
     assert sum("evaluate" in note for note in notes) == 1
 
 
-@pytest.mark.parametrize(("loss", "measure"), [(plain, None), (noisy(plain), "task")])
-def test_only_a_step_that_augments_has_the_keys_of_release_070(loss, measure):
+@pytest.mark.parametrize(("loss", "augmented"), [(plain, None), (noisy(plain), True)])
+def test_only_a_step_that_augments_has_a_verdict_that_says_so(loss, augmented):
     plan = plan_of(rounds=1, method="auto", tailored=True)
     learner, _ = prepare(plan, 0, sources=Sources(site(clouds), classifier, step=stepping(loss)))
     model = learner.conclude(learner.fit(learner.initial(), 1), Advice())
     row = MetricRow(t=1, index=0, verdict=learner.evaluate(model).verdict)
-    assert row.model_dump()["verdict"].get("measured_by") == measure
-    sent = row.for_others(plan).model_dump_json()
-    assert "measured_by" not in sent  # release 0.7.0 would refuse the row
-    for verdict in (row.verdict, MetricRow.model_validate_json(sent).verdict):
-        assert PeerVerdict(0, verdict, (1,)).to_json().get("measured_by") == measure
-        counts = count_verdicts([verdict, verdict])["verdicts"]
-        assert counts["federation"].get("measured_by") == measure
-        assert counts.get("unmeasured") == (0 if measure else None)
+    sent = MetricRow.model_validate_json(row.for_others(plan).model_dump_json())
+    for verdict in (row.verdict, sent.verdict):
+        told = PeerVerdict(0, verdict, (1,)).to_json()
+        assert (told.get("augmented"), told.get("measured_by")) == (augmented, None)
+        assert "unmeasured" not in count_verdicts([verdict, verdict])["verdicts"]
 
 
 def test_a_method_that_only_chooses_by_losses_says_that_it_has_none():

@@ -401,7 +401,7 @@ def test_a_gan_trains_without_a_measure_and_with_the_users(pl):
     assert scores[0]["loss"] == pytest.approx(size(network, None)["loss"].item())
 
 
-def test_a_state_of_0_6_keeps_its_optimiser_schedule_and_steps(pl):
+def test_a_trainer_goes_on_from_the_optimiser_schedule_and_steps_of_a_plain_step(pl):
     def configure_optimizers(self):
         optimiser = torch.optim.Adam(self.parameters(), 0.02)
         return [optimiser], [lr_scheduler.ExponentialLR(optimiser, 0.5)]
@@ -410,12 +410,12 @@ def test_a_state_of_0_6_keeps_its_optimiser_schedule_and_steps(pl):
     first, second = (learner_of(model, data) for _ in "12")
     vector = trained(first, (1, 2))
     fit = state_dicts(first.local_state())["_fit/Fit"]
-    former = {
+    of_plain_step = {
         "_optimisation/0/0/Adam": fit["optimisers"][0]["state"],
         "_optimisation/1/0/scheduler/ExponentialLR": fit["schedules"][0]["state"],
         "_optimisation/2/_StepCount": {"steps": 2 * len(data[0])},
     }
-    second.restore(second.local_state() | saved(former))
+    second.restore(second.local_state() | saved(of_plain_step))
     np.testing.assert_array_equal(second.fit(vector, 3), first.fit(vector, 3))
 
 

@@ -96,7 +96,7 @@ def with_buffer(values):
     return module
 
 
-def test_a_mask_stays_and_a_running_minimum_travels_as_in_release_0_7():
+def test_a_mask_stays_and_a_running_minimum_travels():
     assert manifest_of(with_buffer([0, -np.inf])).local == ("extra",)
     assert manifest_of(with_buffer([np.inf, np.inf])).entries[-1].name == "extra"
 

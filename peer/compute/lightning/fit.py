@@ -222,9 +222,9 @@ class Fit:
         self._modes = state.get("modes", self._modes)
 
 
-def with_fit_of_0_6(module: Any, states: dict[str, Any]) -> dict[str, Any]:
-    """Return a step's `state_dict`s by name, with those that release 0.6.0 has kept for a
-    LightningModule as one of a `Fit`."""
+def with_plain_step_as_fit(module: Any, states: dict[str, Any]) -> dict[str, Any]:
+    """Return a step's `state_dict`s by name. A LightningModule that `plain_step` has trained so
+    far, without a Trainer, gets those of its optimisers and schedules as that of a `Fit`."""
     count = states.get("_optimisation/2/_StepCount")
     if count is None or library_of(module) is None:
         return states

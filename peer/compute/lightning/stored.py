@@ -35,7 +35,8 @@ def trainer_state(trainer: Any) -> dict[str, Any]:
 
 
 def load_trainer(trainer: Any, state: Mapping[str, Any]) -> None:
-    """Give a Trainer that is set up a `trainer_state`, or the part of it that 0.6.0 has kept."""
+    """Give a Trainer that is set up a `trainer_state`. A training without a Trainer has left only
+    optimisers, schedules and a number of `steps`."""
     module = trainer.lightning_module
     for optimiser, stored in zip(trainer.optimizers, state["optimisers"], strict=False):
         _regroup(optimiser, stored.get("groups"), module)

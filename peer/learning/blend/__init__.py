@@ -19,5 +19,5 @@ A new candidate takes two files. Write an `Estimator` and the function that fits
 `fit_linear` in `peer/tables/models/estimators.py` do, and add their `Recipe` to `RECIPES` there.
 Append `"name": EstimatorCandidate(is_own=True)` to `CANDIDATES` in `candidates.py`. A name has
 small letters and hyphens. Checkpoints, exports and verdicts follow that table. An own candidate
-becomes part of the model alone; peers of earlier releases do not hear of any other new one.
+becomes part of the model alone.
 """

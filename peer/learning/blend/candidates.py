@@ -63,8 +63,8 @@ CANDIDATES: dict[str, NetworkCandidate | EstimatorCandidate | SummedCandidate] =
     "personal-group-trees": SummedCandidate(of_group=True),
 }
 """By name, of up to 32 lower-case letters and hyphens. Names are stored and sent, so they never
-change. New entries go at the end, because summaries list the first six by position. The lengths of
-the tunings are a [choice]."""
+change. New entries go at the end, because summaries are compared by their `BASIC` candidates. The
+lengths of the tunings are a [choice]."""
 
 FROM_SUMS = tuple(name for name, entry in CANDIDATES.items() if isinstance(entry, SummedCandidate))
 OF_GROUPS = tuple(

@@ -127,7 +127,6 @@ def compare(
         positive=positive,
         metrics=metrics,
         warnings=_warnings(scorer, data, federated),
-        measured_by="task" if is_augmented else None,
         augmented=is_augmented or None,
     )
 

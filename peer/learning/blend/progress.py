@@ -116,8 +116,8 @@ class Progress:
         if making and own is not None:
             making["encoding"] = as_tensor(own)
         if self.summary is not None:
-            making["summary"], named = self.summary.split()
-            making |= under("summary/", named)
+            making["summary.rows"] = self.summary.values[:1]
+            making |= under("summary/", self.summary.by_candidate())
             if self.summary.folds is not None:
                 making["folds"] = self.summary.folds.values
         making |= under("validated/", self.validated)
@@ -150,9 +150,9 @@ class Progress:
         }
         self.rounds = {name: int(making[f"{name}.rounds"].item()) for name in names}
         self.findings = within(_FINDINGS, making) if names else {}
-        values = making.get("summary")
-        named = within("summary/", making)
-        self.summary = None if values is None else ErrorSummary.joined(values, named)
+        rows = making.get("summary.rows")
+        errors = within("summary/", making)
+        self.summary = None if rows is None else ErrorSummary.joined(rows.item(), errors)
         if self.summary is not None and "folds" in making:
             self.summary = self.summary.with_folds(making["folds"])
         self.validated = within("validated/", making)

@@ -7,7 +7,6 @@ summaries, so that one with six validation rows need not decide by these alone.
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
@@ -20,9 +19,8 @@ from peer.learning.learner import Vector
 
 Matrix = npt.NDArray[np.float64]
 
-UNNAMED = ("federated", "tuned-lightly", "network", "tuned-heavily", "linear", "trees")
-"""The candidates of release 4d309dc. Messages and checkpoints list these by position, and any
-other by its name. This is a format, so it does not follow the table of candidates."""
+BASIC = ("federated", "tuned-lightly", "network", "tuned-heavily", "linear", "trees")
+"""The candidates that a summary begins with, as far as the site's kind of data has them."""
 ON_FOLDS = ("linear", "trees", "common-linear", "personal-linear", "common-trees", "personal-trees")
 """The candidates of a summary's `folds`, which may lack the last two. This is a format, too."""
 _OF_GROUPS = ("group-linear", "group-trees", "personal-group-trees")
@@ -74,11 +72,11 @@ class ErrorSummary:
         return self.values[1:].astype(np.float64).reshape(len(self.names), -1)
 
     @property
-    def unnamed(self) -> tuple[str, ...]:
-        """The first candidates, as far as they are the `UNNAMED` ones. Sites that differ in these
+    def basic(self) -> tuple[str, ...]:
+        """The first candidates, as far as they are the `BASIC` ones. Sites that differ in these
         have different kinds of data, so their errors say nothing about each other."""
-        same = [ours == theirs for ours, theirs in zip(self.names, UNNAMED, strict=False)]
-        return UNNAMED[: [*same, False].index(False)]
+        same = [ours == theirs for ours, theirs in zip(self.names, BASIC, strict=False)]
+        return BASIC[: [*same, False].index(False)]
 
     def only(self, names: Sequence[str]) -> Self:
         """Return the summary of some of its candidates, in the order of `names`."""
@@ -107,38 +105,32 @@ class ErrorSummary:
 
     @cached_property
     def _is_possible(self) -> bool:
-        first = self.names if self.names[:4] == ON_FOLDS[:4] else self.unnamed
+        first = self.names if self.names[:4] == ON_FOLDS[:4] else self.basic
         has_shape = len(first) > 1 and self.values.size == 1 + len(self.names) ** 2
         if not has_shape or not (np.abs(self.values) <= LARGEST).all() or self.rows < LEAST_SHARED:
             return False
-        # The tolerance grows with the errors, so a huge named one could hide a false unnamed part.
+        # The tolerance grows with the errors, so a huge further one could hide a false basic part.
         return all(
             np.array_equal(g, g.T) and np.linalg.eigvalsh(g)[0] >= -1e-5 * abs(g.trace())
             for g in (self.products, self.only(first).products)
         )
 
-    def split(self) -> tuple[Vector, dict[str, Vector]]:
-        """Return it as it is stored and sent: the `values` of the unnamed candidates, and by name
-        each further candidate's products with those before it and with itself."""
+    def by_candidate(self) -> dict[str, Vector]:
+        """Return G as it is stored and sent: by name, each candidate's products with those before
+        it and with itself."""
         g = self.products.astype(np.float32)
-        first = len(self.unnamed)
-        named = {name: g[at, : at + 1] for at, name in enumerate(self.names) if at >= first}
-        return self.only(self.unnamed).values, named
+        return {name: g[at, : at + 1] for at, name in enumerate(self.names)}
 
     @classmethod
-    def joined(cls, values: Vector, named: Mapping[str, Vector]) -> Self:
-        """Return the summary that was `split`. Raises ValueError if the parts do not fit."""
-        first = math.isqrt(max(0, values.size - 1))
-        names = [*UNNAMED[:first], *sorted(named, key=lambda name: named[name].size)]
-        sizes = [values.size, *(named[name].size for name in names[first:])]
-        expected = [1 + first**2, *range(first + 1, len(names) + 1)]
-        if sizes != expected or len(set(names)) != first + len(named):
-            raise ValueError("the parts of a summary do not fit each other")
+    def joined(cls, rows: float, by_candidate: Mapping[str, Vector]) -> Self:
+        """Return the summary of so many `rows`. Raises ValueError if the parts do not fit."""
+        names = sorted(by_candidate, key=lambda name: by_candidate[name].size)
         g = np.empty((len(names), len(names)))
-        g[:first, :first] = values[1:].reshape(first, first)
-        for at, name in enumerate(names[first:], first):
-            g[at, : at + 1] = g[: at + 1, at] = named[name]
-        return cls.of(names, values[0], g)
+        for at, name in enumerate(names):
+            if by_candidate[name].size != at + 1:
+                raise ValueError("the parts of a summary do not fit each other")
+            g[at, : at + 1] = g[: at + 1, at] = by_candidate[name]
+        return cls.of(names, rows, g)
 
 
 def summarise(residuals: Mapping[str, Matrix]) -> ErrorSummary:
@@ -181,7 +173,7 @@ def _comparable(summaries: Sequence[ErrorSummary]) -> list[ErrorSummary]:
     """
     if not summaries:
         return []
-    usual = sorted(own.unnamed for own in summaries)[len(summaries) // 2]
-    alike = [own for own in summaries if own.unnamed == usual]
+    usual = sorted(own.basic for own in summaries)[len(summaries) // 2]
+    alike = [own for own in summaries if own.basic == usual]
     names = [name for name in alike[0].names if all(name in own.names for own in alike)]
     return [cut for own in alike if (cut := own.only(names)).is_possible()]

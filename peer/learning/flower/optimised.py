@@ -98,7 +98,7 @@ class ServerOptimised(Wrapper):
         return local_state(self.whole) | {_PREFIX + name: array for name, array in own.items()}
 
     def restore(self, state: LocalState) -> None:
-        """Take over a `local_state`. One of release 0.6.0 has no optimiser, which begins anew."""
+        """Take over a `local_state`. Without the optimiser's part, that begins anew."""
         restore(self.whole, {n: own for n, own in state.items() if not n.startswith(_PREFIX)})
         own = {n.removeprefix(_PREFIX): state[n] for n in state if n.startswith(_PREFIX)}
         moments = Moments(int(own["number"][0]), own["m"], own["v"]) if "m" in own else None

@@ -1,7 +1,7 @@
 """Every name of flwr that panmesh uses although flwr does not export it.
 
-A new release of flwr may move any of them. `tests/deploy/test_installs.py` tries the oldest and the
-newest release that panmesh allows. Flower is imported only when a function here is called.
+A new version of flwr may move any of them. `tests/deploy/test_installs.py` tries the oldest and the
+newest version that panmesh allows. Flower is imported only when a function here is called.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ def turn_telemetry_off() -> None:
 
 
 def name_the_sender() -> None:
-    """Do what Flower's runtime does before newer releases let anybody make a message."""
+    """Do what Flower's runtime does before newer versions let anybody make a message."""
     with suppress(ImportError):
         from flwr.supercore.task_identity import TaskIdentity
 

@@ -13,7 +13,7 @@ from peer.learning.flower import private_names
 from peer.wording import flag
 
 OLDEST = (1, 24)
-"""The oldest release of Flower that the tests have run with."""
+"""The oldest version of Flower that the tests have run with."""
 
 
 def import_flower() -> None:
@@ -46,7 +46,7 @@ def app_errors(what: str) -> Iterator[None]:
         if isinstance(cause, ImportError):
             hint = f"install what the app's {PROJECT} lists under dependencies"
             if (cause.name or "").startswith("flwr."):
-                hint = "install the release of flwr that the app is written for"
+                hint = "install the version of flwr that the app is written for"
         elif isinstance(cause, KeyError):
             hint = "if that is a key of the node config, give " + flag("node_config", "KEY=VALUE")
         raise UserError(with_place(error), hint) from cause

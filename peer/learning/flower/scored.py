@@ -18,8 +18,6 @@ from peer.base.files.rewritten import rewritten_files
 from peer.base.logs import warn_once
 from peer.base.names import printable
 from peer.errors import UserError
-from peer.learning.blend.blend import under, within
-from peer.learning.blend.candidates import NETWORK
 from peer.learning.ending.network import Network
 from peer.learning.ending.stage import with_verdict
 from peer.learning.flower.learner import flower_in
@@ -34,7 +32,7 @@ from peer.learning.learner import (
     restore,
 )
 from peer.learning.selection.scored import Lead, Scored, Spread
-from peer.learning.selection.stage import CHOSEN, SelectionStage
+from peer.learning.selection.stage import SelectionStage
 from peer.learning.selection.verdicts import empty_verdict, with_lead
 from peer.metrics.difference import MAX_SCORE
 from peer.metrics.headline import headline_of
@@ -51,7 +49,6 @@ MOST_BY_CHANCE: Final = 0.6
 """[choice] An untrained model with a higher accuracy may owe it to layers that the app keeps to
 itself, as under LoRA."""
 _STATE_FILE: Final = f"{MAKING}state-file"
-_ALONE_OF_0_7: Final = f"{MAKING}alone/"
 
 
 class ScoredApp(Scored):
@@ -209,19 +206,6 @@ class ScoredApp(Scored):
         restore(self.whole, self.model_part(state))
         if _STATE_FILE in state:
             self._give_up_for(state[_STATE_FILE].tobytes().decode())
-
-    def upgraded(self, state: LocalState) -> LocalState:
-        """See `Scored`. Release 0.7.0 had other names for the model alone, and stored the name of
-        the chosen network."""
-        if alone := within(_ALONE_OF_0_7, state):
-            tensors = self.manifest.unflatten(alone["model"]) | within("state/", alone)
-            state = (
-                state | under(f"{MAKING}own/", tensors) | {f"{MAKING}own.rounds": alone["round"]}
-            )
-        if (name := state.get(MAKING + CHOSEN)) is not None and name.size > 1:
-            is_other = name.tobytes().decode() == NETWORK
-            state = state | {MAKING + CHOSEN: np.array([is_other], np.uint8)}
-        return state
 
 
 def with_model_alone(

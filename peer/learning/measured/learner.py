@@ -13,7 +13,6 @@ from peer.base.contrast import Contrast
 from peer.base.logs import warn_once
 from peer.base.names import shown
 from peer.errors import EvaluationError, StepError, UserError
-from peer.learning.blend.taking_turns import with_federated_attributes
 from peer.learning.ending.alone import last_round_alone
 from peer.learning.ending.network import Network, model_part
 from peer.learning.ending.renewals import UNITS_OF_LEARNING
@@ -254,10 +253,6 @@ class Measured(Scored):
         is_passing = isinstance(failure, StepError) and t > last_round_alone(self._plan)
         if failure is not None and not is_passing:
             raise failure
-
-    def upgraded(self, state: LocalState) -> LocalState:
-        """See `Scored`. A blend may have written the state, before the user gave `evaluate`."""
-        return with_federated_attributes(state)
 
     def train_losses(self, models: list[Vector], t: int) -> list[float]:  # noqa: ARG002
         """Return how far each model [e] is behind the best one so far, in units, plus

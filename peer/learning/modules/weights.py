@@ -69,7 +69,7 @@ def _is_mask(values: Tensor) -> bool:
     """Tell whether some values are not finite, so that no mean of them could be.
 
     A buffer without any finite value is waiting for its first ones, as a running minimum does.
-    Release 0.7.0 has averaged such buffers, and its devices must go on learning with ours.
+    It is a statistic of the data, and is averaged like any other.
     """
     is_finite = values.isfinite()
     return bool(is_finite.any() and not is_finite.all())

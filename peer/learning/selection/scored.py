@@ -116,7 +116,3 @@ class Scored(Wrapper, ABC):
 
     def rest(self) -> None:
         """Give back the memory that scoring needs, for a training."""
-
-    def upgraded(self, state: LocalState) -> LocalState:
-        """Return a stored state with the names that `SelectionStage` has today."""
-        return state

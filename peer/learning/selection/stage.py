@@ -18,6 +18,7 @@ from peer.base.files.shelf import kept
 from peer.errors import UserError
 from peer.learning.blend.blend import under, within
 from peer.learning.blend.candidates import FEDERATED, NETWORK
+from peer.learning.blend.taking_turns import with_federated_attributes
 from peer.learning.ending.alone import is_turn_alone, last_round_alone, trained_alone
 from peer.learning.ending.fall_back import is_far_behind
 from peer.learning.ending.network import Network
@@ -259,7 +260,8 @@ class SelectionStage(FinalStage):
 
     def restore(self, state: LocalState) -> None:
         """Take over a `local_state`. Raises as `whole` does for that of another model."""
-        state = self.whole.upgraded(state)
+        # A blend may have written the state, before the user gave `evaluate`.
+        state = with_federated_attributes(state)
         making = within(MAKING, state)
         self._has_chosen = CHOSEN in making
         is_other = self._has_chosen and bool(making[CHOSEN].item())

@@ -54,11 +54,6 @@ def own_step_for(
     panmesh also scores the module, so the step gets it in training mode, but for `resting` parts.
     """
     of_user = step_of(step, setting_for(plan, step))
-    if not plan.training.gives_epochs and plan.training.steps is None:
-        warn_once(
-            "the training step gets one pass over its batches in a round; up to release 0.6.0 it "
-            "got two, and training.epochs = 2 gives that"
-        )
 
     def training(own: nn.Module, batches: Any, t: int) -> None:
         of_user(in_training(own, resting), batches, t)

@@ -271,19 +271,19 @@ class GatedPanm(BaseMatcher):
 
     def state(self) -> dict[str, Any]:
         """Return how the peers are sorted."""
-        peers = {"bag": self._bag, "apart": self._apart, "donors": self._donors}
-        if self._refused:  # earlier releases can read a state without it
-            peers["refused"] = self._refused
-        listed = {name: sorted(members) for name, members in peers.items()}
-        # The key `loss` is part of the format, and nothing reads it.
-        return {**listed, "nearest": self._nearest, "loss": None, "unsettled": self._is_unsettled}
+        return {
+            "bag": sorted(self._bag),
+            "apart": sorted(self._apart),
+            "donors": sorted(self._donors),
+            "refused": sorted(self._refused),
+            "nearest": self._nearest,
+            "unsettled": self._is_unsettled,
+        }
 
     def restore(self, state: Mapping[str, Any]) -> None:
         """Take back what `state` returned. Raises ValueError when it is not of this method."""
         names = ("bag", "apart", "donors", "refused")
-        if isinstance(state, Mapping):
-            state = {"nearest": [], "refused": [], **state}  # older states have neither
-        check_keys(state, *names, "nearest", "loss", "unsettled")
+        check_keys(state, *names, "nearest", "unsettled")
         nearest = read_peers(state["nearest"], self._settings)
         peers = [set(read_peers(state[name], self._settings)) for name in names]
         self._bag, self._apart, self._donors, self._refused = peers

@@ -35,7 +35,7 @@ cluster first, and the cluster takes it in later. If it is wrong, it cannot join
 LEAVE = 0.8
 """[choice] A member leaves when its average over rounds is below this."""
 MEMORY = 0.7
-"""[choice] Weight of the former average. A model that learns late differs for a few rounds from its
+"""[choice] Weight of the average so far. A model that learns late differs for a few rounds from its
 cluster; without memory it was left out for good."""
 HEARD = 128
 """[choice] Sketches heard a round at most: the correction needs some of every cluster, not all."""
@@ -109,10 +109,10 @@ class Kith(BaseMatcher):
     def _update_bag(self, similarities: Mapping[int, float]) -> None:
         """Let peers join and leave, the most similar first; a peer not heard stays what it was."""
         for j, s in sorted(similarities.items(), key=lambda pair: (-pair[1], pair[0])):
-            former = self._likeness.pop(j, None)
-            mean = s if former is None else MEMORY * former + (1 - MEMORY) * s
+            so_far = self._likeness.pop(j, None)
+            mean = s if so_far is None else MEMORY * so_far + (1 - MEMORY) * s
             enter = ENTER if len(self._likeness) >= self._settings.k else ENTER_SMALL
-            if s >= enter or (former is not None and mean >= LEAVE):
+            if s >= enter or (so_far is not None and mean >= LEAVE):
                 self._likeness[j] = mean
                 if s < LEAVE:
                     self._counts.quiet = 0

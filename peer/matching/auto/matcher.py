@@ -195,17 +195,13 @@ class Auto(BaseMatcher):
     def state(self) -> dict[str, Any]:
         """Return the bag, the strangers tried in this sweep, those left, and counts of rounds."""
         counts = {"searches": self._searches, "sweeps": self._sweeps, "alone": self._alone}
-        peers = {"bag": sorted(self._bag), "tried": sorted(self._tried)}
-        if self._left:  # earlier releases can read a state without it
-            peers["left"] = sorted(self._left)
+        peers = {"bag": sorted(self._bag), "tried": sorted(self._tried), "left": sorted(self._left)}
         return {**peers, **counts}
 
     def restore(self, state: Mapping[str, Any]) -> None:
         """Take back what `state` returned. Raises ValueError when it is not of this method."""
         counts = ("searches", "sweeps", "alone")
         names = ("bag", "tried", "left")
-        if isinstance(state, Mapping):
-            state = {"left": [], **state}
         check_keys(state, *names, *counts)
         bag, tried, left = (set(read_peers(state[name], self._settings)) for name in names)
         self._searches, self._sweeps, self._alone = (read_count(state[key]) for key in counts)

@@ -54,9 +54,7 @@ class Reporter:
                 # If all named the first ones, nobody would seem to keep the last ones.
                 partners = tuple(sorted(Random(row.index).sample(partners, MAX_UPDATES)))
             if not plan.hides_scores:
-                told = Conclusion(
-                    round=row.t, verdict=found.verdict.for_others(), partners=partners
-                )
+                told = Conclusion(round=row.t, verdict=found.verdict, partners=partners)
                 self._conclusions.add(told)
             # Whoever gets the row alone must know whether the peer has learned with nobody.
             row = row.model_copy(update={"verdict": found.verdict})

@@ -155,7 +155,7 @@ class OwnModels:
         has_trial = cls.has_estimators or plan.blends or plan.tailored
         is_short = plan.traits.blend and not (cls.has_estimators or plan.tailored)
         plan = plan.founding
-        # A built-in model is compared with `local`, as the devices of all releases compare it.
+        # A built-in model is compared with exactly what the method `local` makes of it.
         is_users = has_step or plan.tailored or plan.model == CUSTOM
         like = plan if is_users else plan_alone(plan)
         found = {OWN: Track(plan_of_track(plan, OWN), last_round_alone(plan), like)}
@@ -252,8 +252,8 @@ class OwnModels:
         progress = self._progress
         self.train(t, TRIAL)
         reached = progress.rounds.get(TRIAL, 0)
-        if _has_ended(progress.findings):  # a state of release 0.7.0 does not say when
-            reached = int(progress.findings[_LAST].item()) if _LAST in progress.findings else 0
+        if _has_ended(progress.findings):
+            reached = int(progress.findings[_LAST].item())
         if self.stopped_at is None and progress.rounds.get(OWN, 0) < reached <= t:
             progress.networks[OWN] = progress.networks[TRIAL]
             progress.rounds[OWN] = reached

@@ -25,7 +25,7 @@ from peer.learning.blend.candidates import (
 from peer.learning.blend.margins import Margins, blended
 from peer.learning.blend.networks import Networks
 from peer.learning.blend.progress import Progress, plan_of_track
-from peer.learning.blend.summary import LEAST_SHARED, UNNAMED, ErrorSummary
+from peer.learning.blend.summary import LEAST_SHARED, ErrorSummary
 from peer.learning.blend.tuning import tuned, tuned_by_step, tuned_heavily, with_own_statistics
 from peer.learning.blend.weighing import weights
 from peer.learning.ending.network import Network
@@ -164,11 +164,8 @@ class SiteCandidates:
         self, names: Sequence[str], own: ErrorSummary, made: Made, advice: weights.Advice
     ) -> dict[str, float]:
         """Return the positive weights of some candidates, by their errors in the site's summary."""
-        # A checkpoint of another release may have measured other candidates.
+        # The summary may be a stored one, of other candidates than the site makes now.
         names = [name for name in names if name in own.names]
-        if own.names[:6] == UNNAMED and not self._plan.has_sums:
-            # 4d309dc measured errors in the federation's scale.
-            own = ErrorSummary.of(own.names, own.rows, own.products / self.alone.unit**2)
         own = own.only(names)
         pooled = advice.pooled
         if pooled is not None and self._plan.has_sums:

@@ -206,7 +206,7 @@ def best_of(own: ErrorSummary, pooled: ErrorSummary | None, allowed: Sequence[in
 
 def _evidence(own: ErrorSummary, pooled: ErrorSummary | None, rows: int = BORROWED) -> Matrix:
     q = own.rows * own.products
-    if pooled is not None and pooled.unnamed == own.unnamed:
+    if pooled is not None and pooled.basic == own.basic:
         q += min(rows, pooled.rows) * _completed(pooled, own)
     return q
 

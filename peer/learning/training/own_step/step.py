@@ -22,12 +22,12 @@ from peer.base.files.shelf import is_set_aside, set_all_aside, unload_pages
 from peer.base.logs import warn_once
 from peer.base.names import shown
 from peer.base.user_code import first_line, user_code_errors
-from peer.compute.lightning.fit import Fit, with_fit_of_0_6
+from peer.compute.lightning.fit import Fit, with_plain_step_as_fit
 from peer.compute.seeding import generators_left, seeded
 from peer.compute.steps import Step, StepStopped, only_making
 from peer.compute.tensor_memory import fingerprint
 from peer.errors import StepError, UserError
-from peer.learning.learner import ATTRIBUTES, LocalState
+from peer.learning.learner import ATTRIBUTES, STEP, LocalState
 from peer.learning.training.own_step.attributes import Attributes
 from peer.learning.training.own_step.kept_state import give_back, kept_by, saved, state_dicts
 from peer.plan import Plan
@@ -36,8 +36,8 @@ _WATCHED_CALLS = 2
 """Calls in which the usual mistakes are looked for; the second shows an optimiser that stays."""
 _OF_TORCH: Final = {"state", "param_groups"}
 _GENERATORS: Final = "/generators"
-_SETTINGS_OF_0_6: Final = "/settings"
-"""Release 0.6.0 kept single numbers, texts and `requires_grad` under this name."""
+_TRAINING_ATTRIBUTES: Final = f"{STEP}training-attributes"
+"""In place of `ATTRIBUTES`, a state may have attributes that only its next training gets."""
 
 
 def check_plan_for_step(plan: Plan) -> None:
@@ -192,16 +192,15 @@ class OwnStep:
                 delattr(module, name)
                 if name in self._of_factory:
                     setattr(module, name, _shallow(self._of_factory[name]))
-        stored = with_fit_of_0_6(module, state_dicts(self.state or self._initial))
-        wanted = stored.keys() - {_GENERATORS, _SETTINGS_OF_0_6}
+        stored = with_plain_step_as_fit(module, state_dicts(self.state or self._initial))
+        wanted = stored.keys() - {_GENERATORS}
         has_joined_late = t > 1 and not self.state and self._keeps_state
         if has_joined_late or not wanted <= self._kept().keys():
             load_weights()
             self._let_step_make(wanted, loader())
         if self.state:
             self.attributes.changes()  # so that it leaves alone what it could not set again
-            self.attributes.load(self.state.get(ATTRIBUTES))
-            _set_as_in_0_6(module, stored.get(_SETTINGS_OF_0_6, {}))
+            self.attributes.load(self.state.get(ATTRIBUTES, self.state.get(_TRAINING_ATTRIBUTES)))
         for name, kept in self._kept().items():
             if name in stored:
                 give_back(kept, stored[name])
@@ -279,11 +278,3 @@ def _kept_optimisers(module: nn.Module) -> set[Any]:
 def _shallow(value: Any) -> Any:
     """Return a copy of a list or a dict, into which a step may put its optimiser."""
     return value.copy() if type(value) in (list, dict) else value
-
-
-def _set_as_in_0_6(module: nn.Module, settings: dict[str, Any]) -> None:
-    for name, value in settings.items():
-        if name.endswith("/"):
-            module.get_parameter(name[:-1]).requires_grad_(value)
-        else:
-            vars(module)[name] = value

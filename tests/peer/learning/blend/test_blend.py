@@ -13,7 +13,7 @@ from peer import Plan, load_model
 from peer.errors import UserError
 from peer.learning.blend.access import concluded, summary_of
 from peer.learning.blend.candidates import CANDIDATES, FROM_SUMS
-from peer.learning.blend.summary import UNNAMED, ErrorSummary
+from peer.learning.blend.summary import BASIC, ErrorSummary
 from peer.learning.blend.weighing import weights
 from peer.learning.build import make_learner, rebuild
 from peer.learning.learner import local_state
@@ -184,7 +184,7 @@ def test_a_model_that_was_spoiled_after_the_weighing_gets_no_weight():
     model = learner.initial()
     for t in range(1, 17):
         model = learner.fit(model, t)
-    advice = weights.Advice(ErrorSummary.of(UNNAMED[:3], 300, np.diag([0.0, 1, 1])))
+    advice = weights.Advice(ErrorSummary.of(BASIC[:3], 300, np.diag([0.0, 1, 1])))
     assert summary_of(learner) is not None
     scores = learner.evaluate(concluded(learner, -model, advice))
     assert (scores.verdict.parts, scores.verdict.difference) == ({"network": 1}, 0)

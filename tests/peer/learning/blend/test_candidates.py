@@ -10,7 +10,7 @@ import torch
 from peer import Plan, load_model
 from peer.errors import ProtocolError
 from peer.learning.blend.candidates import CANDIDATES
-from peer.learning.blend.summary import UNNAMED, pool, summarise
+from peer.learning.blend.summary import BASIC, pool, summarise
 from peer.learning.blend.weighing import weights
 from peer.metrics.verdict_figures import PeerVerdict
 from peer.metrics.verdict_text import details
@@ -22,7 +22,7 @@ from peer.tables.models.estimators import RECIPES
 from tests.peer.learning.blend.seventh import RECIPE, SQUARES
 from tests.support.bootstrapped import federate, power_cut
 
-SEVEN = (*UNNAMED, "squares")
+SEVEN = (*BASIC, "squares")
 AUTO = Plan(n=2, method="auto")
 
 
@@ -77,7 +77,7 @@ def test_a_further_one_is_pooled_resumed_named_and_exported(
     with power_cut(3, tmp_path / "resumed"):
         result, _ = federate(plan, tmp_path / "live", str(tmp_path / "{}.csv"))
     resumed, _ = federate(plan, tmp_path / "resumed", str(tmp_path / "{}.csv"))
-    names = UNNAMED[:4] + ("squares",) * (not is_own)  # an own one is part of the own blend
+    names = BASIC[:4] + ("squares",) * (not is_own)  # an own one is part of the own blend
     assert pooled == 4 * [(names, names, 2)]
 
     verdict = read_metrics(result.state)[-1].verdict
@@ -105,10 +105,10 @@ def test_a_further_one_is_pooled_resumed_named_and_exported(
 
 
 def test_the_table_begins_with_the_candidates_that_summaries_list_by_position():
-    assert (*CANDIDATES,)[:6] == UNNAMED
+    assert (*CANDIDATES,)[:6] == BASIC
 
 
-@pytest.mark.parametrize("names", [UNNAMED, SEVEN])
+@pytest.mark.parametrize("names", [BASIC, SEVEN])
 def test_a_message_names_every_candidate_of_its_summary(names):
     own = summary(0, names)
     for message in (Summary(**to_wire(own)), Assignment(data_port=1, **to_wire(own))):
@@ -119,7 +119,7 @@ def test_a_message_names_every_candidate_of_its_summary(names):
 
 @pytest.mark.usefixtures("seventh")
 def test_a_summary_of_32_candidates_travels():
-    own = summary(0, (*UNNAMED, *("z" * length for length in range(32, 6, -1))), rows=60)
+    own = summary(0, (*BASIC, *("z" * length for length in range(32, 6, -1))), rows=60)
     found = received(Summary(**to_wire(own)))
     assert (found.names, found.values.tolist()) == (own.names, own.values.tolist())
 
@@ -128,14 +128,14 @@ def test_a_summary_of_32_candidates_travels():
 @pytest.mark.parametrize(("error", "least", "most"), [(0.2, 0.7, 1), (5.0, 0, 0)])
 def test_beside_summaries_of_six_the_seventh_is_judged_by_the_own_rows(error, least, most):
     own = summary(0, last=error)
-    pooled = pool([own, summary(1), summary(2, UNNAMED)])
-    assert (pooled.names, pooled.rows) == (UNNAMED, 90)
+    pooled = pool([own, summary(1), summary(2, BASIC)])
+    assert (pooled.names, pooled.rows) == (BASIC, 90)
     assert least <= weights.blend_weights(own, pooled, range(7))[6] <= most
 
 
 def test_a_peer_with_six_uses_its_part_of_a_summary_of_seven():
-    own, pooled = summary(0, UNNAMED), pool([summary(1), summary(2)])
-    found = (weights.blend_weights(own, p, range(6)) for p in (pooled, pooled.only(UNNAMED), None))
+    own, pooled = summary(0, BASIC), pool([summary(1), summary(2)])
+    found = (weights.blend_weights(own, p, range(6)) for p in (pooled, pooled.only(BASIC), None))
     whole, part, alone = (each.tolist() for each in found)
     assert whole == part != alone
 
@@ -151,7 +151,7 @@ def test_a_peer_with_six_uses_its_part_of_a_summary_of_seven():
     ],
 )
 def test_false_named_parts_are_refused(named):
-    six = to_wire(summary(0, UNNAMED))["errors_by_candidate"]
+    six = to_wire(summary(0, BASIC))["errors_by_candidate"]
     with pytest.raises(ProtocolError):
         from_wire(Summary(rows=30, errors_by_candidate=six | named))
 

@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 
 from peer.errors import ProtocolError
-from peer.learning.blend.summary import UNNAMED, ErrorSummary, pool, summarise
+from peer.learning.blend.summary import BASIC, ErrorSummary, pool, summarise
 from peer.learning.blend.weighing.weights import LEAST_WEIGHT, SUMS, best_of, blend_weights
 from peer.network.wire.messages import Summary
 from peer.rounds.summary_messages import from_wire, to_wire
@@ -15,7 +15,7 @@ ALL = range(4)
 
 def summary(rng, rows, spreads=(2.0, 2.0, 1.0, 0.3)):
     errors = [rng.normal(scale=spread, size=(rows, 1)) for spread in spreads]
-    return summarise(dict(zip(UNNAMED, errors, strict=False)))
+    return summarise(dict(zip(BASIC, errors, strict=False)))
 
 
 def test_independent_errors_are_weighed_by_their_precision():
@@ -40,7 +40,7 @@ def test_without_evidence_the_federated_model_is_all():
 def test_candidates_that_hardly_differ_yet_leave_it_to_the_federated_ones():
     rng = np.random.default_rng(0)
     common = rng.normal(size=(60, 1))
-    own = summarise({name: common + 1e-3 * rng.normal(size=(60, 1)) for name in UNNAMED[:4]})
+    own = summarise({name: common + 1e-3 * rng.normal(size=(60, 1)) for name in BASIC[:4]})
     np.testing.assert_allclose(blend_weights(own, None, ALL), [0.5, 0.5, 0, 0], atol=0.02)
 
 

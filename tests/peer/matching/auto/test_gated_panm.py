@@ -199,9 +199,8 @@ def test_no_round_pulls_more_than_k_plus_l_networks(n, k, more):
             # Each other peer is in the bag, apart, a donor, or unknown. Some kinds may be missing.
             kinds = rng.choice(rng.choice(4, 3), n - 1)
             bag, apart, donors = ((1 + np.flatnonzero(kinds == kind)).tolist() for kind in range(3))
-            state = {"bag": bag, "apart": apart + donors, "donors": donors, "loss": None}
-            if rng.random() < 0.8:  # older states lack it
-                state["nearest"] = bag[:k]
+            state = {"bag": bag, "apart": apart + donors, "donors": donors, "refused": []}
+            state["nearest"] = bag[:k] if rng.random() < 0.8 else []
             matcher = GatedPanm(settings)
             matcher.restore(state | {"unsettled": rng.random() < 0.2})
             pulled = matcher.settle(t, range(1, n), {}, rng)

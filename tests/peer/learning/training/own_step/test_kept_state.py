@@ -11,6 +11,7 @@ from peer.learning.training.own_step.attributes import names_in
 from peer.learning.training.own_step.kept_state import saved, state_dicts
 from peer.learning.training.own_step.step import OwnStep
 from peer.learning.training.own_step.trees import tree_as_array
+from peer.migrate import local_states
 
 pytestmark = pytest.mark.ci
 
@@ -100,7 +101,8 @@ def test_the_settings_of_0_6_become_attributes():
     module.count = 0
     own = OwnStep(module, step, 4)
     tree = ["dict", [["/settings", ["dict", [["count", 2], ["bias/", False]]]]]]
-    own.state = {"step/tree": tree_as_array(tree)}
+    own.state = local_states.to_16({"step/tree": tree_as_array(tree)})
+    assert ATTRIBUTES not in own.state  # the stored model predicts without them, as it did
     assert own.run(list, 3, lambda: None)
     assert module.count == 3 and not module.bias.requires_grad
     assert names_in(own.state[ATTRIBUTES]) == ["count"]
