@@ -119,7 +119,7 @@ def probe_of_unused(
 
 
 def marks_of(probe: CodeProbe | None) -> dict[str, str]:
-    """Return a probe as metadata of an export, which earlier releases ignore."""
+    """Return a probe as metadata of an export."""
     return {} if probe is None else {_MARK: probe.model_dump_json()}
 
 

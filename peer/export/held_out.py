@@ -14,8 +14,9 @@ import numpy as np
 from peer.base.files.user_files import user_path
 from peer.base.logs import warn_once
 from peer.data.dataset.dataset import Array, Dataset
-from peer.data.dataset.splits import hashes, keep_sides
+from peer.data.dataset.splits import keep_sides, keys_of
 from peer.data.loading.loading import read_data
+from peer.data.loading.plain_split import settled_sides
 from peer.errors import UserError
 from peer.export.answers.printing import class_labels
 from peer.export.inputs.kind import Places, RawRows, kind_of
@@ -116,7 +117,8 @@ def find_held_out(folder: Path, model: LearnedModel, data: str | None) -> HeldOu
         device=model.device,
     )
     fresh = local.dataset()
-    keys = np.concatenate([hashes(fresh.train_x), hashes(fresh.test_x)])
+    sides = settled_sides(local, sides) or sides
+    keys = np.concatenate(keys_of(fresh))
     # The peer's own rule sorts the samples to their sides, and carries their places along.
     places = np.split(np.arange(len(keys)), [len(fresh.train_y)])
     dataset, _ = keep_sides(replace(fresh, train_group=places[0], test_group=places[1]), sides)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 import warnings
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 from functools import cached_property, partial
 from pathlib import Path
@@ -26,7 +26,6 @@ from peer.data.dataset.card import ModelCard, card_text, read_card
 from peer.data.dataset.lazy_rows import makes_batches
 from peer.data.pretrained.base import predicted_tokens
 from peer.errors import PanmeshWarning, UserError
-from peer.export import former_meanings
 from peer.export.answers.intervals import LEVEL, bounds
 from peer.export.answers.printing import (
     described,
@@ -162,7 +161,8 @@ class LearnedModel:
         gives the scale of a regression's label, if `network()` has that and these lack it.
         A note names the attributes that a training step has set, which these lack, too."""
         self._note_attributes("the arrays are")
-        _warn(former_meanings.of_arrays(self.card))
+        if warning := _scale_warning(self.card):
+            warnings.warn(warning, PanmeshWarning, stacklevel=2)
         arrays = self._arrays()
         return {name: own.copy() if is_set_aside(own) else own for name, own in arrays.items()}
 
@@ -241,9 +241,7 @@ class LearnedModel:
         Raises UserError for a LoRA adapter and a model without torch.
         """
         with self._lock, plain_torch(), in_python_terms():
-            module = self._forms.module()
-        _warn(former_meanings.of_module(self.card))
-        return module
+            return self._forms.module()
 
     def network(self) -> nn.Module:
         """Return a copy of the trained network, of the class that its factory makes, on the CPU and
@@ -253,15 +251,13 @@ class LearnedModel:
         Under a `tailored` plan it is the best network on the validation samples, with the class
         prior in its last bias if that gives the same probabilities. Of any other ensemble it is
         the network with the largest weight. A PanmeshWarning says what else `predict` uses, and
-        tells the `network_cost`. Another says where release 0.5.0 took or gave other numbers.
-        Raises UserError as `module` does.
+        tells the `network_cost`. Raises UserError as `module` does.
         """
         prior_bias = None if self._single is None else self._single.prior_bias
         with self._lock, plain_torch(), in_python_terms():
             network = self._forms.network(prior_bias)
         if warning := network_warning(self.card, self.checkpoint.local):
             warnings.warn(warning, PanmeshWarning, stacklevel=2)
-        _warn(former_meanings.of_network(self.card))
         return network
 
     @property
@@ -505,10 +501,18 @@ class OpaqueModel(LearnedModel):
     estimator = coefficients = inputs_text = _refuse
 
 
-def _warn(notes: Sequence[str]) -> None:
-    """Warn the caller of a public method of `LearnedModel`."""
-    for note in notes:
-        warnings.warn(note, PanmeshWarning, stacklevel=3)
+def _scale_warning(card: ModelCard) -> str | None:
+    """Return the warning for whoever takes tensors that lack the scale of `network()`."""
+    calling, target = card.calling, card.label_scale
+    if not card.network_has_unit or calling is None or target is None or calling.unit == "label":
+        return None
+    from peer.data.sources.own_module.label_unit import scale_of  # it imports torch
+
+    scale = scale_of(calling.unit, target)
+    return (
+        f"for the label's unit, multiply the outputs of these tensors by {scale.scale} and add "
+        f"{scale.centre}; network() does that itself"
+    )
 
 
 def export_marks(card: ModelCard, plan: str, t: int) -> dict[str, str]:

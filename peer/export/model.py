@@ -16,21 +16,20 @@ from peer.base.files.user_files import user_path
 from peer.compute.surroundings import plain_torch
 from peer.data.dataset.dialect import Dialect
 from peer.errors import PanmeshWarning, UserError
-from peer.export.answers.printing import prediction_cells
 from peer.export.formats.app_arrays import app_arrays, state_warning, write_arrays
 from peer.export.formats.endings import FORMATS, format_of
 from peer.export.inputs.kind import kind_of
 from peer.export.inputs.table_tools import Given
-from peer.export.learned import LearnedModel, _unpickled, export_marks, model_of_tensors
+from peer.export.learned import LearnedModel, _unpickled
 from peer.export.loading import model_in, model_of_export
 from peer.export.python_terms import in_python_terms
 from peer.learning.training.tasks import Task
 from peer.storage.generations import directory_in_use, warn_if_unfinished
 
-# Programs of earlier releases import these names from here, and pickles name `_unpickled` so.
+# Stored pickles name `_unpickled` as a function of this module.
 __all__ = [
-    "FORMATS", "LearnedModel", "_unpickled", "export_marks", "export_model", "format_of",
-    "load_model", "model_of_tensors", "predict_file", "prediction_cells", "read_model",
+    "FORMATS", "LearnedModel", "_unpickled", "export_model", "load_model", "predict_file",
+    "read_model",
 ]  # fmt: skip
 
 

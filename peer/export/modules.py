@@ -26,6 +26,7 @@ from peer.learning.modules.handing_back import as_handed_back, in_unit
 from peer.learning.modules.untouched import copied_to_cpu, copied_with_base
 from peer.learning.training.prior import PRIOR
 from peer.learning.training.torch_learner import TorchLearner
+from peer.migrate.modules import fitted_attributes
 from peer.plan.tables.data import Encoding, Scale
 
 
@@ -75,7 +76,7 @@ def bare_network(
 
 
 _in_unit = in_unit
-"""Networks that release 0.6.0 has pickled name their hook so."""
+"""Stored pickles of networks name their hook so."""
 
 
 class _Shifted(nn.Module):
@@ -105,11 +106,8 @@ class _Fitted(nn.Module):
             self.register_buffer(f"fitted_{name}", torch.from_numpy(wide))
 
     def __setstate__(self, state: dict[str, Any]) -> None:
-        """Take a pickle, also of release 0.6.0 or earlier, which has the estimator's class."""
-        if "_blank" not in state:
-            blank = state.pop("_kind")(**dict.fromkeys(state.pop("_names")))
-            has_link = state.pop("_has_link", False)
-            state["_blank"] = table_tools().with_link(blank) if has_link else blank
+        """Take the attributes of a pickle, which may have been stored long ago."""
+        state = fitted_attributes(state, lambda blank: table_tools().with_link(blank))
         super().__setstate__(state)  # type: ignore[no-untyped-call]
 
     def forward(self, x: Tensor) -> Tensor:

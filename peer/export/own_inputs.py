@@ -12,21 +12,16 @@ import torch
 from torch import Tensor, nn
 
 from peer.base.names import shown
-from peer.data.dataset.calling import FORMER_RULES, Calling
+from peer.data.dataset.calling import Calling
 from peer.data.dataset.fields import Field, packed_shape
 from peer.data.dataset.lazy_rows import Array, lazy
 from peer.data.sources.own_module.batches import converted
 from peer.data.sources.own_module.rows import GivenBatch
 from peer.errors import PanmeshWarning, UserError
 from peer.learning.modules.calling import Batch
-from peer.wording import for_python
 
 _NO_BYTES = "the model takes uint8, as it was trained on bytes, which cannot hold these numbers"
-_GIVE_BYTES = for_python(
-    "give it whole numbers from 0 to 255; up to release 0.5.0 it took floats from 0 to 1, and a "
-    "model that is trained with " + FORMER_RULES + " does so again",
-    ["version"],
-)
+_GIVE_BYTES = "give it whole numbers from 0 to 255"
 
 
 def given_inputs(given: Any, calling: Calling, what: str) -> Array:

@@ -21,7 +21,6 @@ import zmq.asyncio
 from peer.base.audit import Audit
 from peer.base.condition import Cause, Ending
 from peer.base.home import Home
-from peer.base.logs import warn_once
 from peer.base.rng import Purpose, generator
 from peer.base.tasks import Start, background, errors_beside, in_own_task
 from peer.errors import (
@@ -493,11 +492,6 @@ class Peer:
                             await swarm.rendezvous.leave(has_failed=has_failed)
 
     def _after_round(self, recorder: Recorder, row: MetricRow) -> None:
-        if self._preparation is not None:
-            # Only a round shows that the others read their data by the same rules.
-            for advice in self._preparation.advice:
-                warn_once(advice)
-            self._preparation.advice = ()
         self._row = row
         self._reporter.report(recorder, row)
 

@@ -8,7 +8,6 @@ and its trees may hold that site's rows. So may the attributes that a step has s
 from __future__ import annotations
 
 import hashlib
-from dataclasses import replace
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -44,8 +43,6 @@ class Start(NamedTuple):
             with safe_open(export, framework="numpy") as file:
                 metadata = file.metadata() or {}
                 card = card_for_others(read_card(metadata["card"], export))
-                if card.data_version == 3:  # only that site's state keeps its earlier split
-                    card = replace(card, data_version=None)
                 names = [n for n in file.keys() if not n.startswith((FINAL, STEP))]  # noqa: SIM118
                 tensors = in_real_numbers({name: file.get_tensor(name) for name in names})
         except (OSError, SafetensorError, KeyError, TypeError, ValueError):

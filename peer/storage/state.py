@@ -259,7 +259,8 @@ class StateDirectory:
         """Write the model's card, and a copy of one that says more than the data do."""
         path = self.path / CARD_COPY
         with storing(path):
-            if card.encoding is None and card.statistics is None and card.data_version is None:
+            has_own_rules = card.reads_by_position or card.has_plain_split
+            if card.encoding is None and card.statistics is None and not has_own_rules:
                 remove(path)
             else:
                 _CardCopy(card=card).write(path)

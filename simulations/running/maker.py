@@ -149,7 +149,7 @@ class ComputeOptions:
         has_own_code = texts.step is not None or texts.evaluate is not None
         if not (uses_base(plan, texts.model) or (texts.model is not None and has_own_code)):
             return {}
-        from peer.export.model import export_marks
+        from peer.export.learned import export_marks
         from simulations.engine.pool import Engine  # it imports torch
 
         if isinstance(engine, Engine) and engine.card.seed == plan.seed:

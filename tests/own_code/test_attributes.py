@@ -16,7 +16,7 @@ from panmesh import Plan
 from peer.base.logs import collected_warnings
 from peer.base.sources import Sources
 from peer.cli.main import app
-from peer.export.model import model_of_tensors
+from peer.export.learned import model_of_tensors
 from peer.learning.blend.blend import Blend
 from peer.learning.blend.weighing.weights import Advice
 from peer.learning.build import prepare

@@ -320,35 +320,25 @@ def test_other_forms_of_batches_and_outputs(form, forward):
     assert reported(federated(sites, Calls(forward, network(6, 3)), rounds=2)) == 1
 
 
-def test_a_program_that_relied_on_conversions_learns_the_very_same_weights(tmp_path):
-    def learned(option):
-        plan = panmesh.Plan(n=2, data="own", model="custom", training={"optimiser": "adamw"})
-        learner = prepare(plan, 0, sources=Sources(f"{file}{option}", module))[0]
-        return learner.fit(learner.initial(), 1)
-
-    module = nn.Sequential(nn.Conv2d(3, 2, 3), network(18, 5))
-    x, y = pixels(100, (5, 5, 3))
-    np.savez(file := tmp_path / "mine.npz", x=x, y=y)
-    assert np.array_equal(learned(""), learned("#version=4"))
-
-
-def test_a_stored_model_goes_on_by_the_rules_that_it_began_with(tmp_path):
+def test_a_stored_model_goes_on_by_the_rules_that_it_began_with(tmp_path, monkeypatch):
     def recording(net, x):
-        if net.training:  # the start also tries what the module makes of scaled bytes
+        if net.training:  # the start also tries the module
             seen.add((x.dtype, x.shape[1:]))
         return net(x.float())
 
-    def run(state, rounds, option=""):
+    def run(state, rounds):
         seen.clear()
         plan = {"n": 2, "rounds": 1, "until": rounds, "method": "random"}
-        panmesh.run(plan, data=f"{file}{option}", model=module, dealt=True, state=tmp_path / state)
+        panmesh.run(plan, data=str(file), model=module, dealt=True, state=tmp_path / state)
         return seen
 
     seen = set()
     module = Calls(recording, network(75, 5))
     x, y = pixels(100, (5, 5, 3))
     np.savez(file := tmp_path / "mine.npz", x=x, y=y)
-    assert run("former", 1, "#version=4") == {(torch.float32, (3, 5, 5))}
+    with monkeypatch.context() as patch:  # its card then has no calling
+        patch.setattr("peer.data.loading.loading.has_own_module", lambda *_: False)
+        assert run("former", 1) == {(torch.float32, (3, 5, 5))}
     assert run("former", 2) == {(torch.float32, (3, 5, 5))}
     for rounds in (1, 2):
         assert run("new", rounds) == {(torch.uint8, (5, 5, 3))}

@@ -10,7 +10,7 @@ from torch.utils.data import DataLoader, TensorDataset
 from panmesh import export_model, load_model, simulate_topology
 from peer.base.sources import Sources
 from peer.errors import UserError
-from peer.export.model import model_of_tensors
+from peer.export.learned import model_of_tensors
 from peer.learning.build import prepare, rebuild
 from peer.learning.learner import local_state, restore, tensors_of
 from peer.plan import Plan

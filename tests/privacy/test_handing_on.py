@@ -77,7 +77,7 @@ def test_a_start_has_nothing_of_the_sites_files_and_code():
     base = BaseCard("public", f"/home/{word}", "0" * 32, "text")
     card = ModelCard(
         "custom", f"{word}:Net()", 0, Schema((1,), 2), (word,), base=base,
-        dialect=Dialect(*[word] * len(fields(Dialect))), with_identifiers=(word,), lacking=(word,),
+        dialect=Dialect(*[word] * len(fields(Dialect))), has_plain_split=True, lacking=(word,),
         site=SiteTable((word,)), threshold=0.3,
     )  # fmt: skip
     save_file({"weight": np.zeros(1)}, "own.safetensors", {"card": card_text(card)})
@@ -90,7 +90,7 @@ def test_each_field_of_a_card_is_known_to_leave_or_to_stay():
     """List a new field in SHARED if others need it, and else here."""
     from peer.data.dataset.card import SHARED, SHARED_OF_BASE
 
-    staying = ["left_out", "with_identifiers", "lacking", "site", "threshold", "own", "code"]
+    staying = ["left_out", "has_plain_split", "lacking", "site", "threshold", "own", "code"]
     rebuilt = ["factory", "dialect", "base"]
     # A schema leaves whole, as it does between peers.
     of_schema = "shape classes class_names features colour scale text standardised encoding base"

@@ -25,7 +25,7 @@ from tests.privacy.formats import FILES, FORMATS, READ_ALIKE, TYPED, given_as, t
 
 ROWS = 100
 OPTIONS = ["", "", "#omit=name", "#subject=name", "#test=0.5", "#train_rows=40", "#shard=0/2"]
-OPTIONS += ["#split_by_time=year", "#version=2&subject=name", "#decimal=point&dates=dmy"]
+OPTIONS += ["#split_by_time=year", "#shard=1/2&subject=name", "#decimal=point&dates=dmy"]
 
 
 def _set(column, cells):

@@ -1,6 +1,6 @@
 """A model that one peer has trained alone, without a federation."""
 
-from peer.export.model import model_of_tensors
+from peer.export.learned import model_of_tensors
 from peer.learning.build import prepare
 from peer.learning.learner import tensors_of
 

@@ -68,8 +68,9 @@ def export(
     """
     from peer.export.answers.threshold import threshold_text
     from peer.export.formats.app_arrays import app_arrays, state_warning, write_arrays
+    from peer.export.formats.endings import format_of
     from peer.export.handing_on import common_model, risk_of
-    from peer.export.model import format_of, read_model
+    from peer.export.model import read_model
 
     path = settings_of(context, state=state).state
     can_be_of_app = not common and threshold is None

@@ -1,19 +1,19 @@
 """The record of how a user's module takes a batch, and of what its outputs mean.
 
 It is found once, by trying the module on the user's batches, and is then kept in the model's card.
-A card without it is of release 0.5.0 or earlier, and goes on by the rules of that release.
+A module whose card lacks it gets its data as a built-in model does.
 """
 
 from __future__ import annotations
 
+import operator
 from dataclasses import dataclass
-from typing import Final, Literal
+from typing import Annotated, Literal
+
+import pydantic
 
 from peer.data.dataset.fields import Field
-from peer.wording import flag, option
-
-FORMER_RULES: Final = option("version", 4)
-"""The option of the data that gives a module the rules of release 0.5.0."""
+from peer.wording import flag
 
 Conversion = Literal["float32", "int64", "pixels", "numbers", "channels", "flat"]
 """See `peer.data.sources.own_module.batches.converted`."""
@@ -51,8 +51,8 @@ class Calling:
         last_layers: the layers whose weights can take in the scale of a regression's label.
         doubt: why the user's step may be about something else than what panmesh would score. Such
             a guess decides nothing. It is empty if the guess is certain, and is then not stored.
-        is_augmented: whether the step changes its inputs at random. It is stored only if so.
-        keeps_base: whether a large frozen base of 16 bits stays so. It is stored only if it does.
+        is_augmented: whether the step changes its inputs at random.
+        keeps_base: whether a large frozen base of 16 bits stays so.
     """
 
     inputs: tuple[Field, ...] = ()
@@ -72,20 +72,15 @@ class Calling:
     returns_loss: bool = False
     unit: Unit = "standardised"
     last_layers: tuple[str, ...] = ()
-    doubt: str = ""
+    doubt: Annotated[str, pydantic.Field(exclude_if=operator.not_)] = ""
     is_augmented: bool = False
     keeps_base: bool = False
 
     @property
     def has_torch_eps(self) -> bool:
         """Whether AdamW has torch's eps, as in the user's own loop. A module on inputs that panmesh
-        prepares was written for panmesh, and keeps the eps that it has always had."""
+        prepares has the eps of the built-in models."""
         return bool(self.inputs) and {"pixels", "channels"}.isdisjoint(self.conversions)
-
-    @property
-    def takes_only_bytes(self) -> bool:
-        """Whether the module's sole input is of bytes, which release 0.5.0 divided by 255."""
-        return [field.dtype for field in self.inputs] == ["uint8"]
 
     @property
     def is_tallied(self) -> bool:

@@ -1,17 +1,18 @@
 """A model's card: what its inputs and outputs mean, and which pretrained base it has.
 
-Cards are stored as JSON: written in today's version, and read in every version.
+Cards are stored as JSON. `read_card` passes what it reads through `peer.migrate.cards`.
 """
 
 from __future__ import annotations
 
 import json
+import operator
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Annotated, Any, Final, Literal
 
 import pydantic
-from pydantic import SerializerFunctionWrapHandler, TypeAdapter, model_serializer
+from pydantic import TypeAdapter
 
 from peer.base.files.formats import CARD
 from peer.base.sources import Sources
@@ -19,18 +20,20 @@ from peer.base.user_code import BARE, HELD
 from peer.data.dataset.calling import Calling
 from peer.data.dataset.dialect import Dialect
 from peer.data.dataset.fields import Field
-from peer.data.dataset.schema import COLOURS, Schema, Statistics
+from peer.data.dataset.schema import Schema, Statistics
 from peer.data.encoding.layout import with_optional
 from peer.data.encoding.own import OwnEncoding
+from peer.migrate import cards
 from peer.plan.tables.data import Encoding, Scale
 from peer.plan.tables.pretrained import LoraPlan, PretrainedPlan
 
 Reads = Literal["text", "images"]
 _NOT_STORED = pydantic.Field(exclude=True)
+_STORED_IF_SET = pydantic.Field(exclude_if=operator.not_)
 _NOT_READ = pydantic.BeforeValidator(lambda _: None)
 SHARED: Final = (
-    "model", "seed", "task", "schema", "encoding", "statistics", "fields", "labels", "data_version",
-    "calling", "is_opaque",
+    "model", "seed", "task", "schema", "encoding", "statistics", "fields", "labels",
+    "reads_by_position", "calling", "is_opaque",
 )  # fmt: skip
 """The fields of a card without which nobody could tell what inputs and outputs mean."""
 SHARED_OF_BASE: Final = ("name", "digest", "reads", "options", "lora", "columns")
@@ -79,10 +82,9 @@ class SiteTable:
 class Preprocessing:
     """How data became inputs and labels. A `Dataset` has it, and hands it on to its `ModelCard`.
 
-    `dialect`: how the training's file was written. `with_identifiers`: the columns of an array that
-    still holds the identifiers which training left out. `data_version`: 1 where inputs are read as
-    release f270cb2 read them. `fields`: the inputs that a sample of a torch Dataset is packed of.
-    `lacking`: the columns that count as missing at this site, although the encoding requires them.
+    `dialect`: how the training's file was written. `fields`: the inputs that a sample of a torch
+    Dataset is packed of. `lacking`: the columns that count as missing at this site, although the
+    encoding requires them.
     """
 
     statistics: Statistics | None = None
@@ -92,14 +94,17 @@ class Preprocessing:
     dialect: Dialect | None = None
     labels: tuple[str, ...] = ()
     """The table's label columns."""
-    with_identifiers: tuple[str, ...] = ()
-    data_version: int | None = None
+    reads_by_position: Annotated[bool, _STORED_IF_SET] = False
+    """Whether the model knows no names of columns; see `peer.data.sources.by_position`."""
+    has_plain_split: Annotated[bool, _STORED_IF_SET] = False
+    """Whether this site's samples were split one by one, with no regard to subjects, copies and
+    time. Its stored sides then hold, and validation samples are drawn one by one, too."""
     base: BaseCard | None = None
     """The pretrained model."""
     fields: tuple[Field, ...] = ()
-    lacking: tuple[str, ...] = ()
-    calling: Calling | None = None
-    """How a user's module is called; None for other models, and by the rules up to 0.5.0."""
+    lacking: Annotated[tuple[str, ...], _STORED_IF_SET] = ()
+    calling: Annotated[Calling | None, _STORED_IF_SET] = None
+    """How a user's module is called; None where its data are read as a built-in model's are."""
 
     @property
     def target(self) -> Scale | None:
@@ -133,11 +138,11 @@ class ModelCard(Preprocessing):
     """The table's columns that are no inputs."""
     task: str = field(default="classification", kw_only=True)
     """Classification, regression, or the import path of your own task."""
-    site: SiteTable | None = field(default=None, kw_only=True)
+    site: Annotated[SiteTable | None, _STORED_IF_SET] = field(default=None, kw_only=True)
     """What is known of the site's table."""
-    threshold: float | None = field(default=None, kw_only=True)
+    threshold: Annotated[float | None, _STORED_IF_SET] = field(default=None, kw_only=True)
     """The probability from which the second of two classes is the answer, if one is set."""
-    is_opaque: bool = field(default=False, kw_only=True)
+    is_opaque: Annotated[bool, _STORED_IF_SET] = field(default=False, kw_only=True)
     """Whether only the user's code knows how to call the module. The `schema` is then empty."""
     own: Annotated[OwnEncoding | None, _NOT_STORED] = field(default=None, kw_only=True)
     """The site's own encoding. It is stored with the blend that uses it, because a card may be
@@ -183,53 +188,26 @@ class ModelCard(Preprocessing):
         further = () if self.own is None else self.own.cells.columns[len(self.own.shared.columns) :]
         return (*(self.schema.features or ()), *(column.name for column in further))
 
-    @model_serializer(mode="wrap")
-    def _in_stored_order(self, dump: SerializerFunctionWrapHandler) -> Any:
-        """Keep the order of the keys: a card's bytes enter the digest of a model to start from."""
-        first = "model factory seed schema left_out statistics encoding dialect labels task"
-        stored = dict.fromkeys(first.split()) | dump(self)
-        for key in ("lacking", "site", "threshold", "calling", "is_opaque"):
-            if not getattr(self, key):
-                stored.pop(key, None)
-        for key in ("doubt", "is_augmented", "keeps_base"):
-            if self.calling is not None and not getattr(self.calling, key):
-                stored.get("calling", {}).pop(key, None)
-        return stored
+    def __setstate__(self, attributes: dict[str, Any]) -> None:
+        """Take the attributes of a pickle, which may have been stored long ago."""
+        vars(self).update(cards.converted(attributes))
 
 
 def with_order_of(earlier: ModelCard | None, card: ModelCard) -> ModelCard:
-    """Return a `card` whose site's table has the order of an `earlier` card's. Without one, it
-    has the order of `card.columns`, as they had before release 0.5.0."""
+    """Return a `card` whose site's table has the order of an `earlier` card's. If that knows none,
+    it has the order of `card.columns`."""
     if card.site is None:
         return card
     order = earlier.site.order if earlier and earlier.site else ()
     return replace(card, site=replace(card.site, order=order))
 
 
-@dataclass(frozen=True)
-class _Card1:
-    """A card of release f270cb2. It names no columns; `labels` are the names of the classes."""
-
-    model: str
-    factory: str | None
-    shape: tuple[int, ...]
-    classes: int
-    labels: tuple[str, ...] | None
-    scale: float
-    seed: int
-    left_out: tuple[str, ...] = ()
-    text: bool = False
-
-
-_CARD, _CARD_1, _OBJECT = TypeAdapter(ModelCard), TypeAdapter(_Card1), TypeAdapter(dict[str, Any])
+_CARD, _OBJECT = TypeAdapter(ModelCard), TypeAdapter(dict[str, Any])
 
 
 def card_fields(card: ModelCard) -> dict[str, Any]:
     """Return a card as a JSON object with its version."""
-    # Version 8 adds only `calling`, and 9 these two. So earlier devices can read all other cards.
-    is_newest = card.is_opaque or (card.calling is not None and card.calling.keeps_base)
-    version = CARD.version if is_newest else 7 if card.calling is None else 8
-    return {CARD.key: version, **_CARD.dump_python(card, mode="json")}
+    return {**CARD.fields, **_CARD.dump_python(card, mode="json")}
 
 
 def card_text(card: ModelCard) -> str:
@@ -244,12 +222,7 @@ def read_card(text: bytes | str, source: Path) -> ModelCard:
     """
     fields = _OBJECT.validate_json(text)
     CARD.check(fields, source)
-    if "shape" not in fields:
-        return _CARD.validate_json(text)
-    old = _CARD_1.validate_json(text)
-    colour = COLOURS.get(old.shape[0]) if len(old.shape) == 3 else None
-    schema = Schema(old.shape, old.classes, old.labels, None, colour, old.scale, old.text)
-    return ModelCard(old.model, old.factory, old.seed, schema, old.left_out, data_version=1)
+    return _CARD.validate_json(json.dumps(cards.converted(fields)))
 
 
 def card_for_others(card: ModelCard, *, with_folder: bool = False) -> ModelCard:

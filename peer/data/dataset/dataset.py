@@ -32,7 +32,8 @@ class Dataset(Preprocessing):
     reads itself may be `LazyRows`. `drawn`: the test set was drawn by the seed. Labels that are
     numbers, the units and the cells are as `PeerData` has them. `in_time`, `own` and
     `site_tables` have an entry for each site. The samples of `validation_x` are those of the user's
-    validation loaders, if there are any.
+    validation loaders, if there are any. Data with a plain split have the `train_place` and
+    `test_place` [m] of each sample in their source.
     """
 
     train_x: Array
@@ -52,6 +53,8 @@ class Dataset(Preprocessing):
     drawn: bool = False
     train_unit: Labels | None = field(default=None, kw_only=True)
     test_unit: Labels | None = field(default=None, kw_only=True)
+    train_place: Labels | None = field(default=None, kw_only=True)
+    test_place: Labels | None = field(default=None, kw_only=True)
     in_time: tuple[bool, ...] = field(default=(), kw_only=True)
     train_cells: Array | None = field(default=None, kw_only=True)
     test_cells: Array | None = field(default=None, kw_only=True)
@@ -62,6 +65,8 @@ class Dataset(Preprocessing):
     validation_group: Labels | None = field(default=None, kw_only=True)
     batch_size: int = field(default=1, kw_only=True)
     """That of the median site's DataLoader, for a user's module."""
+    has_surplus: bool = field(default=False, kw_only=True)
+    """Whether the peer has only some of these samples, which its stored sides name."""
 
     def in_memory(self) -> Dataset:
         """Return the data set with arrays as its inputs, unless a loader must make their batches.
@@ -147,8 +152,6 @@ class Samples(NamedTuple):
     """Whether `class_names` are a list of the user's, and not gathered from the labels."""
     outputs_for: Callable[[int], int] | None = None
     """Returns how many classes a user's module tells apart, if it is built for so many."""
-    advice: tuple[str, ...] = ()
-    """Warnings on a user's module, which are wrong in a federation with the rules of 0.5.0."""
     validation: tuple[Array, Array] | None = None
     """The inputs and labels of the user's validation loaders, of the same source as `train`."""
 

@@ -136,9 +136,6 @@ def deal(
     if poison is not None:
         train_x, train_y = poison(np.asarray(train_x), train_y, dataset.classes)
     test_x, test_y = transform(dataset.test_x[test], dataset.test_y[test], kind)
-    # Earlier releases drew validation samples without units, and their states go on so. Epsilon
-    # needs the units in any case, because they bound what one subject adds to a sum.
-    is_former = dataset.data_version and not plan.epsilon
     test_unit = None if dataset.test_unit is None else dataset.test_unit[test]
     if (rows := unread(test_x)) and dataset.calling and dataset.calling.label_kind == "loss":
         # Such a loss is of a whole batch, so a verdict has one observation for each.
@@ -153,7 +150,7 @@ def deal(
         dataset.class_names,
         dataset.target,
         dataset.is_coded,
-        None if dataset.train_unit is None or is_former else dataset.train_unit[train],
+        None if dataset.train_unit is None else dataset.train_unit[train],
         test_unit,
         dataset.is_in_time(index),
         None if dataset.train_cells is None else dataset.train_cells[train],
@@ -286,10 +283,9 @@ class Dealer:
         plan, most = self._plan, self._plan.partition.test_per_peer
         if not len(y):
             return np.empty(0, dtype=np.int64)
-        # Earlier releases balanced every test pool, and their studies go on with it.
-        if self._balanced or self._dataset.data_version in (1, 2):
+        if self._balanced:
             return pool_indices(y, plan)
-        # Where the balanced pool has the right shares, it stays: stored studies were tested on it.
+        # Where the balanced pool has the right shares, it serves.
         pool, counts = pool_indices(y, plan), np.bincount(y)
         drawn = np.bincount(y[pool], minlength=len(counts))
         if np.abs(drawn - counts * len(pool) / len(y)).max() >= 1:

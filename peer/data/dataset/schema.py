@@ -24,9 +24,6 @@ from peer.wording import flag, option
 COLOURS = {1: "grey", 3: "rgb", 4: "rgba"}
 """The colour mode of images by their channels."""
 _StoredIfTrue = Annotated[bool, pydantic.Field(exclude_if=operator.not_)]
-_AS_BEFORE = "where release 0.5.0 or an earlier one began the federation, add " + option(
-    "version", 4
-)
 
 
 @dataclass(frozen=True)
@@ -65,7 +62,7 @@ class Schema:
         """The one JSON text of this schema; ASCII."""
         fields = dict(vars(self))
         for name in ("encoding", "base", "is_ragged", "keeps_unit"):
-            if not fields[name]:  # as peers have it that know none of these
+            if not fields[name]:  # stored digests were made without them
                 del fields[name]
         return json.dumps(fields, sort_keys=True, separators=(",", ":")).encode()
 
@@ -104,11 +101,11 @@ def _differences(theirs: Schema, ours: Schema) -> Iterator[Difference]:
         yield _features(theirs.features, ours.features)
     if theirs.is_ragged != ours.is_ragged:
         said = ("inputs of one shape", "inputs of several shapes")
-        hint = "pad or cut the inputs alike at all peers; " + _AS_BEFORE
+        hint = "pad or cut the inputs alike at all peers"
         yield Difference(said[theirs.is_ragged], said[ours.is_ragged], hint)
     if theirs.keeps_unit != ours.keeps_unit:
         said = ("a model that learns the standardised label", "a model in the label's unit")
-        hint = "give all peers the same module, weights and step; " + _AS_BEFORE
+        hint = "give all peers the same module, weights and step"
         yield Difference(said[theirs.keeps_unit], said[ours.keeps_unit], hint)
     if theirs.colour != ours.colour:
         yield Difference(
@@ -137,13 +134,12 @@ def _differences(theirs: Schema, ours: Schema) -> Iterator[Difference]:
         yield Difference(
             f"inputs that are multiplied by {theirs.scale:.4g}",
             f"inputs that are multiplied by {ours.scale:.4g}",
-            "store the inputs of all peers as bytes (0 to 255), or all as floats; " + _AS_BEFORE,
+            "store the inputs of all peers as bytes (0 to 255), or all as floats",
         )
     if theirs.encoding != ours.encoding:
         yield Difference(
             _encoding(theirs), _encoding(ours),
-            "upgrade a peer that has no encoding; give one that began with others a new "
-            + flag("state"),
+            "give a peer that began with others a new " + flag("state"),
         )  # fmt: skip
 
 
@@ -163,11 +159,7 @@ def _features(theirs: tuple[str, ...] | None, ours: tuple[str, ...] | None) -> D
     if theirs is None or ours is None:
         said = ("a table with named columns", "inputs without names")
         theirs_said, ours_said = said if ours is None else said[::-1]
-        return Difference(
-            theirs_said, ours_said,
-            "give all peers tables, or all peers arrays; where release f270cb2 began the "
-            "federation, add &version=1 to a new peer's table",
-        )  # fmt: skip
+        return Difference(theirs_said, ours_said, "give all peers tables, or all peers arrays")
     return Difference(
         f"the columns {only(theirs, ours)}", f"the columns {only(ours, theirs)}",
         "give the tables of all peers the same columns; "

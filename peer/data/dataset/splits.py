@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 import numpy as np
 import numpy.typing as npt
 
+from peer.base.logs import warn_once
 from peer.base.rng import Purpose, generator, integer_seed
 from peer.data.dataset.dataset import Array, Dataset, Labels
 from peer.data.dataset.lazy_rows import concatenated, unread
@@ -141,14 +142,68 @@ class Sides(NamedTuple):
     test: Keys
 
 
+def keys_of(dataset: Dataset) -> Sides:
+    """Return the keys of a data set's samples. Raises UserError.
+
+    Nothing but its stored sides repeats a plain split. So there, equal inputs are told apart by
+    their order in the source: their labels may differ.
+    """
+    sides = Sides(hashes(dataset.train_x), hashes(dataset.test_x))
+    if not dataset.has_plain_split:
+        return sides
+    assert dataset.train_place is not None and dataset.test_place is not None
+    keys = np.concatenate(sides)
+    order = np.argsort(np.concatenate([dataset.train_place, dataset.test_place]))
+    keys[order] = numbered_copies(keys[order])
+    return Sides(*np.split(keys, [len(sides.train)]))
+
+
+def rearranged(dataset: Dataset, train: Labels, test: Labels) -> Dataset:
+    """Return the data set with other sides, of places among its training and then test samples."""
+    parts: dict[str, Any] = {}
+    for name in ("x", "y", "group", "unit", "cells", "place"):
+        if (first := getattr(dataset, f"train_{name}")) is not None:
+            both = concatenated([first, getattr(dataset, f"test_{name}")])
+            parts |= {f"train_{name}": both[train], f"test_{name}": both[test]}
+    return replace(dataset, **parts)
+
+
 def keep_sides(dataset: Dataset, stored: Sides | None) -> tuple[Dataset, Sides | None]:
     """Return the data set with known samples on their `stored` side, and the sides to store.
 
     New samples join the side of their unit, or stay where the draw put them. A split that the user
     made stays as it is. Warns when the data have changed.
     """
-    fresh = Sides(hashes(dataset.train_x), hashes(dataset.test_x))
-    if stored is None or all(map(np.array_equal, fresh, stored)):
+    fresh = keys_of(dataset)
+    if stored is None:
+        return dataset, fresh
+    if dataset.has_plain_split:
+        return _with_plain_split(dataset, fresh, stored)
+    return _on_stored_sides(dataset, fresh, stored)
+
+
+def _with_plain_split(dataset: Dataset, fresh: Sides, stored: Sides) -> tuple[Dataset, Sides]:
+    """Return what `keep_sides` does, with training samples that neither units nor time tie."""
+    keys, count = np.concatenate(fresh), len(fresh.train)
+    rank = _ranks(keys, np.concatenate(stored))
+    order = np.argsort(rank, kind="stable")
+    if dataset.has_surplus and np.isin(fresh.train, stored.train).any():
+        order = order[rank[order] < sum(map(len, stored))]
+    train, test = order[order < count], order[order >= count]
+    dataset = rearranged(dataset, train, test)
+    dataset, sides = _on_stored_sides(dataset, Sides(keys[train], keys[test]), stored)
+    trained, tested = dataset.train_unit, dataset.test_unit
+    if trained is not None and tested is not None and (shared := np.isin(tested, trained).sum()):
+        warn_once(
+            f"{shared:,} test samples equal a training sample or share its subject, so the scores "
+            "may be too good; a newly drawn split keeps them apart"
+        )
+    return replace(dataset, train_unit=None, in_time=()), sides
+
+
+def _on_stored_sides(dataset: Dataset, fresh: Sides, stored: Sides) -> tuple[Dataset, Sides]:
+    """Return what `keep_sides` does, for samples whose keys are `fresh`."""
+    if all(map(np.array_equal, fresh, stored)):
         return dataset, fresh
     keys, before = np.concatenate(fresh), np.concatenate(stored)
     copies, earlier = numbered_copies(keys), numbered_copies(before)
@@ -172,20 +227,20 @@ def keep_sides(dataset: Dataset, stored: Sides | None) -> tuple[Dataset, Sides |
         _warn_of_moved(fresh, stored)
     if not dataset.drawn or held.all():
         return dataset, fresh
-    parts: dict[str, Any] = {}
     # The stored order first, so that a restart with the same data draws the same batches.
-    places = np.argsort(earlier)
-    rank = places[np.searchsorted(earlier, copies, sorter=places) % len(places)]
-    order = np.argsort(np.where(known, rank, len(earlier)), kind="stable")
+    order = np.argsort(_ranks(copies, earlier), kind="stable")
     train, test = order[~held[order]], order[held[order]]
-    for name in ("x", "y", "group", "unit", "cells"):
-        if (first := getattr(dataset, f"train_{name}")) is not None:
-            both = concatenated([first, getattr(dataset, f"test_{name}")])
-            parts |= {f"train_{name}": both[train], f"test_{name}": both[test]}
     # A sample that is gone may come back.
     trained = np.concatenate([keys[train], stored.train[gone[: len(stored.train)]]])
     tested = np.concatenate([keys[test], stored.test[gone[len(stored.train) :]]])
-    return replace(dataset, **parts), Sides(trained, tested)
+    return rearranged(dataset, train, test), Sides(trained, tested)
+
+
+def _ranks(keys: Keys, stored: Keys) -> Labels:
+    """Return the place [m] of each key among distinct `stored` ones; their number for a new key."""
+    places = np.argsort(stored)
+    nearest = places[np.searchsorted(stored, keys, sorter=places) % len(places)]
+    return np.where(stored[nearest] == keys, nearest, len(stored))
 
 
 def _warn_of_moved(fresh: Sides, stored: Sides) -> None:

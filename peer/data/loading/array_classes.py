@@ -74,10 +74,10 @@ class ArrayClasses:
             labels = [name for name in labels if self.counts[name] > 1]
         return Summary(classes=tuple(labels))
 
-    def merged(self, sites: Sequence[Summary], former: Collection[str] = ()) -> tuple[str, ...]:
+    def merged(self, sites: Sequence[Summary], last: Collection[str] = ()) -> tuple[str, ...]:
         """Return the labels of all sites, in the order of the first that has them all, or sorted.
 
-        A module with too few outputs keeps its `former` classes, and then those of most sites.
+        A module with too few outputs keeps its `last` classes, and then those of most sites.
         Raises UserError.
         """
         labels = merged_classes(sites)
@@ -88,7 +88,7 @@ class ArrayClasses:
         votes = Counter(name for site in sites for name in site.classes)
 
         def rank(name: str) -> tuple[bool, int, int]:
-            return name not in former, -votes[name], -self.counts.get(name, 0)
+            return name not in last, -votes[name], -self.counts.get(name, 0)
 
         kept = set(sorted(labels, key=rank)[: self.room_for(len(labels))])
         return tuple(name for name in labels if name in kept)
@@ -187,7 +187,7 @@ def _renumbered(data: Dataset, numbers: Array) -> Dataset:
         y = numbers[getattr(data, f"{side}_y")]
         kept = np.flatnonzero(y >= 0)
         parts[f"{side}_y"] = y[kept]
-        for key in (f"{side}_x", f"{side}_group", f"{side}_unit"):
+        for key in (f"{side}_x", f"{side}_group", f"{side}_unit", f"{side}_place"):
             if len(kept) < len(y) and (values := getattr(data, key, None)) is not None:
                 parts[key] = values[kept]
     return replace(data, **parts)

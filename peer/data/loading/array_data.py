@@ -11,7 +11,7 @@ import numpy as np
 from peer.data.dataset.classes import MAX_CLASSES, one_class
 from peer.data.dataset.dataset import Array, Dataset, Labels, Samples, SampleSites, is_text
 from peer.data.dataset.lazy_rows import as_rows, unread
-from peer.data.dataset.schema import Schema, Statistics
+from peer.data.dataset.schema import Statistics
 from peer.data.dataset.splits import DEFAULT_TEST, hashes, mixed, shard_indices, split_items, take
 from peer.data.dataset.units import Content, Evidence, by_keys, content_of, count_of
 from peer.data.encoding.column import Column
@@ -51,7 +51,6 @@ class ArrayData(LocalData):
             reading = replace(reading, request=replace(reading.request, targets="numbers"))
         super().__init__(reading)
         self._decide_unit = samples.decide_unit
-        self.advice = samples.advice
         name, seed, request = self.name, self.plan.seed, reading.request
         if samples.text and self.plan.class_names is not None:
             raise UserError(
@@ -79,9 +78,9 @@ class ArrayData(LocalData):
         self._rows = len(data.train_y) + len(data.test_y)
         if self.plan.epsilon:  # a unit's samples share one weight, and copies are no subject
             data = replace(data, train_unit=None, test_unit=None)
-        if (part := shard(request.options.get("shard"))) is not None:
-            unit = None if "version" in request.options else data.train_unit
-            data = _sharded(data, shard_indices(len(data.train_y), part, seed, name, unit))
+        if (part := shard(request.options.get("shard"))) and not request.has_plain_split:
+            chosen = shard_indices(len(data.train_y), part, seed, name, data.train_unit)
+            data = _sharded(data, chosen)
         if self.standardise or all(map(_is_small, (data.train_x, data.test_x))):
             data = data.in_memory()
         elif not reading.dealt and data.base is None:  # its pixels identify an image
@@ -108,10 +107,6 @@ class ArrayData(LocalData):
         needed = self.classes.needed(dataset)
         needs_outputs = self.classes.room_for(needed) < needed
         return UnknownClasses(counts, needs_outputs, self.classes.remedy(dataset))
-
-    def has_inputs_of(self, schema: Schema) -> bool:
-        """See `LocalData`."""
-        return (self._data.shape, self._data.scale) == (schema.shape, schema.scale)
 
     @cached_property
     def summaries(self) -> list[Summary]:
@@ -204,7 +199,7 @@ def _compared(
         (rows := unread(x)) and rows.is_streamed and not rows.source.makes_batches for x, _ in parts
     )
     is_known = request.text.partition(":")[0] in DATA_SETS
-    if is_known or (is_dealt and (is_large or "version" in request.options)):
+    if is_known or (is_dealt and is_large):
         return parts, Content()
     if not request.pretrained:  # a base identifies its images itself
         parts = [(np.asanyarray(x) if _is_small(x) else _spooled(x), y) for x, y in parts]
@@ -263,17 +258,18 @@ def _parted(samples: Samples, reading: Reading, share: float | None) -> Dataset:
         raise UserError(f"{name} has a test set of its own", "leave out test=")
     else:
         test = _checked(*samples.test, f"{name}, test data", targets, text=samples.text)
+        kept, held = np.split(np.arange(len(train[1]) + len(test[1])), [len(train[1])])
     shape = train[0].shape[1:]
     if test[0].shape[1:] != shape:
         raise UserError(f"{name}: training inputs are {shape}, test inputs {test[0].shape[1:]}")
     if samples.test is not None and not samples.text:
         (train, test), content = _compared([train, test], reading)
-        kept, held = np.split(np.arange(len(train[1]) + len(test[1])), [len(train[1])])
     units: list[Labels | None] = [None, None]
     is_needed = samples.test is None and may_overlap(len(train[1]) + len(test[1]), reading)
     if content.key is not None and (is_needed or count_of(content.key) < len(content.key)):
         units = [content.key.view(np.int64)[side] for side in (kept, held)]
-        warn_of_copies(name, [Evidence(np.isin(np.arange(len(content.key)), held), content.whole)])
+        is_held = np.isin(np.arange(len(content.key)), held)
+        warn_of_copies(name, [Evidence(is_held, content.whole)], reading)
     validation: tuple[Array | None, Array | None] = None, None
     if samples.validation is not None:
         validation = _checked(*samples.validation, f"{name}, validation data", targets)
@@ -304,6 +300,8 @@ def _parted(samples: Samples, reading: Reading, share: float | None) -> Dataset:
         batch_size=samples.batch_size,
         train_unit=units[0],
         test_unit=units[1],
+        train_place=kept if request.has_plain_split else None,
+        test_place=held if request.has_plain_split else None,
         validation_x=validation[0],
         validation_y=validation[1],
         validation_group=validation_group,

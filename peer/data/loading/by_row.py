@@ -35,7 +35,7 @@ def check_classes(samples: Samples, reading: Reading) -> bool:
     """Tell whether the number of classes of arrays, images or a text is known without the samples.
 
     Raises UserError if their names would come from the samples. DP-SGD on class numbers only warns,
-    so that programs of earlier releases go on; a floor refuses that.
+    since they tell no more than their largest; a floor refuses that.
     """
     request = reading.request
     if samples.text:

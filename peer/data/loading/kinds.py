@@ -99,10 +99,6 @@ class RawSamples(RawData):
         samples = self._samples
         if (x := unread(samples.train[0])) and x.ndim == 4:
             check_image_size(reading.request.text, x.shape[1:], len(x), reading.plan)
-        # A new peer does not know its federation's rules yet.
-        if reading.card is not None or not reading.is_new:
-            for advice in samples.advice:
-                warn_once(advice)
         return ArrayData(samples, reading)
 
     def task(self) -> tuple[str, str]:
@@ -143,11 +139,8 @@ def base_for(reading: Reading, reads: Reads) -> Base:
     request = reading.request
     model = request.sources.texts.model
     stored = reading.card.base if reading.card else None
-    former = "version" in request.options
     try:
-        return Base.of_plan(
-            reading.plan, model, reads, request.device, stored=stored, former=former
-        )
+        return Base.of_plan(reading.plan, model, reads, request.device, stored=stored)
     except UserError as error:
         raise UnusableBaseError(
             error.message, error.hint, option=error.option, value=error.value

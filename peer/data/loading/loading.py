@@ -7,15 +7,12 @@ A spec is a source's name, an argument after a colon where it takes one, and opt
     [table:]FILES#label=COLUMN[&group=COLUMN&omit=COLUMNS&...], also as csv:, xlsx: and so on
     images:FOLDER[#size=N&colour=grey|rgb]
     text:FILE[#words=V&window=L&vocabulary=FILE&topic=N]
-    ...#shard=i/n&test=FRACTION&version=1
+    ...#shard=i/n&test=FRACTION
 
 `shard` keeps the i-th (from 0) of n shares of the training data; `test` is the share held out for
 testing where the data have no test set of their own (0.2 if not given). `standardise` centres
 and scales every feature, by one encoding for the whole federation. FILES are paths
-and patterns (`site/*.csv`), COLUMNS names, with `|` between them; see `spec`. `version=1` reads
-the data as release f270cb2 did; it and `version=2` (5db6c07) deal class-balanced test samples.
-They and `version=3` (4d309dc) split without regard to subjects, copies and time. All of them and
-`version=4` (a03253c9) convert arrays and loaders for a user's module as for a built-in one.
+and patterns (`site/*.csv`), COLUMNS names, with `|` between them; see `spec`.
 """
 
 from __future__ import annotations
@@ -31,17 +28,17 @@ from peer.data.dataset.dataset import Dataset, Samples
 from peer.data.loading.by_row import check_draw
 from peer.data.loading.kinds import read_raw
 from peer.data.loading.local_data import LocalData
-from peer.data.loading.reading import Reading, takes_changes
+from peer.data.loading.reading import Draw, Reading, takes_changes
 from peer.data.pretrained.base import uses_base
 from peer.data.sources.arrays import npz_parts, read_npz
+from peer.data.sources.by_position import reader_by_position
 from peer.data.sources.functions import for_own_module
 from peer.data.sources.objects import has_folders, read_object
 from peer.data.sources.registry import parse_spec, reader_of
 from peer.data.sources.spec import Request, flag, fraction, shard
 from peer.data.sources.tabular import table_files
-from peer.data.sources.version_1 import former_reader
 from peer.plan import Plan
-from peer.plan.catalog import CUSTOM, HUB, LANGUAGE_MODEL
+from peer.plan.catalog import CUSTOM, DATA_SETS, HUB, LANGUAGE_MODEL
 from peer.plan.tables.data import Encoding, TablePlan, Targets
 
 __all__ = ["LocalData", "data_key", "infer_task", "load_dataset", "read_data"]
@@ -59,6 +56,7 @@ def read_data(
     device: str = "cpu",
     is_new: bool = False,
     sources: Sources | None = None,
+    draw: Draw | None = None,
 ) -> LocalData:
     """Read the data that `spec` names, for a task that takes `targets`; see `Reading` for the rest.
 
@@ -87,14 +85,12 @@ def read_data(
         by_cell=plan.has_noise and (not dealt or encoding is not None),
         codes=card.site.codes if card and card.site else None, sources=sources, device=device,
     )  # fmt: skip
-    if card is not None and card.data_version is not None:
-        request = replace(request, options={**options, "version": str(card.data_version)})
+    if card is not None:
+        request = _by_card(request, card, plan)
     if request.takes_classes:
         request = _for_growing_data(request, plan, card, is_new=is_new)
-    if options.get("version") == "4":  # nothing but a module's own rules has come since
-        request = replace(request, options={k: v for k, v in options.items() if k != "version"})
-    elif "version" in request.options:
-        read = former_reader(read, request)
+    if request.by_position:
+        read = reader_by_position(read, request)
     elif has_own_module(plan, sources) and (card is None or card.calling is not None):
         request = replace(
             request,
@@ -104,9 +100,18 @@ def read_data(
         )
         read = _read_npz_for_module if read is read_npz else read
     raw = read_raw(read, request)
-    reading = Reading(spec, request, plan, dealt, index, card, is_new)
+    reading = Reading(spec, request, plan, dealt, index, card, is_new, draw)
     check_draw(reading, raw.roles)
     return raw.local(reading)
+
+
+def _by_card(request: Request, card: ModelCard, plan: Plan) -> Request:
+    """Return a request with the properties of a stored model's inputs and split."""
+    # Built-in data have no units, so every draw of them is plain. Epsilon needs the units in any
+    # case, because they bound what one subject adds to a sum.
+    is_exempt = request.text.partition(":")[0] in DATA_SETS or bool(plan.epsilon)
+    has_plain_split = card.has_plain_split and not is_exempt
+    return replace(request, by_position=card.reads_by_position, has_plain_split=has_plain_split)
 
 
 def _for_growing_data(

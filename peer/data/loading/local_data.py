@@ -12,7 +12,7 @@ import numpy as np
 from peer import wording
 from peer.data.dataset.calling import Calling
 from peer.data.dataset.dataset import Array, Dataset
-from peer.data.dataset.schema import Schema, Statistics
+from peer.data.dataset.schema import Statistics
 from peer.data.dataset.splits import Sides
 from peer.data.encoding.scales import encoding_of
 from peer.data.encoding.summary import LEAST_ROWS, Summary, merge
@@ -43,8 +43,6 @@ class LocalData(ABC):
     Each kind of data has a subclass; see `peer.data.loading.kinds`.
     """
 
-    advice: tuple[str, ...] = ()
-    """See `Samples`."""
     roles: TablePlan = TablePlan()
     """See `RawData`."""
     classes: ArrayClasses | None = None
@@ -83,17 +81,9 @@ class LocalData(ABC):
     def unknown_classes(self, dataset: Dataset) -> UnknownClasses | None:
         """Return the classes that the model of a `dataset` of these data lacks, if any."""
 
-    def has_inputs_of(self, schema: Schema) -> bool:  # noqa: ARG002
-        """Tell whether the inputs have the shape and the scale of a schema before any encoding."""
-        return False
-
     def known_sides(self, stored: Sides | None) -> Sides | None:
         """Return the `stored` sides of a peer's rows, with the hashes that these have today."""
         return stored
-
-    def options_of_version_2(self) -> list[str]:
-        """Return the options of a spec by which these data get the inputs of release 5db6c07."""
-        return []
 
     @abstractmethod
     def _encoded(self, encoding: Encoding) -> Dataset:
@@ -130,17 +120,23 @@ class LocalData(ABC):
         else:
             key = "epsilon" if self.plan.epsilon else "[privacy]"
             dataset = self._by_itself(f"under {key} no summary is made; {_IN_THE_PLAN}")
-        if version := self.reading.request.options.get("version"):
-            dataset = replace(dataset, data_version=int(version))
-        if self.reading.request.as_written and dataset.calling is None:
+        request = self.reading.request
+        is_thinned = "shard" in request.options or self.roles.train_rows is not None
+        dataset = replace(
+            dataset,
+            reads_by_position=request.by_position,
+            has_plain_split=request.has_plain_split,
+            has_surplus=request.has_plain_split and is_thinned,
+        )
+        if request.as_written and dataset.calling is None:
             dataset = replace(dataset, calling=Calling())
         if not quiet:
             advise(dataset, self.reading.spec, self.plan, dealt=self.reading.dealt)
         return dataset
 
-    def dataset_as_before(self) -> Dataset:
-        """Return the data set as peers read it that know no encodings. Raises UserError."""
-        return self._by_itself("the others take complete numbers only: upgrade panmesh there")
+    def dataset_without_encoding(self) -> Dataset:
+        """Return the data set for a federation whose model has no encoding. Raises UserError."""
+        return self._by_itself("the federation's model takes complete numbers only")
 
     def _by_itself(self, hint: str) -> Dataset:
         dataset = self._unencoded(hint)

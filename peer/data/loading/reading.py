@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from peer.data.dataset.card import ModelCard
+from peer.data.dataset.dataset import Array
 from peer.data.sources.spec import Request
 from peer.plan import Plan
 from peer.plan.catalog import DATA_SETS
+
+Draw = Callable[[Array, Array, float, int], Array]
+"""Classes [m], groups [m], a share and the seed -> which samples [m] are for testing."""
 
 
 def takes_changes(plan: Plan) -> bool:
@@ -28,6 +33,8 @@ class Reading:
     card: ModelCard | None = None
     is_new: bool = False
     """Whether that peer has learned nothing yet, so its card is that of a model to start from."""
+    draw: Draw | None = None
+    """What draws the test samples, in place of the usual rule."""
 
     @property
     def is_private(self) -> bool:
@@ -38,9 +45,9 @@ class Reading:
     @property
     def splits_by_row(self) -> bool:
         """Whether each row's side of the split depends on that row alone. Simulated sites split as
-        real ones do. Under DP-SGD, shards and the data of earlier releases keep their split."""
+        real ones do. Under DP-SGD, shards and a plain split keep their sides."""
         plan = self.plan
         is_of_sites = self.is_private or (plan.has_noise and plan.partition.kind == "sites")
-        keeps_split = bool(self.request.options.keys() & {"shard", "version"})
+        keeps_split = "shard" in self.request.options or self.request.has_plain_split
         keeps_split |= plan.partition.kind == "natural"
         return bool(plan.epsilon) or (is_of_sites and not keeps_split)

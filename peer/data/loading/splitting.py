@@ -21,7 +21,8 @@ def drawn(unit: Keys | None, y: Rows, group: Rows, share: float, reading: Readin
     class its exact share. Raises UserError for a single sample.
     """
     plan, request = reading.plan, reading.request
-    unit = None if "version" in request.options else unit
+    if reading.draw is not None and len(y) > 1:
+        return reading.draw(y, group, share, plan.seed)
     if unit is None or _is_shared(reading) or len(y) == 1:
         return held_by_place(unit, y, group, share, plan.seed, name=request.text)
     return held_by_key(unit, y, share, plan.seed)
@@ -39,13 +40,13 @@ def may_overlap(count: int, reading: Reading) -> bool:
     Another site may have the same samples, and must hold out the same ones for validation.
     [choice] Over 50,000 samples, sorting them in every round costs too much.
     """
-    return count <= 50_000 and not (_is_shared(reading) or "version" in reading.request.options)
+    return count <= 50_000 and not _is_shared(reading)
 
 
-def warn_of_copies(source: str, found: Sequence[Evidence]) -> None:
+def warn_of_copies(source: str, found: Sequence[Evidence], reading: Reading) -> None:
     """Warn of samples that repeat others, in the evidence of all sites that were read together."""
     parts = [(own.held, own.whole) for own in found if own.whole is not None]
-    if not parts:
+    if not parts or reading.request.has_plain_split:  # `keep_sides` tells of the sides that hold
         return
     held, keys = map(np.concatenate, zip(*parts, strict=True))
     copies, total = len(keys) - count_of(keys), sum(len(own.held) for own in found)

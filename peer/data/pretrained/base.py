@@ -45,18 +45,18 @@ class Base:
     @classmethod
     def of_plan(
         cls, plan: Plan, model: str | None, reads: Reads, device: str = "cpu", *,
-        stored: BaseCard | None = None, former: bool = False,
+        stored: BaseCard | None = None,
     ) -> Base:  # fmt: skip
         """Return the base that the plan or --model names, for data of a kind.
 
         A name in --model is the owner's consent to a download. The base must be that of a `stored`
-        model; without one it pools as release 4d309dc did if `former`. Raises UserError.
+        model. Raises UserError.
         """
         name = plan.model.removeprefix(HUB) if plan.model.startswith(HUB) else None
         unread = BaseCard(
             name, None, stored.digest if stored else "", reads, plan.pretrained, plan.adapter
         )
-        base = cls._found(unread, model, device, former=former)
+        base = cls._found(unread, model, device)
         if stored is not None:
             _check_same_base(stored, base.card)
         return base
@@ -74,9 +74,7 @@ class Base:
         return replace(base, caches=False)  # predictions must not fill the disk
 
     @classmethod
-    def _found(
-        cls, card: BaseCard, model: str | None, device: str, *, former: bool = False
-    ) -> Base:
+    def _found(cls, card: BaseCard, model: str | None, device: str) -> Base:
         """Return the base of a card; with the card's digest, if any of its poolings has that."""
         files.require_extra()
         folder = None if card.folder is None else Path(card.folder)
@@ -93,10 +91,9 @@ class Base:
         else:
             card, title = replace(card, folder=None), card.title
             folder = _trained_on(card) or hub.hub_folder(card, download=model is not None)
-        is_former = former and not card.digest
-        found = poolings(folder, card.reads, title, frozen=card.lora is None and not is_former)
+        found = poolings(folder, card.reads, title, frozen=card.lora is None)
         digest = card.digest if card.digest in found else next(iter(found))
-        is_new = not (former or card.digest)
+        is_new = not card.digest
         return cls(replace(card, digest=digest), folder, found[digest], device, is_new=is_new)
 
     def inputs(self, items: Items, *, language_model: bool = False) -> Array:

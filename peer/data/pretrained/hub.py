@@ -51,7 +51,7 @@ def hub_folder(card: BaseCard, *, download: bool) -> Path:
     """
     folder, title = cached_folder(card), card.title
     lacking = _lacking(card, folder) if folder else {CONFIG}
-    # Earlier releases did not fetch these two, which seldom change the features.
+    # These two seldom change the features, and a stored model may have been trained without them.
     is_usable = lacking <= {MODULES, PROMPTS}
     if lacking and download:
         try:

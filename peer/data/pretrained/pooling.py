@@ -52,7 +52,7 @@ class Pooling(Enum):
 
 def poolings(folder: Path, reads: Reads, title: str, *, frozen: bool) -> dict[str, Pooling]:
     """Return the poolings of the base `title` by their digests. The first is that of new runs, and
-    the others are those that earlier releases may have used. Raises UserError."""
+    the others are those that a stored model may have. Raises UserError."""
     files = model_files(folder, reads, title)
     digests = [*map(file_digest, files)]
     settings = settings_in(folder, POOLING)

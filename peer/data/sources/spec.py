@@ -81,6 +81,10 @@ class Request:
     """How the stored model calls that module."""
     schema: Schema | None = field(default=None, kw_only=True)
     """That of the model which a device has learned of its own data. New samples must keep to it."""
+    by_position: bool = field(default=False, kw_only=True)
+    """Whether the stored model `reads_by_position`."""
+    has_plain_split: bool = field(default=False, kw_only=True)
+    """Whether that model has a plain split. Its stored sides then choose among all the samples."""
     has_own_task: bool = field(default=False, kw_only=True)
     infers_task: bool = field(default=False, kw_only=True)
     """Whether the module's outputs are to tell the task, so that `targets` do not count."""
@@ -90,11 +94,11 @@ class Request:
     @property
     def takes_classes(self) -> bool:
         """Whether labels are brought to a model's classes. Dealt data have all there are, and
-        release f270cb2 had other rules for their names."""
-        return not self.dealt and self.options.get("version") != "1"
+        the readers by position number their names themselves."""
+        return not (self.dealt or self.by_position)
 
 
-COMMON_OPTIONS = ("shard", "test", "version")
+COMMON_OPTIONS = ("shard", "test")
 LISTS = ("text", "omit", "keep", "categorical", "positive", "split_by_time", "test_from")
 """Options that take several values, between `|`; `split_list` takes them apart."""
 

@@ -18,8 +18,6 @@ import numpy as np
 
 from peer.base.files.atomic import OWNER_ONLY
 from peer.base.files.user_files import unwritable, write_output
-from peer.base.logs import warn_once
-from peer.data.dataset.calling import FORMER_RULES
 from peer.data.dataset.card import ModelCard, card_text
 from peer.errors import UserError, install
 from peer.export.inputs.kind import kind_of
@@ -94,7 +92,7 @@ def write_torch(model: Traceable, card: ModelCard, out: Path) -> None:
 
 
 def _allow_other_types(program: Any) -> None:
-    """Let a program convert its inputs. Callers of release 0.5.0 give token ids as floats."""
+    """Let a program convert its inputs, such as token ids that come as floats."""
     for node in [*program.graph.nodes]:
         if "_assert_tensor_metadata" in str(node.target) and node.args[0].op == "placeholder":
             program.graph.erase_node(node)
@@ -109,11 +107,6 @@ def write_onnx(model: Traceable, card: ModelCard, out: Path) -> None:
         import_module("onnxscript")  # torch's exporter needs it
     except ImportError:
         raise UserError("ONNX export needs extra packages", install("onnx")) from None
-    if card.calling is not None and any("int" in field.dtype for field in card.fields):
-        warn_once(
-            "the ONNX file takes whole numbers in their own type; up to release 0.5.0 it took "
-            "float32, and a model that is trained with " + FORMER_RULES + " does so again"
-        )
     try:
         # The exporter names each library that it could support, and warns of its own code.
         logging.getLogger("torch.onnx._internal.exporter._registration").setLevel(logging.ERROR)

@@ -21,7 +21,7 @@ from peer.data.encoding.cells import clean
 from peer.data.loading.local_data import LocalData
 from peer.data.pretrained.base import Base
 from peer.data.pretrained.items import ArrayImages, Items
-from peer.data.sources import version_1
+from peer.data.sources import by_position
 from peer.data.sources.arrays import channels_first, read_npz_arrays, read_npz_inputs
 from peer.data.sources.tabular import is_frame
 from peer.data.sources.texts import lines_of, read_prompts
@@ -99,14 +99,14 @@ class InputKind:
             inputs = table_tools().inputs_in(file, card, given)
             if inputs is not None:
                 return inputs
-        return _image_of_version_1(file, card) if card.data_version == 1 else self.of_images([file])
+        return _image_by_position(file, card) if card.reads_by_position else self.of_images([file])
 
     def of_images(self, files: list[Path]) -> Array:
         """Take image files; many as `LazyRows`."""
         from peer.data.sources.images import SCALE, read_image_inputs
 
         card = self.card
-        if card.data_version == 1:
+        if card.reads_by_position:
             return np.concatenate([self.of_file(file) for file in files])
         takes_bytes = [field.dtype for field in card.fields] == ["uint8"]
         return to_inputs(read_image_inputs(files, card.schema), 1.0 if takes_bytes else SCALE)
@@ -277,12 +277,12 @@ def has_names(rows: list[Any]) -> bool:
     return all(isinstance(row, dict) for row in rows) and any(rows)
 
 
-def _image_of_version_1(file: Path, card: ModelCard) -> Array:
-    """Return an image as release f270cb2 read it. Raises UserError."""
+def _image_by_position(file: Path, card: ModelCard) -> Array:
+    """Return an image for a model that `reads_by_position`. Raises UserError."""
     shape = card.schema.shape
     if len(shape) != 3:
         raise UserError(f"the model takes inputs of shape {shape}, not images")
-    pixels = version_1.read_pixels(file, shape)[None]
+    pixels = by_position.read_pixels(file, shape)[None]
     return to_inputs(pixels, 1.0 if card.schema.scale == 1 else 1 / 255)
 
 

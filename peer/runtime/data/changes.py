@@ -203,7 +203,7 @@ class Refusals:
         return True
 
     def _stay_away(self, _: object) -> Reply:
-        # The others wait for a peer that says "not yet", and take "bad request" for an old release.
+        # The others wait for a peer that says "not yet".
         raise RefusedError(Reason.GONE, self._reason)
 
 

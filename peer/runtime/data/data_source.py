@@ -27,13 +27,6 @@ from peer.learning.training.prior import PRIOR
 from peer.plan import Plan
 from peer.plan.catalog import DATA_SETS
 from peer.plan.tables.data import Encoding
-from peer.runtime.data.former_states import (
-    card_of_version_1,
-    has_former_split,
-    schema_of_version_1,
-    spec_of_state,
-    with_version,
-)
 from peer.runtime.module.new_code import carried_sides
 from peer.runtime.owner.last_data import absolute_spec, has_own_rows
 from peer.settings import PeerSettings
@@ -88,7 +81,8 @@ def check_schema(stored: Schema, schema: Schema, state: Path) -> None:
 def _binds_data(card: ModelCard) -> bool:
     """Tell whether a card has a say in how data are read."""
     has_columns = card.encoding or card.schema.standardised or card.schema.features
-    return bool(has_columns or card.data_version or card.base or card.factory)
+    has_own_rules = card.reads_by_position or card.has_plain_split
+    return bool(has_columns or has_own_rules or card.base or card.factory)
 
 
 class DataSource:
@@ -121,8 +115,6 @@ class DataSource:
         self._plan, self._settings, self._state = plan, settings, state
         self.classes: ArrayClasses | None = None
         """Set if the peers have nothing but these to agree on; see `take_classes` and `follow`."""
-        self.advice: tuple[str, ...] = ()
-        """Warnings on the module, to be given once the federation has accepted these inputs."""
         self._local: LocalData | None = None
         self._encoded_by: Encoding | None = None
         self._sides: Sides | None = None
@@ -133,8 +125,9 @@ class DataSource:
 
         Raises StateError when the encoding of the checkpoint's model is lost.
         """
+        from peer.data.loading.plain_split import settled_sides
         from peer.learning.kinds.kind import kind_of
-        from peer.runtime.data.former_classes import within_head
+        from peer.runtime.data.last_classes import within_head
 
         plan, settings = self._plan, self._settings
         if checkpoint is not None and checkpoint.schema == NO_SCHEMA:
@@ -150,13 +143,11 @@ class DataSource:
         kind_of(settings.sources).check(plan)
         card = self._stored_card(checkpoint) or self._start
         spec = settings.data or plan.data
-        is_bound = has_former_split(spec, checkpoint) or (card is not None and _binds_data(card))
+        is_bound = card is not None and _binds_data(card)
         if spec == "own" or not (self.is_own or is_bound):
             return None  # `prepare` loads them, once for all peers of the process
-        spec = spec_of_state(spec, card, checkpoint)
         local = self._read(spec, index, card, is_new=checkpoint is None)
         self._splits_by_row = local.reading.is_private and local.reading.splits_by_row
-        self.advice = local.advice
         summary = local.summary()
         if summary is None and checkpoint is None and (classes := self._open_classes(local)):
             self._local = local
@@ -170,6 +161,8 @@ class DataSource:
             if checkpoint is not None:
                 self._check_inputs(card, checkpoint, self.dataset.schema)
                 self._sides = local.known_sides(self._state.sides())
+            with blaming_data():
+                self._sides = settled_sides(local, self._sides)
         elif checkpoint is None:
             self._local = local
             summary = within_head(summary, local.reading, self._state.path)
@@ -202,24 +195,7 @@ class DataSource:
         is_complete = theirs.class_names is None or len(theirs.class_names) == theirs.classes
         is_of_samples = not (theirs.text or theirs.features)
         if self.classes and is_of_samples and is_complete and 2 <= theirs.classes <= MAX_CLASSES:
-            self._follow_former_rules(theirs)
             self.take_classes(Classes(theirs.classes, theirs.class_names))
-
-    def _follow_former_rules(self, theirs: Schema) -> None:
-        """Read as release 0.5.0 does, if only that gives a module the federation's inputs. It adds
-        an axis to arrays of three, and scales all bytes."""
-        assert self._local is not None
-        reading = self._local.reading
-        if not reading.request.as_written or theirs.is_ragged or self._local.has_inputs_of(theirs):
-            return
-        spec = with_version(reading.spec, 4)
-        with suppress(UnusableDataError):
-            local = self._read(spec, reading.index or 0, None, is_new=True)
-            if local.has_inputs_of(theirs) and (classes := self._open_classes(local)):
-                log.info("the module gets inputs of shape %s, as at the other peers", theirs.shape)
-                self.advice = local.advice
-                self._local = local
-                self.classes = classes
 
     def _read(self, spec: str, index: int, card: ModelCard | None, *, is_new: bool) -> LocalData:
         from peer.data.loading.loading import read_data
@@ -246,8 +222,9 @@ class DataSource:
     def _check_inputs(self, card: ModelCard | None, checkpoint: Checkpoint, schema: Schema) -> None:
         """Raise OtherInputsError, or StateError, unless the data's `schema` has the inputs of a
         checkpoint. Other classes are a matter of the module, and not of the data."""
-        if (former := schema_of_version_1(card, checkpoint, schema.colour)) is not None:
-            check_schema(former, schema, self._state.path)
+        if checkpoint.is_bare and card is not None and card.schema.shape:
+            # Only the card has a schema then, and it has guessed the colour mode.
+            check_schema(replace(card.schema, colour=schema.colour), schema, self._state.path)
             return
         if (stored := checkpoint.schema) is None:
             return
@@ -310,10 +287,10 @@ class DataSource:
         return True
 
     def encode(self, encoding: Encoding | None) -> None:
-        """Encode the data; None reads them as earlier releases do."""
+        """Encode the data; None is for a federation whose model has no encoding."""
         assert self._local is not None
         if encoding is None:
-            self.dataset = self._local.dataset_as_before()
+            self.dataset = self._local.dataset_without_encoding()
         elif encoding != self._encoded_by:
             self.dataset = self._local.dataset(encoding)
         self._check(self._local, self.dataset)
@@ -324,7 +301,7 @@ class DataSource:
         """Return the data set, None where `prepare` loads it, and the sides to store."""
         dataset, self.dataset, self._local = self.dataset, None, None
         self.classes = None
-        if dataset is None or not self.is_own:
+        if dataset is None or not (self.is_own or dataset.has_plain_split):
             return dataset, None
         return keep_sides(dataset, self._sides or carried_sides(self._state.path))
 
@@ -339,24 +316,38 @@ class DataSource:
         """Write the sides to the state. Raises StateError.
 
         A split by row needs no memory, and must have none: an earlier row would decide the side of
-        its later copies. Only the split of a model from release 0.4.0 or before is then kept.
+        its later copies. Only a split that is binding already is then kept.
         """
         self._state.keep_sides(sides, is_binding=self._sides is not None or not self._splits_by_row)
 
     def _stored_card(self, checkpoint: Checkpoint | None) -> ModelCard | None:
         """Return the card of a checkpoint's model; None where its encoding is lost."""
+        card = self._state.card()
         if checkpoint is None:
-            return card_of_version_1(self._state)
-        card, schema = self._state.card(), checkpoint.schema
-        if card is not None or schema is None or schema.encoding is not None:
+            # Others may have finished round 1 of a model that no new device could begin.
+            return card if card is not None and card.reads_by_position else None
+        card = card or self._replaced_card(checkpoint)
+        if card is None or not checkpoint.has_plain_split:
             return card
+        is_built_in = not has_own_rows(self._settings)
+        return card if is_built_in else replace(card, has_plain_split=True)
+
+    def _replaced_card(self, checkpoint: Checkpoint) -> ModelCard | None:
+        """Return what a checkpoint tells of a card that is lost; None if that is too little."""
+        plan, schema = self._plan, checkpoint.schema
+        if checkpoint.is_bare:
+            unknown = Schema((), plan.classes or 0)
+            factory = self._settings.model
+            return ModelCard(plan.model, factory, plan.seed, unknown, reads_by_position=True)
+        if schema is None or schema.encoding is not None:
+            return None
         if schema.standardised:
             log.warning(
                 "%s is lost: the scale is computed again, and is the model's only if the data "
                 "have not changed",
                 self._state.path / MODEL_CARD,
             )
-        return ModelCard(self._plan.model, self._settings.model, self._plan.seed, schema)
+        return ModelCard(plan.model, self._settings.model, plan.seed, schema)
 
 
 class DataWatch:

@@ -94,9 +94,9 @@ def _check_rows(data: LocalData, floors: Floors) -> None:
     `Floors.check` has found of the plan alone."""
     reading, plan = data.reading, data.plan
     request = reading.request
-    if reading.card is not None and reading.card.data_version and not request.resumed:
+    if reading.card is not None and reading.card.reads_by_position and not request.resumed:
         raise UserError(
-            "the model to start from reads data by older rules, so this device's floor refuses it",
+            "the model to start from knows no names of columns, so this device's floor refuses it",
             "ask the operator for a plan without start",
         )
     is_strict = floors.epsilon is not None and reading.is_private
@@ -109,7 +109,7 @@ def _check_rows(data: LocalData, floors: Floors) -> None:
         raise no_classes()
     if "shard" in request.options or not (reading.splits_by_row or request.resumed):
         raise UserError(
-            "with #shard or #version, one row decides which others are trained on, and this "
+            "with #shard, one row decides which others are trained on, and this "
             "device's epsilon does not hold",
             "give a file of this site's rows, without that option",
         )

@@ -15,7 +15,7 @@ from peer.data.sources.registry import OBJECT_OPTIONS
 from peer.data.sources.spec import encoded
 from peer.errors import UserError
 
-DATA_OPTIONS = (*OBJECT_OPTIONS, *IMAGE_OPTIONS, "test", "version")
+DATA_OPTIONS = (*OBJECT_OPTIONS, *IMAGE_OPTIONS, "test")
 """The options of a spec that a call takes as arguments."""
 
 

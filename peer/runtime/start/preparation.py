@@ -33,7 +33,7 @@ from peer.network.wire.messages import Guess
 from peer.plan import Plan
 from peer.plan.tables.data import Encoding
 from peer.runtime.data.data_source import DataSource, UnusableDataError, blaming_data
-from peer.runtime.data.former_classes import for_rollout, former_classes
+from peer.runtime.data.last_classes import for_rollout, last_classes
 from peer.runtime.data.table_keeper import TableKeeper
 from peer.runtime.health.slow_start import watching_start
 from peer.runtime.owner.floors import Floors
@@ -64,7 +64,6 @@ class Preparation(OfflinePreparation):
     Attributes:
         budget: what may be spent of the samples' privacy; None without noise.
         members: the ids of the members that count, if the owner's floor lists any.
-        advice: see `DataSource`.
         is_answering: whether the others can ask this peer about the encoding yet.
         newer_learner: see `PeerContext`; set by `run` where the plan takes up changed data.
         next_card: the learner's card, if the stored one must stay until its model is replaced.
@@ -103,7 +102,6 @@ class Preparation(OfflinePreparation):
         self._keeper: TableKeeper | None = None
         self._card: ModelCard | None = None
         self.next_card: ModelCard | None = None
-        self.advice: tuple[str, ...] = ()
         self.is_answering = False
         self.has_agreed_encoding = False  # and not one that the plan gives
         self.newer_learner: Callable[[Learner], Learner | None] | None = None
@@ -164,7 +162,6 @@ class Preparation(OfflinePreparation):
         made = None
         if isinstance(agreement, ClassAgreement):
             made = await self._agree_on_classes(agreement, source)
-        self.advice = source.advice
         dataset, sides = await self._in_worker(source.take)
         learner, card = made or await self._in_worker(self._learner, dataset)
         await self._in_worker(fit_to_checkpoint, learner, card, checkpoint, plan, self._settings)
@@ -199,20 +196,20 @@ class Preparation(OfflinePreparation):
 
     def _agreement_for(self, source: DataSource, summary: Summary | None) -> Agreement:
         """Return the agreement that the data need, with their summary on offer."""
-        former: tuple[str, ...] = ()
+        last: tuple[str, ...] = ()
         if summary is not None or source.classes is not None:
-            former = former_classes(self._state.path, self._plan)
+            last = last_classes(self._state.path, self._plan)
         agreement: Agreement
         if source.classes is not None:
             summary = source.classes.summary()
-            agreement = ClassAgreement(self.contacts, partial(source.classes.merged, former=former))
+            agreement = ClassAgreement(self.contacts, partial(source.classes.merged, last=last))
         elif self._plan.by_sums:
             masked: MakeAgreement = part("masked agreement")
             agreement = masked(self.contacts, self.members)
         else:
             agreement = Agreement(self.contacts)
         if summary is not None:
-            agreement.offer(for_rollout(summary, former, self._plan))
+            agreement.offer(for_rollout(summary, last, self._plan))
         return agreement
 
     async def _reach(self, agreement: Agreement, check: Check) -> Encoding | None:

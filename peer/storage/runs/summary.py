@@ -112,7 +112,6 @@ class RunTally:
             "untrained_peers": sum(self._untrained.values()),
             "wall_s": round(wall_s, 3),
             "version": panmesh_version(),
-            "data_version": 4,  # the rules of reading and splitting where a spec has no #version
             **RUN.fields,
             **(extra or {}),
         }

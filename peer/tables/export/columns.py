@@ -58,10 +58,3 @@ def warn_of_order(names: Sequence[str], *, stacklevel: int) -> None:
         UserWarning,
         stacklevel=stacklevel + 1,
     )
-
-
-def cell_columns(card: ModelCard, width: int) -> tuple[str, ...]:
-    """Return the columns that `model_inputs` takes an array of cells [m, width] to have."""
-    if width != len(card.columns) and width == len(card.with_identifiers):
-        return card.with_identifiers
-    return card.columns[:width]

@@ -38,13 +38,7 @@ from peer.learning.learner import LocalState
 from peer.plan.tables.data import Encoding
 from peer.tables.checks.check import check_cells
 from peer.tables.encoding.inputs import inputs_of
-from peer.tables.export.columns import (
-    cell_columns,
-    named_rows,
-    site_columns,
-    table_columns,
-    warn_of_order,
-)
+from peer.tables.export.columns import named_rows, site_columns, table_columns, warn_of_order
 from peer.tables.export.held_out import raw_rows
 from peer.tables.export.reading import by_column, read_cells
 from peer.tables.export.rows import check_answers, warn_of_empty_rows
@@ -106,7 +100,7 @@ class _Columns(_FromTable):
                 f"{file} does not name its columns, and the model takes {features}",
                 "give it a table: csv or parquet",
             )
-        if self.card.data_version == 1:
+        if self.card.reads_by_position:
             return super()._read(file, given)
         return table_inputs(file, self.card, given)
 
@@ -128,7 +122,7 @@ class _Columns(_FromTable):
             return self.of_objects(named)
         found = self.of_objects(inputs)
         # Between here and the program are `LearnedModel._read` and the public method.
-        warn_of_order(cell_columns(self.card, np.shape(inputs)[-1]), stacklevel=4)
+        warn_of_order(self.card.columns[: np.shape(inputs)[-1]], stacklevel=4)
         return found
 
     def of_request(self, rows: list[Any], read: Callable[[Any], Array]) -> Array:
@@ -197,9 +191,6 @@ def table_inputs(source: Any, card: ModelCard, given: Given = NOTHING_GIVEN) -> 
 def _encoded_cells(x: Array, card: ModelCard, encoding: Encoding, what: str) -> Array:
     """Return the inputs of cells x [m, columns]. Those of the own models alone may be absent."""
     features, columns = card.schema.features or (), card.columns
-    if (given := card.with_identifiers) and x.shape[1:] == (len(given),) != (len(columns),):
-        places = {name: place for place, name in enumerate(given)}
-        x = x[:, [places[name] for name in features if name in places]]
     if x.shape[1:] not in ((len(features),), (len(columns),)):
         raise UserError(f"{what}: shape {x.shape[1:]} of one input, not {(len(columns),)}")
     used = card.cells or encoding

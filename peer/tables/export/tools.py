@@ -11,7 +11,7 @@ from peer.base.logs import warn_once
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Array
 from peer.data.encoding.layout import Matrix
-from peer.data.sources import version_1
+from peer.data.sources import by_position
 from peer.errors import UserError
 from peer.export.inputs.table_tools import NOTHING_GIVEN, Given, SummedModel
 from peer.learning.blend.estimator import Estimator
@@ -34,8 +34,8 @@ class Tools:
         """Return the inputs [m, *shape] in a file, if it is a table."""
         if not is_table(file):
             return None
-        if card.data_version == 1:
-            return _inputs_of_version_1(file, card, given)
+        if card.reads_by_position:
+            return _inputs_by_position(file, card, given)
         return table_inputs(file, card, given)
 
     def texts_in(self, file: Path, card: ModelCard, given: Given) -> list[str] | None:
@@ -64,8 +64,8 @@ class Tools:
         return Exponential(estimator, None)
 
 
-def _inputs_of_version_1(file: Path, card: ModelCard, given: Given) -> Array:
-    """Return a table as release f270cb2 read it; today's rules read other tables."""
+def _inputs_by_position(file: Path, card: ModelCard, given: Given) -> Array:
+    """Return a table's inputs by the place of its columns; the usual rules read other tables."""
     shape = card.schema.shape
     warn_once(
         f"{file}: the model knows no names of columns: they must be in the training file's order"
@@ -73,7 +73,7 @@ def _inputs_of_version_1(file: Path, card: ModelCard, given: Given) -> Array:
     omitted = {name for name in (given.label, *given.omit) if name is not None}
     if given._replace(label=None, omit=()) == NOTHING_GIVEN:
         with suppress(UserError):
-            x, texts = version_1.read_rows(file, {*card.left_out, *omitted})
+            x, texts = by_position.read_rows(file, {*card.left_out, *omitted})
             if omitted <= texts.keys() and x.shape[1] == math.prod(shape):
                 return table_kind(card).of_objects(x, str(file))
     return table_inputs(file, card, given)

@@ -24,7 +24,7 @@ from peer.data.encoding.summary import LEAST_ROWS, ColumnSummary, Summary
 from peer.data.loading.fixed_head import room_in_module, with_spare_classes
 from peer.data.loading.local_data import LocalData, UnknownClasses, scaled_target, statistics_of
 from peer.data.loading.reading import Reading
-from peer.data.sources.spec import SPLITTING, encoded, named_by
+from peer.data.sources.spec import SPLITTING, named_by
 from peer.errors import UserError
 from peer.plan.catalog import CUSTOM
 from peer.plan.tables.data import Encoding
@@ -95,7 +95,7 @@ class TableData(LocalData):
                 )
         if not len(self.sites[0].train):
             raise UserError(f"{self.name} has no training rows", "mark some rows as train")
-        warn_of_split(self.name.removeprefix("table:"), self.sites, self.roles)
+        warn_of_split(self.name.removeprefix("table:"), self.sites, self.roles, reading)
         if not read.images:
             check_tables(self.name, self.sites, self.roles)
 
@@ -133,15 +133,6 @@ class TableData(LocalData):
     def known_sides(self, stored: Sides | None) -> Sides | None:
         """See `LocalData`."""
         return None if stored is None else mended_sides(self.sites[0].table, self.reading, stored)
-
-    def options_of_version_2(self) -> list[str]:
-        """See `LocalData`. That release trained on identifiers, and on unscaled numbers."""
-        options = []
-        if identifiers := sorted(self.sites[0].identifiers):
-            options.append(f"keep={'|'.join(map(encoded, identifiers))}")
-        if self.standardise is None and (identifiers or self.summaries[0].far):
-            options.append("standardise=no")
-        return options
 
     def _sites(self, table: Table, name: str) -> Iterator[Site]:
         labels = self._row_labels(table)
@@ -358,7 +349,7 @@ class TableData(LocalData):
 
     def _scales_exactly(self, encoding: Encoding) -> bool:
         """Tell whether #standardise takes exact moments, as of dealt arrays: every peer has this
-        very table, so nothing has to be rounded, and stored studies keep their results."""
+        very table, so nothing has to be rounded."""
         plan = self.plan
         shared = self.reading.dealt and plan.partition.kind != "natural" and not plan.describes_data
         whole = len(encoding.columns) == len(self.sites[0].features)
@@ -420,7 +411,10 @@ class TableData(LocalData):
             for number, own in enumerate(self._groups.values()):
                 group[own] = number
             unit = rows if site.unit is None else site.unit[rows]
-            for key, values in (("x", x), ("y", y), ("group", group[rows]), ("unit", unit)):
+            arrays = {"x": x, "y": y, "group": group[rows], "unit": unit}
+            if self.reading.request.has_plain_split:
+                arrays["place"] = rows + (place << 32)
+            for key, values in arrays.items():
                 parts[f"train_{key}"].append(values[:count])
                 parts[f"test_{key}"].append(values[count:])
         whole = {
@@ -443,6 +437,8 @@ class TableData(LocalData):
             test_group=whole["test_group"] if groups else None,
             train_unit=whole["train_unit"] if tied else None,
             test_unit=whole["test_unit"] if tied else None,
+            train_place=whole.get("train_place"),
+            test_place=whole.get("test_place"),
             in_time=tuple(site.in_time for site in self.sites),
             left_out=tuple(dict.fromkeys(others)),
             features=features,
@@ -451,7 +447,6 @@ class TableData(LocalData):
             labels=labels,
             lacking=lacking,
             drawn=self.roles.split_column is None and not self.roles.split_by_time,
-            with_identifiers=self._with_identifiers(features),
         )  # fmt: skip
         if not encoding.columns:
             return dataset
@@ -476,17 +471,6 @@ class TableData(LocalData):
         if complete:
             check_complete(x, site.table, rows, encoding, "")
         return inputs_of(x, encoding)
-
-    def _with_identifiers(self, features: Sequence[str]) -> tuple[str, ...]:
-        """Return the columns as programs for release 5db6c07 give them to `predict`, if those
-        are the features and some identifiers."""
-        site = self.sites[0]
-        names = [column.name for column in site.features]
-        if self.plan.describes_data or not site.identifiers:
-            return ()
-        if set(names) - site.identifiers != set(features):
-            return ()
-        return tuple(names if self.read.frames else sorted(names, key=natural))
 
     def _numbered(self, site: Site, rows: Rows, classes: Classes) -> Array:
         """Return the class numbers [m] of rows; -1, and a warning, for a class that the federation

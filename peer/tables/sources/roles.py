@@ -62,7 +62,7 @@ def _omitted_by_plan(request: Request, roles: TablePlan) -> list[str]:
         omitted.append(subject)
     labels = set(map(name_key, roles.labels)) if "label" in request.options else set()
     omitted = [name for name in omitted if name_key(name) not in labels]
-    # In release 0.4.0 the owner's list replaced the plan's, so its models may read such columns.
+    # A stored model cannot do without a column that it was trained on.
     columns = request.encoding.columns if request.resumed and request.encoding else ()
     inputs = {name_key(column.name) for column in columns}
     inputs -= set(map(name_key, roles.omit))

@@ -12,7 +12,8 @@ from typing import ClassVar
 
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Array, Dataset
-from peer.export.model import LearnedModel, model_of_tensors
+from peer.export.learned import model_of_tensors
+from peer.export.model import LearnedModel
 from peer.learning.blend.progress import plan_alone
 from peer.learning.build import prepare
 from peer.learning.learner import Learner, LocalState

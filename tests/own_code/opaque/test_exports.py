@@ -21,7 +21,8 @@ from peer.data.dataset.card import card_fields, card_text, read_card
 from peer.errors import UserError
 from peer.export.answers.as_given import outputs_for_json
 from peer.export.inputs.table_tools import Given
-from peer.export.model import load_model, model_of_tensors
+from peer.export.learned import model_of_tensors
+from peer.export.model import load_model
 from peer.export.network_file import write_network
 from peer.export.serving.routes import ModelServer
 from peer.learning.build import rebuild
@@ -203,12 +204,11 @@ def test_json_keeps_its_kinds_of_numbers_and_its_structure():
             outputs_for_json(model.call, asked)
 
 
-def test_only_an_opaque_card_has_the_version_that_earlier_releases_refuse(trained):
+def test_only_an_opaque_card_says_so(trained):
     card = trained[3][0].card
-    assert card_fields(card)["format"] == 9
     assert read_card(card_text(card), Path()).is_opaque
     other = card_fields(replace(card, is_opaque=False))
-    assert other["format"] == 7 and "is_opaque" not in other
+    assert "is_opaque" not in other
 
 
 def test_predict_calls_forward_with_what_is_given(trained):

@@ -21,7 +21,7 @@ from torch import nn
 
 from peer.base.logs import warn_once
 from peer.compute.seeding import seeded
-from peer.data.dataset.calling import FORMER_RULES, Calling, Unit
+from peer.data.dataset.calling import Calling, Unit
 from peer.data.dataset.lazy_rows import Array
 from peer.data.sources.arrays import as_array
 from peer.data.sources.own_module.batches import logits_of, parts_of
@@ -79,10 +79,6 @@ class UnitEvidence:
         has_large_outputs = np.abs(self.outputs).mean() > max(_UNIT, size / _UNIT)
         scales_itself = self.ending.startswith(_BOUNDED) or has_large_outputs
         if not is_new or is_in_reach or scales_itself:
-            warn_once(
-                "the model's weights answer in the label's unit; up to release 0.5.0 its outputs "
-                "counted as standardised, and " + FORMER_RULES + " brings that back"
-            )
             return replace(calling, unit="label")
         warn_once(
             f"the labels are of size {size:.3g}, and the model does not end in a linear layer with "

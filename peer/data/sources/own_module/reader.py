@@ -25,7 +25,6 @@ from peer.data.dataset.dataset import Samples, SampleSites
 from peer.data.dataset.lazy_rows import Array, lazy
 from peer.data.sources.arrays import labelled
 from peer.data.sources.own_module.batches import parameters_of
-from peer.data.sources.own_module.former_inputs import advice_on_inputs
 from peer.data.sources.own_module.label_unit import evidence_of
 from peer.data.sources.own_module.labels import Reading
 from peer.data.sources.own_module.loader import Arrays, UserLoader
@@ -33,6 +32,7 @@ from peer.data.sources.own_module.probing import Probe
 from peer.data.sources.own_module.rows import LoaderRows
 from peer.data.sources.own_module.scan import Scan
 from peer.data.sources.own_module.trial_runs import Found, TrialRuns
+from peer.data.sources.own_module.unscaled_bytes import warn_of_unscaled_bytes
 from peer.data.sources.spec import Request, flag, split_list
 from peer.data.sources.torch_data.class_names import Origin, named
 from peer.data.sources.torch_data.loaders import LABELS
@@ -60,8 +60,7 @@ def read_for_module(sites: Mapping[str, Sequence[Any]], request: Request) -> Sam
     found = _probed(scans, runs, request)
     calling = _as_stored(found.calling, request.calling, scans)
     _tell_of_calling(found, scans[0], request)
-    is_of_arrays = any(isinstance(parts[0], np.ndarray) for parts in sites.values())
-    advice = advice_on_inputs(runs, found, is_of_arrays=is_of_arrays)
+    warn_of_unscaled_bytes(runs, found)
     if request.infers_task:
         request = replace(request, targets="number" if found.reading.is_quantity else "classes")
     for scan in scans:
@@ -118,7 +117,6 @@ def read_for_module(sites: Mapping[str, Sequence[Any]], request: Request) -> Sam
         fields=() if is_plain and not calling.is_ragged else calling.inputs,
         calling=calling,
         decide_unit=decide_unit,
-        advice=advice,
         outputs_for=runs.classes_for(found),
         batch_size=sorted(sizes)[len(sizes) // 2],
         task=(
@@ -191,7 +189,7 @@ def _as_stored(calling: Calling, stored: Calling | None, scans: Sequence[Scan]) 
     if stored.is_ragged:
         calling = replace(calling, inputs=stored.inputs, is_ragged=True)
     elif not any(_has_several_shapes(scans, field.name) for field in calling.inputs):
-        calling = replace(calling, is_ragged=False)  # earlier releases told padding in another way
+        calling = replace(calling, is_ragged=False)  # padding alone must not change its schema
     return replace(calling, unit=stored.unit, last_layers=stored.last_layers)
 
 

@@ -35,12 +35,13 @@ def named(
 ) -> tuple[list[Array], Request]:
     """Return each part's labels [m] as names, and the request with all classes in their order.
 
-    Labels stay as they are unless every sample has a name, and where a stored model or #version
-    counts on their numbers. `outputs` are those of a user's module, if it has a fixed number.
+    Labels stay as they are unless every sample has a name, and where a stored model counts on
+    their numbers. `outputs` are those of a user's module, if it has a fixed number.
     """
     labels = [y for _, y in parts]
     are_numbers = all(y.dtype.kind in "iuf" and y.size == len(y) for y in labels)
-    is_bound = (request.unnamed and request.schema is None) or "version" in request.options
+    # A model with a plain split has learned the places, also of folders with numbers as names.
+    is_bound = request.unnamed and (request.schema is None or request.has_plain_split)
     if is_bound or not are_numbers or request.targets != "classes":
         return labels, request
     known: dict[int, dict[int, str]] = {}

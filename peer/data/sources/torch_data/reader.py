@@ -1,7 +1,7 @@
 """A user's torch Dataset or DataLoader as samples that are read batch by batch.
 
 One pass at the start finds the labels, and any sample that cannot be used. These rules are for
-built-in and pretrained models, and for modules that release 0.5.0 or an earlier one began to train.
+built-in and pretrained models, and for a stored module whose card has no `Calling`.
 """
 
 from __future__ import annotations

@@ -66,10 +66,10 @@ def split_site(
     """Return the site with the rows of its `groups` as training and test rows, its units, and its
     order in time. `site.unit`, if given, is filled in: the sites of a table can share it.
 
-    `input_keys` returns a key [m] of the inputs of some rows, for a split under noise. With
-    `#version`, rows are drawn as by earlier releases. Raises UserError.
+    `input_keys` returns a key [m] of the inputs of some rows, for a split under noise. Raises
+    UserError.
     """
-    table, is_former = site.table, "version" in reading.request.options
+    table = site.table
     group = np.full(len(table), -1)
     for place, name in enumerate(sorted(groups)):
         group[groups[name]] = place
@@ -94,13 +94,13 @@ def split_site(
         held = np.zeros(1, dtype=bool)
     else:
         held = drawn(unit, site.labels.strata[rows], group, share, reading)
-        held &= (has_ties and not is_former) or np.bincount(group)[group] > 1
+        held &= has_ties or np.bincount(group)[group] > 1
         # Numbers stay a feature: a user's model may be written for exactly these columns.
-        if column is not None and column.kind == "text" and not is_former:
+        if column is not None and column.kind == "text":
             site = site._replace(identifiers=site.identifiers | {column.name})
-    train = _thinned(unit if has_ties and not is_former else None, held, group, roles, reading)
+    train = _thinned(unit if has_ties else None, held, group, roles, reading)
     test = np.flatnonzero(held)
-    if (times := None if is_former else _times(site, rows, held, roles)) is not None:
+    if (times := _times(site, rows, held, roles)) is not None:
         train, test = (own[np.lexsort(times[::-1, own])] for own in (train, test))
         is_free = not reading.plan.epsilon
         if is_free and unit is not None and subjects is not None and known(held, subjects):
@@ -109,7 +109,7 @@ def split_site(
     units = None
     is_drawn = roles.split_column is None and not roles.split_by_time
     is_needed = has_ties or (is_drawn and may_overlap(len(rows), reading))
-    if unit is not None and is_needed and not (is_former and reading.dealt):
+    if unit is not None and is_needed:
         units = np.zeros(len(table), dtype=np.int64) if site.unit is None else site.unit
         units[rows] = unit.view(np.int64)
     evidence = Evidence(held, content.whole, subjects, "" if column is None else column.name)
@@ -123,6 +123,8 @@ def _thinned(
 ) -> Rows:
     """Return the places of the training rows that `train_rows` and a shard leave."""
     train, seed, request = np.flatnonzero(~held), reading.plan.seed, reading.request
+    if request.has_plain_split:
+        return train
     if (most := roles.train_rows) is not None:
         # A generator for each group: a site draws the same rows alone and among others.
         parts = (train[group[train] == place] for place in range(group.max() + 1))
@@ -280,10 +282,12 @@ def _latest(table: Table, names: Sequence[str], rows: Rows, share: float) -> Row
     return rows[order[cuts[np.abs(cuts - (1 - share) * len(rows)).argmin()] :]]
 
 
-def warn_of_split(source: str, sites: Sequence[Site], roles: TablePlan) -> None:
+def warn_of_split(source: str, sites: Sequence[Site], roles: TablePlan, reading: Reading) -> None:
     """Warn of the copies and the subjects of all sites that were read together."""
+    if reading.request.has_plain_split:  # `keep_sides` tells of the sides that hold
+        return
     found = [site.evidence for site in sites if site.evidence is not None]
-    warn_of_copies(source, found)
+    warn_of_copies(source, found, reading)
     for column in dict.fromkeys(own.column for own in found if own.column):
         named = [(own.held, own.subjects) for own in found if own.column == column]
         parts = [(held[keys > 0], keys[keys > 0]) for held, keys in named if keys is not None]

@@ -221,7 +221,7 @@ def _roles_of(data: Any, options: Mapping[str, Any]) -> TablePlan:
     if arguments.check_data(data, options.get("label"), options.get("group")):
         return arguments.roles_of(options)
     for name in options:
-        if name not in ("label", "omit", "test", "standardise", "version", *IMAGE_OPTIONS):
+        if name not in ("label", "omit", "test", "standardise", *IMAGE_OPTIONS):
             raise UserError(f"{name} is for tables, and the data have no columns", "leave it out")
     return TablePlan()
 

@@ -38,13 +38,11 @@ MANY = tuple(f"c{i:02}" for i in range(20))
         ),
         (
             TABLE, ARRAY, "a table with named columns", "inputs without names",
-            "give all peers tables, or all peers arrays; where release f270cb2 began the "
-            "federation, add &version=1 to a new peer's table",
+            "give all peers tables, or all peers arrays",
         ),
         (
             ARRAY, TABLE, "inputs without names", "a table with named columns",
-            "give all peers tables, or all peers arrays; where release f270cb2 began the "
-            "federation, add &version=1 to a new peer's table",
+            "give all peers tables, or all peers arrays",
         ),
         (
             IMAGES, replace(IMAGES, shape=(3, 8, 8), colour="rgb"), "grey images", "rgb images",
@@ -94,8 +92,7 @@ MANY = tuple(f"c{i:02}" for i in range(20))
         (
             IMAGES, replace(IMAGES, scale=1.0), "inputs that are multiplied by 0.003922",
             "inputs that are multiplied by 1",
-            "store the inputs of all peers as bytes (0 to 255), or all as floats; where release "
-            "0.5.0 or an earlier one began the federation, add #version=4",
+            "store the inputs of all peers as bytes (0 to 255), or all as floats",
         ),
     ],
 )  # fmt: skip

@@ -1,6 +1,7 @@
 """What panmesh may assume of a user's DataLoader, and the names of a Dataset's classes."""
 
 import sys
+from dataclasses import replace
 from types import SimpleNamespace
 
 import numpy as np
@@ -201,7 +202,9 @@ def test_numbers_that_a_user_chose_stay(read, caplog):
 
 def test_a_stored_model_keeps_the_numbers_that_it_learned(read):
     south = Folders("healthy", "rust")
-    former = read(south, "#version=3")
-    card = prepare(plan(model="mlp"), 0, data="mine:data", dataset=former)[1]
+    numbered = read(Folders("healthy", "rust", target_transform=lambda y: 1 - y))
+    card = prepare(plan(model="mlp"), 0, data="mine:data", dataset=numbered)[1]
     assert card.schema.class_names is None
-    assert read(south, card=card).schema == former.schema
+    assert read(south, card=card).schema == numbered.schema
+    plain = replace(card, has_plain_split=True)
+    assert numbers_of(read(Folders("10", "2"), card=plain)) == {(10, 0), (2, 1)}

@@ -10,7 +10,7 @@ from safetensors.numpy import save_file
 from peer import Plan
 from peer.data.dataset.splits import keep_sides
 from peer.data.loading.loading import read_data
-from peer.export.model import export_marks
+from peer.export.learned import export_marks
 from peer.joining.task_guess import guess_task
 from peer.storage.start import Start
 from tests.support.tables import card_of
@@ -51,9 +51,9 @@ def test_numbers_that_others_have_as_categories_move_no_row(tmp_path):
 
 def test_a_model_to_start_from_does_not_hand_on_an_earlier_split(tmp_path):
     rows().to_csv(file := tmp_path / "own.csv", index=False)
-    card = replace(card_of(read_data(str(file), PLAN, "number").dataset()), data_version=3)
+    card = replace(card_of(read_data(str(file), PLAN, "number").dataset()), has_plain_split=True)
     save_file({"w": np.zeros(1)}, tmp_path / "m.safetensors", export_marks(card, PLAN.digest, 1))
-    assert Start.of(tmp_path / "m.safetensors").card.data_version is None
+    assert not Start.of(tmp_path / "m.safetensors").card.has_plain_split
 
 
 def test_the_task_is_guessed_from_a_data_frame_too():

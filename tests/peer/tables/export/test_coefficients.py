@@ -14,7 +14,7 @@ from peer.data.dataset.dialect import Dialect
 from peer.data.dataset.schema import Schema
 from peer.data.encoding.layout import width_of
 from peer.errors import UserError
-from peer.export.model import model_of_tensors
+from peer.export.learned import model_of_tensors
 from peer.plan.tables.data import Encoding
 from peer.tables.encoding.inputs import inputs_of
 from peer.tables.export.coefficients import coefficients, table_of

@@ -15,7 +15,7 @@ from panmesh import held_out, load_model
 from peer.data.dataset.card import SiteTable
 from peer.errors import UserError
 from peer.export.answers.printing import prediction_cells
-from peer.export.model import model_of_tensors
+from peer.export.learned import model_of_tensors
 from peer.plan import Plan
 from peer.plan.tables.data import Scale
 from peer.tables.export.columns import table_columns

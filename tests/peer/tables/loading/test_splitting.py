@@ -225,24 +225,23 @@ def test_copies_of_pictures_stay_on_one_side_in_any_format(caplog):
     assert keys[0] == keys[1] != keys[2]
 
 
-@pytest.mark.parametrize(("options", "dealt"), [("version=3", False), ("", True)])
-def test_earlier_versions_and_dealt_tables_are_drawn_by_place(options, dealt):
-    frame = people(100) if dealt else visits(range(25))
+def test_dealt_tables_are_drawn_by_place():
+    frame = people(100)
     frame.to_csv("t.csv", index=False)
-    data = read_data(f"t.csv#label=y&{options}", Plan(n=2), dealt=dealt)
+    data = read_data("t.csv#label=y", Plan(n=2), dealt=True)
     y = (frame.y == "well").to_numpy(int)
     assert np.array_equal(data.sites[0].test, split(y, 0 * y, 0.2, 0, "")[1])
-    assert deal(data.dataset(), Plan(n=2), 0, own=not dealt).train_unit is None
+    assert deal(data.dataset(), Plan(n=2), 0, own=False).train_unit is None
 
 
 def test_new_rows_join_the_stored_side_of_their_subject():
     first = visits(range(50), each=1)
-    before, stored = keep_sides(read(first, "version=3&standardise=no").dataset(), None)
-    tested = set(sides(first, "version=3")[1].patient_id)
+    options = "subject=patient_id&standardise=no"
+    before, stored = keep_sides(read(first, f"{options}&test=0.5").dataset(), None)
     grown = pd.concat([visits(range(50), each=2, seed=1), first])
-    after, _ = keep_sides(read(grown, "version=3").dataset(before.encoding), stored)
-    assert np.array_equal(after.train_x[:40], before.train_x)
-    assert len(after.test_y) == 3 * len(tested)
+    after, _ = keep_sides(read(grown, options).dataset(before.encoding), stored)
+    assert np.array_equal(after.train_x[: len(before.train_x)], before.train_x)
+    assert len(after.test_y) == 3 * len(before.test_y)
     assert not set(after.train_unit) & set(after.test_unit)
 
 

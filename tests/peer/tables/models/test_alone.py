@@ -12,7 +12,7 @@ from safetensors.numpy import load_file
 from peer import Plan, load_model
 from peer.base.sources import Sources
 from peer.data.loading.loading import read_data
-from peer.export.model import model_of_tensors
+from peer.export.learned import model_of_tensors
 from peer.learning.blend.access import concluded, summary_of
 from peer.learning.blend.summary import pool
 from peer.learning.blend.weighing.weights import Advice

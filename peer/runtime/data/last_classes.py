@@ -13,7 +13,7 @@ from peer.storage.generations import earlier_models, stored_plan
 from peer.storage.state import stored_card
 
 
-def former_classes(state: Path, plan: Plan) -> tuple[str, ...]:
+def last_classes(state: Path, plan: Plan) -> tuple[str, ...]:
     """Return the labels of the model from before the change, if it had the same label and task."""
     earlier = earlier_models(state)
     card = stored_card(earlier[-1]) if earlier else None
@@ -30,24 +30,24 @@ def within_head(summary: Summary, reading: Reading, state: Path) -> Summary:
 
     An agreement on an encoding takes every class that is named, so no device could follow it.
     """
-    former = former_classes(state, reading.plan)
-    new = [name for name in summary.classes if name not in former]
-    card = stored_card(earlier_models(state)[-1]) if former and new else None
-    if card is None or len(former) > card.schema.classes or reading.plan.table.positive:
+    last = last_classes(state, reading.plan)
+    new = [name for name in summary.classes if name not in last]
+    card = stored_card(earlier_models(state)[-1]) if last and new else None
+    if card is None or len(last) > card.schema.classes or reading.plan.table.positive:
         return summary
-    room = room_in_module(reading, card.schema.shape, len(former) + len(new))
-    if room < len(former) or len(new) == len(summary.classes):  # these are other classes altogether
+    room = room_in_module(reading, card.schema.shape, len(last) + len(new))
+    if room < len(last) or len(new) == len(summary.classes):  # these are other classes altogether
         return summary
-    beyond = new[room - len(former) :]
+    beyond = new[room - len(last) :]
     kept = tuple(name for name in summary.classes if name not in beyond)
     return summary.model_copy(update={"classes": kept})
 
 
-def for_rollout(summary: Summary, former: tuple[str, ...], plan: Plan) -> Summary:
-    """Return a summary that begins with the `former` classes, while a new module is rolled out.
+def for_rollout(summary: Summary, last: tuple[str, ...], plan: Plan) -> Summary:
+    """Return a summary that begins with the `last` classes, while a new module is rolled out.
 
     Only the first devices with that module agree then, and the others' classes must not be lost.
     """
-    if plan.module is None or set(summary.classes).isdisjoint(former):
+    if plan.module is None or set(summary.classes).isdisjoint(last):
         return summary
-    return summary.model_copy(update={"classes": tuple(dict.fromkeys((*former, *summary.classes)))})
+    return summary.model_copy(update={"classes": tuple(dict.fromkeys((*last, *summary.classes)))})

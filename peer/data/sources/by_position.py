@@ -1,8 +1,8 @@
-"""Data as release f270cb2 read them, for its models and for specs with `#version=1`.
+"""The readers for a model whose card says that it `reads_by_position`.
 
-Those models know no names of columns. They need the columns in the file's order and unscaled,
+Such models know no names of columns. They need the columns in the file's order and unscaled,
 every row on its side of the split, labels as they were spelt, and images as they were decoded.
-So these rules are final: today's readers may change, these may not.
+So these rules are final: the other readers may change, these may not.
 """
 
 from __future__ import annotations
@@ -24,30 +24,27 @@ from peer.errors import UserError
 from peer.wording import option
 
 _OPTIONS = (*COMMON_OPTIONS, "label", "group", "size", "words", "window", "vocabulary", "topic")
-_HINT = "a model of release f270cb2 needs the data and options that it had then"
+_HINT = "this model knows no names of columns: give the data and options that it was trained with"
 _IMAGES = (".png", ".jpg", ".jpeg")
 
 
-def former_reader(read: Reader, request: Request) -> Reader:
-    """Return what replaces today's reader of a request. Raises UserError for a later option."""
-    if (version := request.options["version"]) in ("2", "3"):
-        return read  # only the draws of samples differ
-    if version != "1":
-        raise UserError(f"there is no version={version} of data", "leave it out, or write 1 to 4")
-    if later := [key for key in request.options if key not in _OPTIONS]:
-        raise UserError(f"{request.text}: data of version 1 take no option {later[0]!r}", _HINT)
+def reader_by_position(read: Reader, request: Request) -> Reader:
+    """Return what replaces the usual reader of a request. Raises UserError for an option or a plan
+    that such a model cannot follow."""
+    if others := [key for key in request.options if key not in _OPTIONS]:
+        raise UserError(f"{request.text}: the model's data take no option {others[0]!r}", _HINT)
     if request.targets != "classes" or request.encoding or request.classes.names:
         raise UserError(
-            f"{request.text}: data of version 1 take no [task], [encoding] or class_names", _HINT
+            f"{request.text}: the model's data take no [task], [encoding] or class_names", _HINT
         )
     if request.text.startswith("images:"):
         return _read_images
-    former: dict[Reader, Reader] = {
+    readers: dict[Reader, Reader] = {
         table_files: _read_csv,
         arrays.read_npz: _read_npz,
         functions.read_import: _read_import,
     }
-    return former.get(read, read)
+    return readers.get(read, read)
 
 
 def read_rows(path: Path, left_out: Collection[str]) -> tuple[Array, dict[str, list[str]]]:

@@ -1,4 +1,4 @@
-"""Programs of release 0.5.0 whose meaning 0.6.0 changed: each works, or hears of the way back."""
+"""What a user's module takes and gives: the label's unit, bytes, and the groups of its sites."""
 
 import json
 import warnings
@@ -33,9 +33,9 @@ def prices(count):
     return x, 500 + 80 * x.sum((1, 2))
 
 
-def regression(**more):
+def regression():
     torch.manual_seed(0)
-    result = federated(loaders(prices), lambda: network(6, 1), rounds=2, task="regression", **more)
+    result = federated(loaders(prices), lambda: network(6, 1), rounds=2, task="regression")
     return result.models["north"]
 
 
@@ -45,7 +45,7 @@ def priced():
 
 
 def by_card(model, x):
-    """What a program of any release may do with a regression's network."""
+    """Return the outputs of a regression's network, scaled as its card says."""
     with torch.no_grad():
         outputs = model.network()(x).numpy()[:, 0]
     return outputs * model.card.target.scale + model.card.target.centre
@@ -59,16 +59,6 @@ def test_a_network_that_is_scaled_by_its_card_answers_in_the_labels_unit(priced,
         assert by_card(model, x) == pytest.approx(model.predict(x), abs=0.1)
         assert model.module()(x).detach()[:, 0] == pytest.approx(model.predict(x), abs=0.1)
         assert model.card.encoding.target.centre == pytest.approx(500, abs=50)
-
-
-def test_a_program_that_scales_by_itself_hears_of_the_way_back(priced):
-    with pytest.warns(PanmeshWarning, match=r"label's unit.*0\.5\.0.*version=4"):
-        priced.network()
-    x, _ = prices(50)
-    former = regression(version=4)
-    with silence("0.5.0"):
-        assert former.network()(x).abs().max() < 5
-    assert by_card(former, x) == pytest.approx(former.predict(x), abs=0.1)
 
 
 def test_whoever_takes_the_tensors_is_told_their_scale(priced):
@@ -96,9 +86,7 @@ def notes_on(module, data):
 FORWARDS = {
     "standardises": (lambda x: (x - 0.3) / 0.35, True),
     "inverts": (lambda x: 1.0 - x, True),
-    "clamps": (lambda x: x.float().clamp(0, 1), True),
-    "thresholds": (lambda x: (x > 0.5).float(), True),
-    "squashes": (lambda x: torch.tanh(x.float()), True),
+    "clamps": (lambda x: x.float().clamp(0, 1), False),
     "divides": (lambda x: x / 255, False),
     "divides and standardises": (lambda x: (x / 255 - 0.3) / 0.2, False),
     "normalises each sample": (lambda x: nn.functional.normalize(x.flatten(1).float()), False),
@@ -106,15 +94,10 @@ FORWARDS = {
 
 
 @pytest.mark.parametrize(("prepared", "is_told"), FORWARDS.values(), ids=FORWARDS)
-def test_a_module_that_may_rely_on_scaled_bytes_hears_of_the_way_back(prepared, is_told):
+def test_a_module_is_told_of_bytes_that_it_does_not_scale(prepared, is_told):
     module = Calls(lambda net, x: net(prepared(x)), network(16, 3))
     data = tuple(own.numpy() for own in pixels(30))
-    assert ("#version=4" in notes_on(module, data)) == is_told
-
-
-def test_a_module_that_may_rely_on_moved_axes_hears_of_the_way_back():
-    data = tuple(own.numpy() for own in clouds(30, shape=(2, 2, 3)))
-    assert "height, width]; if it relies on that, add #version=4" in notes_on(network(12, 3), data)
+    assert ("divide them by 255" in notes_on(module, data)) == is_told
 
 
 def test_a_model_of_bytes_takes_no_scaled_floats_in_silence(tmp_path):
@@ -132,17 +115,6 @@ def test_a_model_of_bytes_takes_no_scaled_floats_in_silence(tmp_path):
     assert logits == pytest.approx(program(x).detach().numpy(), abs=1e-4)
     with pytest.warns(PanmeshWarning, match="count as the bytes 0 and 1"):
         model.predict((x > 120).float())
-    with pytest.warns(PanmeshWarning, match=r"network\(\) takes bytes.*version=4"):
-        model.network()
-
-
-def test_the_way_back_scales_bytes_again():
-    x, y = pixels(200)
-    with silence("255"):
-        result = federated(loaders(pixels), normalising, rounds=2, version=4)
-    model = result.models["north"]
-    assert (model.predict(x / 255) == y.numpy()).mean() > 0.9
-    assert np.array_equal(model.module()(x / 255).argmax(1), model.predict(x))
 
 
 def opposed_sites(rows=120):
