@@ -62,7 +62,7 @@ from peer.learning.learner import (
 from peer.learning.training.tallied_tasks import task_of_labels
 from peer.learning.training.tasks import task_of
 from peer.plan.catalog import LANGUAGE_MODEL
-from peer.storage.checkpoint import Checkpoint, follow_layout
+from peer.storage.checkpoint import Checkpoint, share_frozen
 from peer.storage.made_alone import MARK
 from peer.storage.model_files import attributes_apart
 
@@ -551,7 +551,8 @@ def model_of_tensors(
     from peer.learning.build import rebuild
 
     learner = rebuild(card, tensors, device)
-    follow_layout(learner, None, asked=with_frozen)
+    if with_frozen:
+        share_frozen(learner)
     model = take_tensors(learner, tensors)
     checkpoint = Checkpoint(plan, 0, t, model, model, {}, {}, local=local_state(learner))
     return learned_model(learner, card, checkpoint, device)

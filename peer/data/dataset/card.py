@@ -193,12 +193,12 @@ class ModelCard(Preprocessing):
         vars(self).update(cards.converted(attributes))
 
 
-def with_order_of(earlier: ModelCard | None, card: ModelCard) -> ModelCard:
+def with_order_of(earlier: ModelCard, card: ModelCard) -> ModelCard:
     """Return a `card` whose site's table has the order of an `earlier` card's. If that knows none,
     it has the order of `card.columns`."""
     if card.site is None:
         return card
-    order = earlier.site.order if earlier and earlier.site else ()
+    order = earlier.site.order if earlier.site else ()
     return replace(card, site=replace(card.site, order=order))
 
 
