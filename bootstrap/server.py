@@ -142,6 +142,8 @@ class BootstrapNode:
         transport.router.add(ShowDevices, lambda _: shared(REPORTS.dump_json(self.reports())))
         transport.router.add(Ping, lambda _: Pong(updates=()))
         Conditions(peers.devices, self._index_of).serve(transport.router)
+        transport.versions.index_of = self._index_of
+        transport.versions.on_member = peers.devices.note_protocol
 
     @property
     def address(self) -> str:

@@ -151,15 +151,18 @@ class ProtocolError(PanmeshError):
 
 
 class VersionError(ProtocolError):
-    """A message of another `version` of the protocol; `plan` is the digest that it names.
+    """A message of another `version` of the protocol, which names a `plan` and a `sender`.
 
-    The version is None where the message states none.
+    The version is None where the message states none, and the sender is empty without a valid id.
     """
 
-    def __init__(self, message: str, version: int | None = None, plan: object = None) -> None:
+    def __init__(
+        self, message: str, version: int | None = None, plan: object = None, sender: str = ""
+    ) -> None:
         super().__init__(message)
         self.version = version
         self.plan = plan
+        self.sender = sender
 
 
 class ForgedError(ProtocolError):

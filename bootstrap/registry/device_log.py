@@ -102,6 +102,7 @@ class DeviceLog:
             round=max(before.round, status.finished),
             score=before.score if score is None else score,
             incarnation=max(before.incarnation or 0, update.record.incarnation),
+            protocol=None,
         )
         means_to_return = before.condition and before.condition.ending is Ending.INTERRUPTED
         if state is DeviceState.LEFT and means_to_return:
@@ -129,7 +130,7 @@ class DeviceLog:
         self._admit(index, peer)
         self._heard[index] = time.time()
         is_news = _of_module(self._reports[index].condition) != _of_module(condition)
-        self._set(index, condition=condition)
+        self._set(index, condition=condition, protocol=None)
         if is_news and (condition.module or condition.is_outside):
             self._due = 0.0  # `bootstrap change` reads the modules from the file
             if condition.is_outside:  # status shows that at once, and the change may follow
@@ -147,6 +148,15 @@ class DeviceLog:
             self._keep_outside(index)
         self._set(index, copied_at=time.time())
         self.save(at_once=True)
+
+    def note_protocol(self, index: int, peer: str, protocol: int) -> None:
+        """Take in that a peer speaks another version of the protocol. That is no sign of life."""
+        if self._peers.get(index) != peer:
+            self._admit(index, peer)
+            self._enter(index, DeviceState.DEAD)
+        if self._reports[index].protocol != protocol:
+            self._set(index, protocol=protocol)
+            self._due = 0.0  # the status of a node with a federation file reads it from the disk
 
     def digest_of(self, index: int, peer: str) -> str:
         """Return the digest of a peer's condition; empty if it should tell that."""
@@ -263,6 +273,7 @@ def keeping_absences(state: Path) -> Iterator[None]:
             since=report.since,
             was_missed=report.was_missed,
             incarnation=report.incarnation,
+            protocol=report.protocol,
             condition=report.condition and _reason_of_absence(report.condition),
         )
         for report in saved.devices

@@ -56,6 +56,8 @@ class Cause(StrEnum):
     """The bootstrap node does not know this member, as after a restored backup."""
     NODE_BEHIND = "node-behind"
     """The bootstrap node serves an earlier generation of the plan than this device has."""
+    OTHER_PROTOCOL = "other-protocol"
+    """A member or the bootstrap node speaks another version of the protocol than this device."""
     PLAN_REFUSED = "plan-refused"
     """The device cannot follow the changed plan, and waits for other data or another plan."""
     OTHER_MODULE = "other-module"

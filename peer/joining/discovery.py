@@ -38,7 +38,16 @@ from peer.network.mqtt.index_election import SETTLE, Claim, IndexElection, Stamp
 from peer.network.security.identity import IdentityKey, Signed, SignedPurpose
 from peer.network.transport.transport import RENDEZVOUS_TIMEOUT
 from peer.network.wire.coding import plan_text
-from peer.network.wire.fields import MAX_PLAN, Address, Digest, Index, State, Update
+from peer.network.wire.fields import (
+    MAX_PLAN,
+    MAX_PROTOCOL,
+    PROTOCOL,
+    Address,
+    Digest,
+    Index,
+    State,
+    Update,
+)
 from peer.network.wire.messages import Members
 from peer.plan import Plan
 from peer.wording import flag
@@ -84,17 +93,21 @@ class _Record(BaseModel):
 
 
 class Presence(_Record):
-    """A peer is there; believed for `ttl` seconds from `time`, Unix seconds."""
+    """A peer is there; believed for `ttl` seconds from `time`, Unix seconds. It speaks this
+    version of the `protocol`."""
 
+    protocol: int
     update: Update
     time: float
     ttl: Annotated[float, Field(gt=0, le=MAX_TTL)]
 
 
-class _AnyPresence(BaseModel):
-    """The part of a presence that all releases share; other fields are ignored."""
+class AnyPresence(BaseModel):
+    """The part of a presence that all versions of the protocol share; other fields are ignored."""
 
     control: Address = Field(validation_alias=AliasPath("update", "record", "control"))
+    index: Index = Field(validation_alias=AliasPath("update", "record", "index"))
+    protocol: Annotated[int, Field(ge=1, le=MAX_PROTOCOL)] = 2  # the last that does not name itself
 
 
 class Register(_Record):
@@ -374,23 +387,27 @@ class Discovery:
         return seal(self._key, purpose, content, self._context)
 
     async def _ask_strangers(self, transport: Transport) -> None:
-        """While nobody else claims an index, let `transport.versions` hear the strangers' answers.
+        """Let `transport.versions` hear the strangers' answers, since a presence can be outdated.
 
-        A presence names no version, and earlier releases refuse new fields. A peer of another
-        release looks like one of another plan: its digest of the same plan may differ.
+        One of another version is asked again and again, unless this peer has company.
         """
+        transport.versions.has_company = self._has_company
         while True:
             await asyncio.sleep(ASK_AGAIN)
             for peer, address in list(self._strangers.items()):
-                assert self._claims is not None
-                if self._claims.others(asyncio.get_running_loop().time()) - self._strangers.keys():
-                    break
                 with suppress(ProtocolError, RefusedError, UnreachableError):
                     try:
                         await transport.request(address, Members(), timeout=RENDEZVOUS_TIMEOUT)
                     except VersionError:
-                        continue
+                        if not self._has_company():
+                            continue
                 self._strangers.pop(peer, None)  # until it renews its presence
+
+    def _has_company(self) -> bool:
+        """Tell whether a peer that is no stranger claims an index."""
+        now = asyncio.get_running_loop().time()
+        others = set() if self._claims is None else self._claims.others(now)
+        return bool(others - self._strangers.keys())
 
     async def _renew(self) -> None:
         while True:
@@ -419,7 +436,9 @@ class Discovery:
         source = self._swarm or self._contacts
         assert source is not None
         assert self._plan is not None
-        presence = Presence(plan=self._plan.digest, update=source.own, time=time.time(), ttl=TTL)
+        presence = Presence(
+            plan=self._plan.digest, protocol=PROTOCOL, update=source.own, time=time.time(), ttl=TTL
+        )
         topic = self._topics.of("peers", self._key.peer)
         self._broker.hold(topic, self._seal(SignedPurpose.PRESENCE, presence))
 
@@ -495,6 +514,19 @@ class Discovery:
         if len(self._strangers) < 4 * self._plan.places:
             self._strangers[peer] = address
 
+    def _open_presence(self, peer: str, message: bytes) -> Presence:
+        """Return a peer's presence. Raises ProtocolError, and notes the peer, for a useless one."""
+        try:
+            said = self._open(peer, message, SignedPurpose.PRESENCE, Presence)
+            if said.protocol != PROTOCOL:
+                raise ProtocolError("of another version of the protocol")
+        except ProtocolError:
+            where = open_any_presence(message, peer, self._context)
+            if peer != self._key.peer:
+                self._note_stranger(peer, where.control)
+            raise
+        return said
+
     def _hear_presence(self, peer: str, message: bytes) -> None:
         self._strangers.pop(peer, None)
         if not message:
@@ -502,13 +534,7 @@ class Discovery:
             if self._swarm and (index := self._swarm.index_of(peer)) is not None:
                 self._swarm.doubt(index)
             return
-        try:
-            said = self._open(peer, message, SignedPurpose.PRESENCE, Presence)
-        except ProtocolError:
-            where, signer = unseal(message, SignedPurpose.PRESENCE, _AnyPresence, self._context)
-            if signer == peer != self._key.peer:
-                self._note_stranger(peer, where.control)
-            raise
+        said = self._open_presence(peer, message)
         if said.update.record.peer != peer or said.update.state is not State.ALIVE:
             raise ProtocolError("it speaks of another")
         age = time.time() - said.time
@@ -528,6 +554,14 @@ class Discovery:
         elif said.update.record.control != self._swarm.own.record.control:
             # Whoever says it holds this peer's key.
             self._swarm.hear([said.update], peer, named=True)
+
+
+def open_any_presence(message: bytes, peer: str, context: bytes) -> AnyPresence:
+    """Return where a peer of any version is. Raises ProtocolError unless that peer says it."""
+    said, signer = unseal(message, SignedPurpose.PRESENCE, AnyPresence, context)
+    if signer != peer:
+        raise ProtocolError(f"signed by {signer}")
+    return said
 
 
 def open_plan(message: bytes, root: bytes | None, federation: str) -> tuple[Plan, float]:

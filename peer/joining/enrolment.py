@@ -13,6 +13,7 @@ from peer.errors import (
     SilentError,
     UnreachableError,
     UserError,
+    VersionError,
 )
 from peer.network.security.zap import UNLIKE
 from peer.network.swarm.rendezvous import GROWTH, NOT_ADMITTED
@@ -94,6 +95,8 @@ async def enrol(
                     ) from None
                 kind = refusal.reason  # the rest of it counts seconds
                 trouble = f"the bootstrap node {address} has no place yet: {refusal}"
+            except VersionError:
+                continue  # the transport has named it, and ends this peer if that lasts
             except (UnreachableError, ProtocolError) as error:
                 admitted -= isinstance(error, NotAdmittedError)
                 why = await why_silent(address, error, keyed=transport.proves_senders)

@@ -6,14 +6,15 @@ import asyncio
 import logging
 import secrets
 import time
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from typing import TYPE_CHECKING, Any
 
 from peer.base.rng import Purpose, generator
 from peer.base.tasks import background
 from peer.errors import ProtocolError, UserError
-from peer.joining.discovery import Topics, open_metrics, open_plan
+from peer.joining.discovery import Topics, open_any_presence, open_metrics, open_plan
 from peer.network.mqtt.client import MAX_QUEUED, Broker, Login
+from peer.network.wire.fields import PROTOCOL
 from peer.observing.federation_log import FederationLog
 from peer.observing.presence import Presence
 from peer.plan import Plan
@@ -109,3 +110,7 @@ class BrokerObserver:
                 if index is not None and self.log.presence(index) is not Presence.FINISHED:
                     presence = Presence.ALIVE if message else Presence.DEAD
                     self.log.see(index, presence, time.time())
+                with suppress(ProtocolError):
+                    said = open_any_presence(message, peer, context)
+                    other = None if said.protocol == PROTOCOL else said.protocol
+                    self.log.see_protocol(said.index, other)

@@ -26,7 +26,15 @@ from peer.metrics.verdict_figures import (
 from peer.network.wire.conditions import ToldCondition, ToldFit
 from peer.network.wire.devices import DeviceReport
 from peer.observing.findings import ENDINGS, TOO_LATE, Finding, findings
-from peer.observing.presence import HERE, NO_MEMBER, Presence, Sighting, change_text, silence_text
+from peer.observing.presence import (
+    HERE,
+    NO_MEMBER,
+    Presence,
+    Sighting,
+    change_text,
+    silence_text,
+    upgrade_text,
+)
 from peer.plan import Plan
 
 EVENTS = 1000
@@ -327,6 +335,13 @@ class FederationLog:
             seen.verdict, seen.verdict_round = told, t
             self.version += 1
 
+    def see_protocol(self, index: int, protocol: int | None) -> None:
+        """Take in the other version of the protocol that a device speaks; None if it is this."""
+        if index < self.plan.places:
+            seen = self._seen.setdefault(index, Sighting())
+            self.version += protocol != seen.protocol
+            seen.protocol = protocol
+
     def see_refusal(self, index: int, detail: str) -> None:
         """Take in the words in which a device refuses to take part; none if it does not."""
         seen = self._seen.setdefault(index, Sighting())
@@ -515,7 +530,12 @@ class FederationLog:
 
     def fault(self, index: int) -> str:
         """Return what is wrong with a peer apart from the `findings`; empty if nothing is."""
-        seen, row = self.sighting(index), self._last.get(index)
+        seen = self.sighting(index)
+        if seen.protocol is not None and seen.needs_upgrade:
+            return upgrade_text(seen.protocol)
+        return self._fault_by_presence(seen, self._last.get(index))
+
+    def _fault_by_presence(self, seen: Sighting, row: MetricRow | None) -> str:
         if seen.failure is not None:
             was_too_late = seen.failure is Ending.ERROR and not seen.round and self.is_over
             words = TOO_LATE if was_too_late else ENDINGS[seen.failure]

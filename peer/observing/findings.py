@@ -66,6 +66,8 @@ WORDS: Final[Mapping[str, str]] = {
     Cause.BYTES_SPENT: "has used its bytes for the day, and comes back by itself within 24 hours",
     Cause.UNKNOWN_TO_NODE: "the bootstrap node does not know this member",
     Cause.NODE_BEHIND: "the bootstrap node serves an earlier plan than the one in use here",
+    Cause.OTHER_PROTOCOL: "a member speaks another version of the protocol; the device's log names "
+    "it, and says which side to upgrade",
     Cause.PLAN_REFUSED: "cannot follow the changed plan; its own log has the reason",
     Cause.OTHER_MODULE: "the module is not the federation's, so nothing is learned there; install "
     "the federation's code. If this code is the newer one, run bootstrap change --module-of NAME",

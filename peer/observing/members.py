@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 from peer.base.condition import Ending
 from peer.base.files.user_files import check_no_files
 from peer.base.tasks import background
-from peer.errors import ProtocolError, RefusedError, UnreachableError, UserError
+from peer.errors import ProtocolError, RefusedError, UnreachableError, UserError, VersionError
 from peer.metrics.formatting import peer_title
 from peer.network.transport.transport import Transport
 from peer.network.wire.address import dial_address, is_key_address, place
@@ -57,6 +57,7 @@ class _Contact:
 
     `heard`: the round of its newest row. `answered`: Unix seconds of its last answer. `silences`:
     requests since then. `rumour`: what others say of it, unless they believe it alive.
+    `protocol`: the version of its last answer, if that was another.
     """
 
     peer: str
@@ -69,6 +70,7 @@ class _Contact:
     rumour: State | None = None
     oddity: str = ""
     has_other_plan: bool = False
+    protocol: int | None = None
 
     def lost(self) -> Presence | None:
         """Return the state of a peer that is silent by two witnesses: this observer twice, or once
@@ -161,6 +163,8 @@ class FederationObserver:
                     continue
                 try:
                     return await self._ask_for_plan(address)
+                except VersionError as error:
+                    raise UserError(f"the bootstrap node {place(address)} speaks {error}") from None
                 except _FAILURES as error:
                     if isinstance(error, RefusedError) and error.reason == Reason.NOT_ADMITTED:
                         raise UserError(
@@ -355,6 +359,16 @@ class FederationObserver:
     def _judge(self) -> None:
         for index in sorted({*self._contacts, *self._reports}):
             self.log.see(index, *self._presence(index))
+            self.log.see_protocol(index, self._protocol(index))
+
+    def _protocol(self, index: int) -> int | None:
+        """Return the other version of the protocol that a peer speaks, if it speaks another."""
+        contact, report = self._contacts.get(index), self._reports.get(index)
+        reported = None if report is None else report.protocol
+        if contact is None or contact.answered is None or contact.silences:
+            return reported
+        # The peer may have been upgraded since the node has stored its report.
+        return contact.protocol or (reported if self._are_reports_current else None)
 
     def _presence(self, index: int) -> tuple[Presence, float | None]:
         """Return a peer's state and its start: the node's word, unless more is known here."""
@@ -380,7 +394,7 @@ class FederationObserver:
         return (reported or Presence.UNKNOWN, since) if is_new else (before, None)
 
     async def _ask_for_rows(self, index: int, contact: _Contact) -> None:
-        contact.has_other_plan = False
+        contact.has_other_plan, contact.protocol = False, None
         after = contact.heard
         if self._brief:
             after = max(after, self.log.sighting(index).round - RECENT)
@@ -402,6 +416,8 @@ class FederationObserver:
             self.log.see_refusal(index, refusal.detail if refusal.reason == Reason.GONE else "")
             if refusal.reason not in (Reason.NOT_YET, Reason.GONE) and not follows:
                 self._note(index, contact, str(refusal))
+        except VersionError as error:
+            contact.protocol = error.version
         except (ProtocolError, ValueError) as error:
             self._note(index, contact, f"sends an invalid row: {str(error).splitlines()[0]}")
         else:

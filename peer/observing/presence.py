@@ -10,6 +10,7 @@ from peer.base.condition import Ending
 from peer.metrics.formatting import clock_time
 from peer.metrics.verdict_figures import PeerVerdict
 from peer.network.wire.conditions import ToldCondition
+from peer.network.wire.fields import PROTOCOL
 
 
 class Presence(StrEnum):
@@ -56,11 +57,11 @@ class Sighting:
     """The newest that is known of a peer, from its rows or from others.
 
     `since`: Unix seconds from which `presence` holds; of a silent peer, when it was last heard.
-    `round`: its last finished one, with its `score`. `path`, `was_missed` and `copied_at`: see
-    `peer.network.wire.devices.DeviceReport`. `renewals`: the scores of its usable model and of its
-    model alone, by the round of a verdict. `refusal`: why it takes no part, by its own answer to
-    this observer. `condition`: the last that it has told. `texts`
-    explain its causes and its ending to the owner, and are known only on the device.
+    `round`: its last finished one, with its `score`. `path`, `was_missed`, `copied_at` and
+    `protocol`: see `peer.network.wire.devices.DeviceReport`. `renewals`: the scores of its usable
+    model and of its model alone, by the round of a verdict. `refusal`: why it takes no part, by its
+    own answer to this observer. `condition`: the last that it has told. `texts` explain its causes
+    and its ending to the owner, and are known only on the device.
     """
 
     presence: Presence = Presence.WAITED
@@ -70,6 +71,7 @@ class Sighting:
     path: str = ""
     was_missed: bool = False
     copied_at: float | None = None
+    protocol: int | None = None
     verdict: PeerVerdict | None = None
     verdict_round: int = 0
     left_out: frozenset[int] = frozenset()
@@ -92,6 +94,11 @@ class Sighting:
         return is_running and self.condition is not None and self.condition.is_outside
 
     @property
+    def needs_upgrade(self) -> bool:
+        """Whether it is a member that cannot go on until it or the others are upgraded."""
+        return self.protocol is not None and self.presence not in (*PAST_MEMBER, Presence.FINISHED)
+
+    @property
     def takes_part(self) -> bool:
         """Whether it is known to be in the rounds, or to have finished them."""
         return self.presence in HERE and not self.is_outside
@@ -99,6 +106,8 @@ class Sighting:
     @property
     def word(self) -> str:
         """The state as people read it."""
+        if self.needs_upgrade:
+            return "other protocol"
         if self.is_outside:
             return "waiting"
         if self.presence is Presence.DEAD and self.was_missed:
@@ -113,6 +122,12 @@ def silence_text(seen: Sighting) -> str:
     since = "" if seen.since is None else f" since {clock_time(seen.since)}"
     last = f", last round {seen.round}" if seen.round else ""
     return f"{seen.presence.word}{since}{last}"
+
+
+def upgrade_text(protocol: int) -> str:
+    """Return what to do about a peer that speaks another version of the protocol."""
+    where = "there" if protocol < PROTOCOL else "on the bootstrap node and the other devices"
+    return f"speaks protocol version {protocol}, not {PROTOCOL}; upgrade panmesh {where}"
 
 
 def change_text(before: Presence, now: Sighting) -> str:

@@ -98,5 +98,6 @@ def log_of(
     log.rename({report.index: report.name for report in reports})
     for report in reports:
         log.see_report(report)
+        log.see_protocol(report.index, report.protocol)
         log.see(report.index, *presence_in(plan, report, is_current=is_current))
     return log

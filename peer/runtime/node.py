@@ -229,7 +229,9 @@ class Peer:
             self._owning_up_to_copy(joining),
             AsyncExitStack() as entered,
         ):
-            start(transport.versions.run(), "versions")
+            remembered = {record.peer: record.index for record in state.remembered()}
+            transport.versions.index_of = partial(self._index_of, remembered)
+            start(transport.versions.run(state.condition), "versions")
             # From the start: probes must not kill a peer that waits for a node, or reads data.
             start(health.run(transport.activity), "health")
             if self._on_listening is not None:
@@ -254,7 +256,7 @@ class Peer:
             check_start(plan, index, joining.settings, checkpoint)
             self._accepted_plan = plan
             self._audit.allowed = frozenset(contents_of(plan)) if plan.by_sums else None
-            transport.versions.plans = (plan.digest,)
+            transport.versions.plan = plan.digest
             context = await self._prepare(
                 joining, state, plan, index, checkpoint=checkpoint, start=start_inside
             )
@@ -265,6 +267,11 @@ class Peer:
                 self._home.run(_resume, rounds, checkpoint)
             del checkpoint  # its model is large, and will soon be an old one
             return await self._take_part(joining, context, rounds, teller)
+
+    def _index_of(self, remembered: dict[str, int], peer: str) -> int | None:
+        """Return a peer's index, by this start's swarm or by what is `remembered` of the last."""
+        index = None if self._swarm is None else self._swarm.index_of(peer)
+        return remembered.get(peer) if index is None else index
 
     async def _follow_plan(self, joining: Joining, plan: Plan, index: int, teller: Teller) -> None:
         """Raise PlanChanged once a restarted node serves other values of the plan."""

@@ -41,6 +41,7 @@ STYLES: Mapping[str, str] = {
     Presence.REVOKED: "dim",
     Presence.WITHDRAWN.word: "dim",
     "failed": "bold red",
+    "other protocol": "bold red",
     "waiting": "yellow",
     "gain": "green",
     "loss": "bold red",

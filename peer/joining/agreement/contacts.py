@@ -13,7 +13,14 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from peer.base.tasks import wait_and_clear
-from peer.errors import ProtocolError, RefusedError, SilentError, UnreachableError, UserError
+from peer.errors import (
+    ProtocolError,
+    RefusedError,
+    SilentError,
+    UnreachableError,
+    UserError,
+    VersionError,
+)
 from peer.joining.agreement.requests import PRESENT_FOR, Roster, introduction
 from peer.network.swarm import mismatches
 from peer.network.swarm.swarm import Swarm
@@ -271,6 +278,8 @@ class Contacts:
         except RefusedError as refusal:
             self._misfit(contact, refusal)
             return None, refusal.reason in (Reason.NOT_YET, Reason.BUSY)
+        except VersionError:
+            pass  # the transport has named it
         except ProtocolError as error:
             self.transport.blame(Fault.CONTENT, address, f"{place(address)}: {error}")
         except UnreachableError as error:

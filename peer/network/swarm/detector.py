@@ -13,7 +13,13 @@ from contextlib import suppress
 from enum import Enum, auto
 
 from peer.base.tasks import Start
-from peer.errors import MisdirectedError, ProtocolError, RefusedError, UnreachableError
+from peer.errors import (
+    MisdirectedError,
+    ProtocolError,
+    RefusedError,
+    UnreachableError,
+    VersionError,
+)
 from peer.network.security.offences import Offence
 from peer.network.swarm.view import GOSSIP, View
 from peer.network.transport.transport import RENDEZVOUS_TIMEOUT
@@ -218,6 +224,8 @@ class Detector:
         except RefusedError as refusal:
             passing = refusal.reason in (Reason.BUSY, Reason.NOT_YET)
             return _Contact.ANSWER if passing else _Contact.REFUSAL
+        except VersionError:  # no offence, which would outlast its upgrade
+            return _Contact.REFUSAL
         except ProtocolError as error:
             self._view.reputation.misbehaved(target, str(error), Offence.MALFORMED)
             return _Contact.REFUSAL

@@ -15,7 +15,14 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from peer.base.tasks import Start
-from peer.errors import NotAdmittedError, ProtocolError, RefusedError, UnreachableError, UserError
+from peer.errors import (
+    NotAdmittedError,
+    ProtocolError,
+    RefusedError,
+    UnreachableError,
+    UserError,
+    VersionError,
+)
 from peer.network.security.offences import Offence
 from peer.network.swarm.mismatches import Mismatches
 from peer.network.swarm.rings import FEW
@@ -301,6 +308,8 @@ class Rendezvous:
             if may_round and await self._mismatches.gives_way_to_peer(address):
                 return True
             await self._mismatches.judge(refusal, f"the peer at {address}", address, fatal=fatal)
+        except VersionError:
+            pass  # the transport has named it
         except ProtocolError as error:
             if (record := self._view.living_at(address)) is not None:
                 self._view.reputation.misbehaved(record, str(error), Offence.MALFORMED)

@@ -310,6 +310,7 @@ class Client:
 
     def _deliver(self, link: Link, header: memoryview, chunks: list[memoryview]) -> None:
         """Hand one reply to the request that waits for it."""
+        versions = self._endpoint.versions
         try:
             reply = decode(header)
             if not isinstance(reply, Reply):
@@ -318,12 +319,11 @@ class Client:
             # It cannot be told whose reply this was meant to be: trust none of this connection's.
             self._endpoint.counters.fault(Fault.BAD_REPLY)
             if isinstance(error, VersionError):
-                who = f"the node at {link.address}"
-                self._endpoint.versions.note(error, who, link.heard, dialled=True)
+                versions.note(error, error.sender, link.place, link.heard, dialled=True)
             link.fail(error)
             return
         if not reply.sender or reply.sender != self._endpoint.sender:
-            self._endpoint.versions.understood()
+            versions.understood(reply.sender, link.place)
         payload = sum(map(len, chunks))
         self._endpoint.counters.received(reply.kind, len(header), payload)
         if isinstance(reply, Refused) and reply.reason is Reason.NOT_ADMITTED:

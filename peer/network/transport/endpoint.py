@@ -81,7 +81,7 @@ class Endpoint:
         self.counters = Counters()
         self.activity = Activity()
         self.arrivals = Arrivals()
-        self.versions = VersionWatch()
+        self.versions = VersionWatch(credentials)
         self.judge: Callable[[str, str], None] | None = None
         self.channels: dict[zmq.Socket[Any], Channel] = {}
         self._shared_context = None if credentials is not None else context

@@ -6,6 +6,7 @@ import asyncio
 import math
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Final, Protocol
 
 import zmq
@@ -13,6 +14,7 @@ import zmq.asyncio
 
 from peer.network.transport.arrivals import LEAST_RATE, STALL, Inflow
 from peer.network.transport.channel import Channel
+from peer.network.wire.address import place
 from peer.network.wire.fields import CHUNK
 from peer.network.wire.messages import Reply
 
@@ -87,6 +89,11 @@ class Link:
     def socket(self) -> zmq.Socket[bytes]:
         """Its DEALER."""
         return self.channel.socket
+
+    @cached_property
+    def place(self) -> str:
+        """Its address as messages show it."""
+        return place(self.address)
 
     def most_frames(self) -> int:
         """Return how many frames a reply can have, given what was asked for."""

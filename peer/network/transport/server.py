@@ -151,7 +151,7 @@ class Server:
     def _accept(self, channel: Channel, frames: list[zmq.Frame]) -> None:
         """Decode one request and start a task that answers it."""
         routing_id, parts = frames[0].bytes, frames[1:]
-        host = _property(parts, "Peer-Address") or "somebody"
+        host = place = _property(parts, "Peer-Address") or "somebody"
         sender = ""
         if self._endpoint.credentials is not None:
             user, introduction = _property(parts, "User-Id"), _property(parts, METADATA)
@@ -173,9 +173,7 @@ class Server:
         try:
             request = decode(header)
         except VersionError as error:
-            self._endpoint.blame(Fault.VERSION, host, f"{host}: {error}")
-            now = asyncio.get_running_loop().time()
-            self._endpoint.versions.note(error, f"a peer at {host}", now, dialled=False)
+            self._note_version(error, sender, place)
             # Of use to whoever reads the sender's log: it cannot decode this either, and says why.
             refused = Refused(reason=Reason.VERSION, detail=f"protocol {PROTOCOL} is spoken here")
             self._endpoint.spawn(
@@ -207,6 +205,16 @@ class Server:
             self._waiting[asker] += 1
             answer = self._answer(channel, routing_id, request, host)
         self._endpoint.spawn(answer, f"answer-{request.kind}-{request.sender[:8]}")
+
+    def _note_version(self, error: VersionError, proved_sender: str, place: str) -> None:
+        """Count a request of another version, and have its sender named."""
+        if error.version is None:
+            self._endpoint.blame(Fault.VERSION, place, f"{place}: {error}")
+            return
+        self._endpoint.counters.fault(Fault.VERSION)
+        now = asyncio.get_running_loop().time()
+        peer = proved_sender or error.sender
+        self._endpoint.versions.note(error, peer, place, now, dialled=False)
 
     def _may_observe(self, host: str) -> bool:
         """Tell whether an observer at `host` is answered: with credentials, members always are."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from typing import Any
 
@@ -13,7 +14,9 @@ from peer.network.wire.fields import (
     CHUNK,
     MAX_HEADER,
     MAX_PLAN,
+    MAX_PROTOCOL,
     MAX_UPDATES,
+    PEER_ID,
     PROTOCOL,
     Buffer,
     Update,
@@ -82,18 +85,26 @@ def decode(header: bytes | memoryview) -> Message:
         raise ProtocolError(f"not MessagePack: {type(error).__name__}") from None
     if not isinstance(fields, dict):
         raise ProtocolError("the header is not a map")
-    if (version := fields.get("v")) != PROTOCOL:
-        found = f"protocol version {version!r:.20}, not {PROTOCOL}"
-        if type(version) is not int or version < 1:
-            raise VersionError(found)
-        where = "there" if version < PROTOCOL else "on this machine"
-        raise VersionError(f"{found}: upgrade panmesh {where}", version, fields.get("plan"))
+    if fields.get("v") != PROTOCOL:
+        raise _version_error(fields)
     if not isinstance(kind := fields.get("kind"), str) or kind not in KINDS:
         raise ProtocolError("an unknown kind of message")
     try:
         return KINDS[kind].model_validate(fields)
     except (ValidationError, RecursionError) as error:
         raise ProtocolError(f"{kind}: {_summary(error)}") from None
+
+
+def _version_error(fields: dict[Any, Any]) -> VersionError:
+    """Return the error for a header of another version, with what all versions have in common."""
+    version, sender = fields.get("v"), fields.get("sender")
+    found = f"protocol version {version!r:.20}, not {PROTOCOL}"
+    if type(version) is not int or not 1 <= version <= MAX_PROTOCOL:
+        return VersionError(found)
+    if not (isinstance(sender, str) and re.fullmatch(PEER_ID, sender)):
+        sender = ""
+    where = "there" if version < PROTOCOL else "on this machine"
+    return VersionError(f"{found}: upgrade panmesh {where}", version, fields.get("plan"), sender)
 
 
 def _summary(error: ValidationError | RecursionError) -> str:

@@ -120,7 +120,7 @@ class ToldCondition(_Told):
     A process that `is_copy` ends because another runs with the same state, and speaks not for that.
     """
 
-    notices: Annotated[tuple[ToldNotice, ...], Field(max_length=32)] = ()
+    notices: Annotated[tuple[ToldNotice, ...], Field(max_length=64)] = ()
     fit: ToldFit | None = None
     ending: Ending | None = None
     is_outside: bool = False

@@ -12,12 +12,14 @@ from peer.base.files.checksummed import Checksummed
 from peer.metrics.difference import Overall
 from peer.metrics.verdict import OMITTED_IF_NONE, Score, Verdict
 from peer.network.wire.conditions import ToldCondition
-from peer.network.wire.fields import Index, PeerId, Round
+from peer.network.wire.fields import MAX_PROTOCOL, Index, PeerId, Round
 
 DEVICES: Final = "devices.json"
 """The `SavedDevices` in a bootstrap node's state."""
 AWAITS_CONSENT: Final = "waits for its owner to agree to the plan's label and columns"
 """The detail of the refusal by which a device says so."""
+
+_Protocol = Annotated[int, Field(ge=1, le=MAX_PROTOCOL)]
 
 
 class DeviceState(StrEnum):
@@ -49,6 +51,7 @@ class DeviceReport(BaseModel):
     A dead device `was_missed` if it fell silent while the node was off, so it may have stopped.
     `copied_at`: when a second process with its state has last ended as a copy. `incarnation` is the
     highest that the node has heard from the device; members who know a higher one know more.
+    `protocol` is the version that the device has last spoken, if that is not the node's.
     """
 
     model_config = ConfigDict(extra="ignore", frozen=True)
@@ -70,6 +73,7 @@ class DeviceReport(BaseModel):
     was_missed: Annotated[bool | None, OMITTED_IF_NONE] = None
     copied_at: Annotated[Annotated[float, Field(ge=0, le=1e11)] | None, OMITTED_IF_NONE] = None
     incarnation: Annotated[Annotated[int, Field(ge=0, lt=2**53)] | None, OMITTED_IF_NONE] = None
+    protocol: Annotated[_Protocol | None, OMITTED_IF_NONE] = None
 
     @property
     def ending(self) -> Ending | None:

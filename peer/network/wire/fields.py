@@ -13,6 +13,9 @@ from peer.plan.tables.common import MAX_PEERS
 PROTOCOL: Final = 3
 """Version of all messages; a message of another version is an error."""
 
+MAX_PROTOCOL: Final = 999
+"""A message that states a higher version is nonsense, and no reason to upgrade anything."""
+
 MAX_HEADER = 64 * 1024
 """Bytes of a header, checked before it is decoded (8 MB of empty maps would become 554 MB)."""
 
@@ -32,7 +35,8 @@ CHUNK = 1024 * 1024
 """Bytes of a chunk at most, so that no single frame is large."""
 
 Buffer = bytes | bytearray | memoryview
-PeerId = Annotated[str, Field(pattern=r"^[0-9a-f]{32}$")]
+PEER_ID: Final = "[0-9a-f]{32}"
+PeerId = Annotated[str, Field(pattern=f"^{PEER_ID}$")]
 Digest = Annotated[str, Field(pattern=r"^([0-9a-f]{32})?$")]
 HOST_PORT: Final = r"([A-Za-z0-9._-]{1,253}|\[[0-9a-f:.]{2,45}\]):[0-9]{1,5}"
 Address = Annotated[str, Field(pattern=rf"^tcp://([0-9a-f]{{64}}@)?{HOST_PORT}$")]

@@ -184,6 +184,8 @@ async def foreigner(members: MqttFederation, version: int, digest: str) -> Async
             record["of_the_future"] = True
         update = {"record": record, "state": "alive", "status": {}}
         presence = {"plan": digest, "update": update, "time": time.time(), "ttl": 60.0}
+        if version >= PROTOCOL:
+            presence["protocol"] = version
         claim = {"plan": digest, "index": 3, "held": True, "incarnation": 1, "number": 0}
         for kind, purpose, said in (
             ("peers", SignedPurpose.PRESENCE, presence),
@@ -211,8 +213,8 @@ async def foreigner(members: MqttFederation, version: int, digest: str) -> Async
 @pytest.mark.parametrize(
     ("version", "digest", "older"),
     [
-        (1, "0" * 32, "there"),  # that release has another digest of the same plan
-        (1, PLAN.digest, "there"),
+        (1, "0" * 32, "there"),  # it may have another digest of the same plan
+        (2, PLAN.digest, "there"),
         (PROTOCOL + 1, PLAN.digest, "on this machine"),
     ],
     ids=["older", "older with this digest", "newer"],
@@ -251,7 +253,7 @@ async def test_another_plan_is_not_taken_for_another_version(
 
 @pytest.mark.ci
 async def test_peers_that_have_partners_finish_beside_another_version(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(discovery, "ASK_AGAIN", 0.05)
     monkeypatch.setattr(versions, "PATIENCE", 0.0)
@@ -260,3 +262,4 @@ async def test_peers_that_have_partners_finish_beside_another_version(
             for name in "abcd":
                 members.join(name, plan=PLAN)
             assert sorted((await members.indices()).values()) == [0, 1, 2, 3]
+    assert "speaks protocol version 1" in caplog.text

@@ -43,7 +43,7 @@ from peer.metrics.rows import MetricRow
 from peer.network.mqtt.client import MAX_PACKET, Broker
 from peer.network.security.identity import IdentityKey, SignedPurpose
 from peer.network.security.membership_file import found
-from peer.network.wire.fields import PeerRecord, State, Status, Update
+from peer.network.wire.fields import PROTOCOL, PeerRecord, State, Status, Update
 from peer.observing.broker import BrokerObserver
 from peer.plan import Plan
 from peer.rounds.live.gossip import Result
@@ -414,7 +414,7 @@ def update(peer: str, index: int = 3, state: State = State.ALIVE) -> Update:
 
 def presence(peer: str, **more: Any) -> Presence:
     fields: dict[str, Any] = {"update": update(peer), "time": time.time(), "ttl": 60.0}
-    return Presence(plan=PLAN.digest, **fields | more)
+    return Presence(plan=PLAN.digest, protocol=PROTOCOL, **fields | more)
 
 
 def hostile() -> dict[str, list[bytes]]:

@@ -13,7 +13,7 @@ import pytest
 from peer.joining.discovery import TTL, Discovery, Presence, seal
 from peer.network.mqtt.client import Login
 from peer.network.security.identity import IdentityKey, SignedPurpose
-from peer.network.wire.fields import PeerRecord, State, Status, Update
+from peer.network.wire.fields import PROTOCOL, PeerRecord, State, Status, Update
 
 
 @pytest.mark.parametrize(("port", "heard"), [(7801, 0), (7811, 1)])
@@ -43,7 +43,9 @@ async def test_only_what_is_elsewhere_is_heard_of_oneself(port: int, heard: int)
         told.append((updates[0].record.control, teller, how))
 
     discovery._swarm = SimpleNamespace(own=update(7801), hear=hear)  # type: ignore[assignment]
-    said = Presence(plan="c" * 32, update=update(port), time=time.time(), ttl=TTL)
+    said = Presence(
+        plan="c" * 32, protocol=PROTOCOL, update=update(port), time=time.time(), ttl=TTL
+    )
     message = seal(key, SignedPurpose.PRESENCE, said, b"")
     discovery._hear(f"panmesh/town/peers/{key.peer}", message)
     discovery._hear(f"panmesh/town/peers/{key.peer}", b"")

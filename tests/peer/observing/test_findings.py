@@ -26,6 +26,7 @@ SUMS = MODELS.model_copy(update={"share": "sums"})
 NOISE = SUMS.model_copy(update={"epsilon": 4.0})
 WELL = ToldCondition()
 HARMLESS = {
+    Cause.OTHER_PROTOCOL,
     Cause.BYTES_SPENT,
     Cause.AWAITS_THREE,
     Cause.AWAITS_CONTRIBUTORS,
