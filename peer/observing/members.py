@@ -19,7 +19,7 @@ from peer.base.tasks import background
 from peer.errors import ProtocolError, RefusedError, UnreachableError, UserError, VersionError
 from peer.metrics.formatting import peer_title
 from peer.network.transport.transport import Transport
-from peer.network.wire.address import dial_address, is_key_address, place
+from peer.network.wire.address import dial_address, is_key_address, node_title, place
 from peer.network.wire.conditions import ToldCondition
 from peer.network.wire.devices import REPORTS, DeviceReport, DeviceState
 from peer.network.wire.fields import MAX_SHARED, Reason, State
@@ -164,7 +164,7 @@ class FederationObserver:
                 try:
                     return await self._ask_for_plan(address)
                 except VersionError as error:
-                    raise UserError(f"the bootstrap node {place(address)} speaks {error}") from None
+                    raise UserError(f"the {node_title(address)} speaks {error}") from None
                 except _FAILURES as error:
                     if isinstance(error, RefusedError) and error.reason == Reason.NOT_ADMITTED:
                         raise UserError(

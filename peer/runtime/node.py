@@ -42,6 +42,7 @@ from peer.metrics.rows import MetricRow
 from peer.network.swarm.rings import FEW
 from peer.network.swarm.swarm import Swarm
 from peer.network.transport.router import refuse, refuse_for_now
+from peer.network.transport.versions import VersionWatch
 from peer.network.wire.contents import contents_of
 from peer.network.wire.counters import Counters
 from peer.network.wire.fields import PeerRecord, Status
@@ -229,9 +230,7 @@ class Peer:
             self._owning_up_to_copy(joining),
             AsyncExitStack() as entered,
         ):
-            remembered = {record.peer: record.index for record in state.remembered()}
-            transport.versions.index_of = partial(self._index_of, remembered)
-            start(transport.versions.run(state.condition), "versions")
+            start(self._watch_versions(transport.versions, state), "versions")
             # From the start: probes must not kill a peer that waits for a node, or reads data.
             start(health.run(transport.activity), "health")
             if self._on_listening is not None:
@@ -268,10 +267,16 @@ class Peer:
             del checkpoint  # its model is large, and will soon be an old one
             return await self._take_part(joining, context, rounds, teller)
 
-    def _index_of(self, remembered: dict[str, int], peer: str) -> int | None:
-        """Return a peer's index, by this start's swarm or by what is `remembered` of the last."""
-        index = None if self._swarm is None else self._swarm.index_of(peer)
-        return remembered.get(peer) if index is None else index
+    async def _watch_versions(self, versions: VersionWatch, state: StateDirectory) -> None:
+        """Name the members of another protocol, by this start's swarm or by that of the last."""
+        remembered = {record.peer: record.index for record in state.remembered()}
+
+        def index_of(peer: str) -> int | None:
+            index = None if self._swarm is None else self._swarm.index_of(peer)
+            return remembered.get(peer) if index is None else index
+
+        versions.index_of = index_of
+        await versions.run(state.condition)
 
     async def _follow_plan(self, joining: Joining, plan: Plan, index: int, teller: Teller) -> None:
         """Raise PlanChanged once a restarted node serves other values of the plan."""
