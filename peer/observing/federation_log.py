@@ -556,7 +556,7 @@ class FederationLog:
             front = max(last.t for i, last in self._last.items() if self.presence(i) in HERE)
             if (behind := front - seen.round) > max(5, self.plan.network.history):
                 return f"{behind} rounds behind"
-        # Conditions come through the node, so while that is off, a refusal is all that is heard.
+        # Conditions come through the node. Until that has heard one, the refusal is all there is.
         if seen.refusal and not seen.is_outside:
             return seen.refusal
         return "its training diverged" if row is not None and row.diverged else ""

@@ -30,9 +30,10 @@ import tomli_w
 from pydantic import BaseModel, ConfigDict, Field, SecretStr, ValidationError
 
 from peer.base.files.atomic import write_atomically
+from peer.base.files.decoding import decode_text
 from peer.base.files.formats import FEDERATION
 from peer.base.files.secrets import read_secret_file, write_secret_file
-from peer.base.files.user_files import decode_text, parse_toml
+from peer.base.files.user_files import parse_toml
 from peer.errors import ProtocolError, UserError
 from peer.network.security.identity import CurveKeys, IdentityKey, Signed, SignedPurpose, peer_id
 from peer.network.wire.address import dial_address, key_of, with_key

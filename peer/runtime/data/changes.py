@@ -191,7 +191,7 @@ class Refusals:
         else:
             self._cause = Cause.PLAN_REFUSED
             trouble = "cannot follow the changed plan"
-            self._reason = "this device cannot follow the plan"
+            self._reason = f"this device {trouble}; its own log has the reason"
         message = with_place(error)
         self._explanation = f"{trouble}: " + "; ".join(filter(None, (message, error.hint)))
         log.error("this device %s: %s", trouble, message)

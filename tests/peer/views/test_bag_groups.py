@@ -73,7 +73,7 @@ def test_early_bags_and_absent_devices_tell_nothing():
 
 
 def reported(bags, stopped=(), apart=None, method="auto"):
-    """Return the groups at a node. Without `apart`, the devices are of an earlier release."""
+    """Return the groups at a node. Without `apart`, the devices have told no condition."""
     reports = [
         DeviceReport(
             index=index,
