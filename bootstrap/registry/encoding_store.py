@@ -12,6 +12,7 @@ from pathlib import Path
 from peer.base.files.checksummed import Checksummed
 from peer.errors import ProtocolError, RefusedError, UnreachableError
 from peer.joining.agreement.requests import encoding_at
+from peer.migrate import nodes
 from peer.network.transport.transport import RENDEZVOUS_TIMEOUT, Transport
 from peer.network.wire.coding import shared
 from peer.network.wire.counters import Fault
@@ -27,6 +28,8 @@ class _Saved(Checksummed):
     stage: Stage
     digest: str = ""
     text: str = ""
+
+    converted = staticmethod(nodes.encoding)
 
 
 class EncodingStore:

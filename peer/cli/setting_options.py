@@ -51,8 +51,6 @@ _HELP = {
         "--device": "Where to train: cpu, cuda, mps or auto.",
         "--threads": "Threads of one training step.",
         "--secret-file": "File with the peers' common secret, if the plan sets cfl.permute.",
-        "--share-frozen": "Send untrained weights too; only for federations that an earlier "
-        "release began.",
     },
     "Flower apps": {
         "--flower DIR": "A Flower app's folder, script or MODULE:NAME, in place of --model and "

@@ -1,6 +1,6 @@
-"""The files of a bootstrap node's run: its registry, its coordinator and its parameter tree.
+"""The files of a bootstrap node's run: its registry, coordinator, parameter tree and encoding.
 
-Only release f270cb2 wrote them differently. It had other digests of plans and of models.
+Release f270cb2 had other digests of plans and of models.
 """
 
 from __future__ import annotations
@@ -18,6 +18,11 @@ def registry(fields: Fields, plan: Any) -> Fields:
     if fields.get("plan") not in first_digests(plan):
         return fields
     return fields | {"plan": plan.digest, "model": ""}
+
+
+def encoding(fields: Fields) -> Fields:
+    """Return the JSON of an encoding in today's format. Up to 0.8.0, one stage had another name."""
+    return fields | {"stage": "no-encoding"} if fields.get("stage") == "as-before" else fields
 
 
 def _coordinator(fields: Fields, plan: Any) -> Fields:

@@ -82,7 +82,7 @@ from peer.runtime.start.preparation import LearnerFactory as LearnerFactory  # n
 from peer.runtime.start.preparation import Preparation
 from peer.runtime.start.start_checks import check_start, in_common, keep_floors
 from peer.settings import PeerSettings
-from peer.storage.checkpoint import FROZEN_HINT, Checkpoint, completed
+from peer.storage.checkpoint import Checkpoint, completed
 from peer.storage.generations import earlier_models, finish_retiring, is_behind
 from peer.storage.recorder import Recorder
 from peer.storage.run_directory import LEFT
@@ -568,14 +568,12 @@ def _resume(rounds: Rounds, checkpoint: Checkpoint) -> None:
 
 @asynccontextmanager
 async def _hint_at_roles(learner: Learner) -> AsyncIterator[None]:
-    """Say what else may be the reason if a model with personal or frozen tensors is refused."""
+    """Say what else may be the reason if a model with personal tensors is refused."""
     try:
         yield
     except ModelMismatchError as error:
         if learner.manifest.personal:
             error.hint += "; shared tensors must begin alike: make the personal layers last"
-        elif learner.manifest.frozen:
-            error.hint += "; " + FROZEN_HINT
         raise
 
 

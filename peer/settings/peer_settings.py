@@ -23,6 +23,7 @@ from peer.base.files.user_files import check_no_files, parquet_parts, parse_toml
 from peer.base.flower_app import FlowerApp
 from peer.base.sources import Sources, is_object
 from peer.errors import UserError
+from peer.migrate import states
 from peer.network.security.ticket import Ticket, is_ticket
 from peer.network.wire.address import WILDCARDS, check_ports, dial_address, parse_address
 from peer.plan.mistakes import describe
@@ -281,7 +282,7 @@ def _table(config: Path) -> dict[str, Any]:
     """Return what a configuration file says. Raises UserError."""
     text = text_of(config, "the configuration")
     try:
-        return parse_toml(text)
+        return states.settings(parse_toml(text), config)
     except ValueError as error:
         raise UserError(f"cannot read the configuration {config}: {error}") from None
 

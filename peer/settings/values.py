@@ -179,10 +179,6 @@ class SettingValues(BaseSettings):
         default="cpu", description="where to train; auto: on a GPU of CUDA's if there is one"
     )
     threads: int = Field(default=1, ge=1, le=1024, description="threads of one training step")
-    share_frozen: bool = Field(
-        default=False,
-        description="send frozen parameters too, in a federation that an earlier release began",
-    )
     metrics: str | None = Field(
         default=None, description="HOST:PORT at which Prometheus finds the metrics of this process"
     )

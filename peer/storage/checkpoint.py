@@ -140,16 +140,6 @@ class Checkpoint(PeerState, _Owner):
     probes: Probes | None = None
 
     @property
-    def is_version_1(self) -> bool:
-        """See `is_bare`."""
-        return self.is_bare
-
-    @property
-    def has_former_split(self) -> bool:
-        """See `has_plain_split`."""
-        return self.has_plain_split
-
-    @property
     def holds_all_tensors(self) -> bool:
         """Whether its vector has the whole model, with any tensors that are not trained."""
         return not self.frozen
@@ -437,10 +427,6 @@ def completed(checkpoint: Checkpoint, learner: Learner) -> Checkpoint:
     return replace(checkpoint, local=local_state(learner))
 
 
-FROZEN_HINT = "if an earlier release began this federation, add " + flag("share_frozen", True)
-"""For a new peer with frozen tensors that the others refuse."""
-
-
 @runtime_checkable
 class _CanShare(Protocol):
     def share_frozen(self) -> None: ...
@@ -452,17 +438,11 @@ def share_frozen(learner: Learner) -> None:
         learner.share_frozen()
 
 
-def follow_layout(
-    learner: Learner,
-    checkpoint: Checkpoint | None,
-    *,
-    asked: bool = False,
-    model_digest: str | None = None,  # noqa: ARG001
-) -> None:
+def follow_layout(learner: Learner, checkpoint: Checkpoint) -> None:
     """Give an unused learner the vector of a checkpoint that `holds_all_tensors`.
 
     Such a run goes on in that layout. A shorter vector would not fit the others' models or a
     coordinator's tree, and rounding on the wire may have changed the frozen values.
     """
-    if asked if checkpoint is None else checkpoint.holds_all_tensors:
+    if checkpoint.holds_all_tensors:
         share_frozen(learner)

@@ -12,6 +12,7 @@ from peer.base.files.atomic import storing
 from peer.base.files.checksummed import Checksummed
 from peer.base.flower_app import FlowerApp
 from peer.errors import StateError
+from peer.migrate import states
 from peer.system.files import remove
 from peer.wording import flag
 
@@ -33,6 +34,8 @@ class Remembered(Checksummed):
     train: _IfGiven = None
     evaluate: _IfGiven = None
     flower: Annotated[FlowerApp | None, Field(exclude_if=operator.not_)] = None
+
+    converted = staticmethod(states.with_spec)
 
     @classmethod
     def of(cls, state: Path) -> Self:

@@ -44,7 +44,7 @@ from peer.data.dataset.card import ModelCard, card_fields, read_card
 from peer.data.dataset.splits import Sides
 from peer.errors import NewerFormatError, StateError
 from peer.learning.training.budget import Spent
-from peer.migrate.states import remembered_peers
+from peer.migrate import states
 from peer.network.swarm.beliefs import STRIDE
 from peer.network.wire.fields import Index, PeerId, PeerRecord
 from peer.storage.checkpoint import (
@@ -104,6 +104,8 @@ def _steps_by_kind(spent: Iterable[Spent]) -> Counter[tuple[float, float]]:
 
 class _CardCopy(Checksummed):
     card: ModelCard
+
+    converted = staticmethod(states.card_copy)
 
 
 class StateDirectory:
@@ -309,7 +311,7 @@ class StateDirectory:
     def remembered(self) -> list[PeerRecord]:
         """Return the peers of the last `remember`; a damaged list is as good as none."""
         try:
-            fields = dict(remembered_peers(from_json(read_whole(self.path / PEERS))))
+            fields = dict(states.remembered_peers(from_json(read_whole(self.path / PEERS))))
             STATE.check(fields, self.path / PEERS)
             return _RECORDS.validate_python(fields.get("peers"))
         except FileNotFoundError:

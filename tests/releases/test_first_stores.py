@@ -14,7 +14,6 @@ from bootstrap.server import BootstrapNode
 from panmesh import Plan, export_model, load_model
 from peer.errors import StateError, UserError
 from peer.export.model import predict_file
-from peer.learning.build import prepare
 from peer.migrate.plans import first_digests
 from peer.runtime.node import Peer
 from peer.storage.originals import ORIGINAL
@@ -151,14 +150,6 @@ async def test_other_data_are_refused_and_change_no_prediction(answers, tmp_path
     with pytest.raises(StateError, match="the data now have the classes NA, bent, ok"):
         await Peer(settings, plan=plan_of("table")).run()
     assert predict_file(state, NEW) == answers["labels"]["finished/table/peer-0"]
-
-
-def test_a_newcomer_reads_its_table_as_the_members_do():
-    _, card = prepare(plan_of("table"), 0, data="table-0.csv#label=State&version=1")
-    assert card == load_model("finished/table/peer-0").card
-    for options, cause in (("version=5", "no version=5"), ("version=1&omit=pH", "option 'omit'")):
-        with pytest.raises(UserError, match=cause):
-            prepare(plan_of("table"), 0, data=f"table-0.csv#label=State&{options}")
 
 
 async def test_another_plan_is_still_refused_and_leaves_no_copy(tmp_path):

@@ -44,7 +44,7 @@ def written(tmp_path_factory):
     async def federate():
         async with BootstrapNode(PLAN, listen="127.0.0.1:0", state=folder / "node") as node:
             serving = asyncio.create_task(node.serve())
-            given = {"bootstrap": [node.address], "data": f"{folder / 'rows.npz'}#version=1"}
+            given = {"bootstrap": [node.address], "data": f"{folder / 'rows.npz'}#standardise=yes"}
             peers = [Peer(PeerSettings(state=folder / name, **given)) for name in ("peer", "other")]
             await asyncio.gather(*(peer.run() for peer in peers))
             node._sweep()

@@ -11,13 +11,12 @@ import numpy as np
 import pandas as pd
 import pytest
 import torch
-from pydantic import TypeAdapter
 from safetensors import safe_open
 from typer.testing import CliRunner
 
 from bootstrap.cli.main import app as bootstrap_app
 from panmesh import Plan, export_model, load_model
-from peer.data.dataset.card import ModelCard
+from peer.data.dataset.card import read_card
 from peer.export.model import predict_file
 from peer.storage.run_directory import read_json
 from peer.storage.runs.rows import read_metrics
@@ -114,14 +113,6 @@ async def test_a_federation_resumes_to_the_same_models(
         assert losses[0] == pytest.approx(losses[1], abs=1e-3)  # the test rows are the same
 
 
-async def test_a_new_model_takes_the_arrays_of_an_old_program(tmp_path: Path) -> None:
-    await federate("unit", tmp_path)
-    model, rows = load_model(tmp_path / "peer-0"), pd.read_csv(CASES["unit"].new)
-    assert "Row" not in model.card.schema.features
-    order = load_model(Path("finished/unit/peer-0")).card.schema.features
-    np.testing.assert_array_equal(model.scores(rows[list(order)].to_numpy()), model.scores(rows))
-
-
 @pytest.mark.parametrize("case", CASES)
 def test_a_state_exports_the_same_tensors_and_card(case: str, tmp_path: Path) -> None:
     new, old = tmp_path / "new.safetensors", Path("exports", f"{case}.safetensors")
@@ -130,9 +121,7 @@ def test_a_state_exports_the_same_tensors_and_card(case: str, tmp_path: Path) ->
     with safe_open(new, "numpy") as ours, safe_open(old, "numpy") as theirs:
         now, before = ours.metadata(), theirs.metadata()
     assert (now["plan"], now["round"]) == (before["plan"], before["round"])
-    assert json.loads(now["card"]).keys() >= json.loads(before["card"]).keys()
-    card = TypeAdapter(ModelCard)
-    assert card.validate_json(now["card"]) == card.validate_json(before["card"])
+    assert read_card(now["card"], new) == read_card(before["card"], old)
 
 
 @pytest.mark.parametrize("case", PROGRAMS)

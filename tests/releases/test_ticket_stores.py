@@ -13,7 +13,6 @@ from safetensors import safe_open
 from typer.testing import CliRunner
 
 from panmesh import Plan, export_model, load_model
-from peer.cli import table_options
 from peer.errors import UserError
 from peer.storage.checkpoint import newest_checkpoint
 from simulations.cli.main import app
@@ -205,25 +204,3 @@ def test_a_folder_of_sites_is_reported_and_not_run_again():
     assert "holds a finished experiment" in f"{result.output}{result.exception}"
     assert psutil.Process().children() == []  # it is refused before a worker starts
     assert files_in(Path("sites")).items() >= runs.items()
-
-
-@pytest.mark.ci
-def test_the_command_of_the_sites_gives_the_same_runs_on_the_same_split(monkeypatch):
-    old, spec = shutil.copytree("sites", Path("old")), table_options.table_spec
-    monkeypatch.setattr(table_options, "table_spec", lambda *given: f"{spec(*given)}#version=3")
-    words = [*SITES, "sites", "--overwrite", "--set", "final.sums=false"]
-    words += ["--set", "adaptive=false"]
-    result = CliRunner().invoke(app, words, catch_exceptions=False)
-    assert result.exit_code == 0, result.output
-    cells = [{cell.name for cell in folder.glob("cells/*")} for folder in (Path("sites"), old)]
-    assert cells[0] == cells[1]
-    for name, keys in (("scores.csv", 5), ("predictions.csv", 4)):
-        theirs = pd.read_csv(old / name)
-        ours = pd.read_csv(Path("sites", name))[theirs.columns]
-        assert set(ours.method) - set(theirs.method) == {"pooled-linear"}
-        ours = ours[: len(theirs)]  # the added model's lines come last
-        pd.testing.assert_frame_equal(ours.iloc[:, :keys], theirs.iloc[:, :keys])
-        # The other lines have the site's own models, which have been corrected since.
-        same = theirs.method.isin(["local", "pooled-boosting"])
-        assert same.any()
-        pd.testing.assert_frame_equal(ours[same], theirs[same], rtol=1e-4)

@@ -8,12 +8,18 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from bootstrap.registry.encoding_store import EncodingStore
 from bootstrap.registry.upgrade import upgrade_fleet, upgrade_run
-from panmesh import Plan
+from panmesh import PeerSettings, Plan
+from peer.base.files.checksummed import write_fields
+from peer.base.files.formats import Format
+from peer.network.wire.fields import Stage
 from peer.storage.checkpoint import CHECKPOINTS, USABLE, is_outdated, read_checkpoint
 from peer.storage.generations import keep_for_rollback, stored_plan
 from peer.storage.kept_models import kept_models
 from peer.storage.originals import ORIGINAL, needs_upgrade
+from peer.storage.owner.known_table import KNOWN_TABLE, KnownTable
+from peer.storage.remembered import REMEMBERED, Remembered
 from peer.storage.state import IDENTITY, StateDirectory, stored_card, stored_sides, stored_spent
 from peer.storage.upgrade import upgrade_state
 from tests.releases.archives import files_in, unpack
@@ -94,7 +100,7 @@ def assert_kills_lose_nothing(source, upgrade, folder, read=None):
     shutil.rmtree(folder / "moments")
 
 
-def test_a_converted_state_reads_the_same_and_is_converted_once(stores, tmp_path):
+def test_a_converted_state_reads_the_same_and_is_converted_once(stores, tmp_path, caplog):
     sources = [file.parent for file in sorted(stores.rglob(IDENTITY))]
     one_of_each_federation = {source.parent: source for source in sources}.values()
     assert one_of_each_federation
@@ -107,6 +113,7 @@ def test_a_converted_state_reads_the_same_and_is_converted_once(stores, tmp_path
         upgraded = files_in(state)
         upgrade_device(state)
         assert files_in(state) == upgraded
+    assert "damaged" not in caplog.text
 
 
 def test_a_kill_at_any_write_of_a_devices_upgrade_loses_nothing(stores, tmp_path):
@@ -122,6 +129,26 @@ def test_a_kill_at_any_write_of_a_nodes_upgrade_loses_nothing(stores, tmp_path):
         plan = Plan.load(max(source.parent.rglob("plan.toml")))
         upgrade = partial(upgrade_run, plan=plan)
     assert_kills_lose_nothing(source, upgrade, tmp_path)
+
+
+def test_a_configuration_with_a_removed_key_is_read(tmp_path, caplog):
+    config = tmp_path / "peer.toml"
+    config.write_text("share_frozen = true\nthreads = 2\n", encoding="utf-8")
+    assert PeerSettings.gather(config=config).threads == 2
+    assert "share_frozen is ignored" in caplog.text
+
+
+def test_a_remembered_spec_loses_its_version(tmp_path):
+    for name in (REMEMBERED, KNOWN_TABLE):
+        write_fields(tmp_path / name, Format("state", 15), {"data": "t.csv#label=y&version=3"})
+    assert Remembered.of(tmp_path).data == KnownTable.stored(tmp_path).data == "t.csv#label=y"
+
+
+def test_a_node_reads_that_its_models_have_no_encoding(tmp_path):
+    write_fields(tmp_path / "encoding.json", Format("state", 15), {"stage": "as-before"})
+    store = EncodingStore(None, tmp_path)
+    store.load()
+    assert store.standing.stage is Stage.NO_ENCODING
 
 
 def test_a_converted_model_is_not_kept_a_second_time(tmp_path):

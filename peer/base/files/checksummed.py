@@ -29,10 +29,16 @@ class Checksummed(BaseModel):
         """Replace `path`, atomically. Raises OSError."""
         write_fields(path, self.FORMAT, self.model_dump(mode="json"), mode=mode)
 
+    @staticmethod
+    def converted(fields: dict[str, Any]) -> dict[str, Any]:
+        """Return a file's fields in today's format. A class with a step in `peer.migrate` replaces
+        this by the step."""
+        return fields
+
     @classmethod
     def load(cls, path: Path) -> Self:
         """Return what `write` wrote to `path`. Raises as `read_fields`."""
-        fields = read_fields(path, cls.FORMAT)
+        fields = cls.converted(read_fields(path, cls.FORMAT))
         try:
             return cls.model_validate(fields)
         except ValidationError:

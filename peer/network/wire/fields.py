@@ -210,7 +210,7 @@ class Stage(StrEnum):
     NO_TABLE = "no-table"
     WAITING = "waiting"
     FIXED = "fixed"
-    NO_ENCODING = "as-before"
+    NO_ENCODING = "no-encoding"
 
 
 class Standing(Part):

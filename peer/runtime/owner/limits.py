@@ -18,7 +18,7 @@ AT_RESTART: Final = {
     # The floors are in floors.json, and the data with their omitted columns in data.json.
     AtRestart.KEPT_ELSEWHERE: "share epsilon members data dealt model task train evaluate "
     "flower run_config node_config",
-    AtRestart.STRICT_DEFAULT: "relay insecure observable share_frozen metrics track imports "
+    AtRestart.STRICT_DEFAULT: "relay insecure observable metrics track imports "
     "threads device replicas",
     AtRestart.DEMANDED: "secret secret_file mqtt_password mqtt_password_file",
     AtRestart.NO_LIMIT: "bootstrap ticket ticket_file name plan index peer mqtt state advertise "

@@ -164,7 +164,7 @@ class Preparation(OfflinePreparation):
             made = await self._agree_on_classes(agreement, source)
         dataset, sides = await self._in_worker(source.take)
         learner, card = made or await self._in_worker(self._learner, dataset)
-        await self._in_worker(fit_to_checkpoint, learner, card, checkpoint, plan, self._settings)
+        await self._in_worker(fit_to_checkpoint, learner, card, checkpoint, self._settings)
         await self._in_worker(self.module.accept, learner, card)
         if card is not None:
             card = self._keep_card(card, checkpoint)
@@ -349,14 +349,10 @@ def _warn_of_lost_step(stored: ModelCard | None, card: ModelCard) -> None:
 
 
 def fit_to_checkpoint(
-    learner: Learner,
-    card: ModelCard | None,
-    checkpoint: Checkpoint | None,
-    plan: Plan,
-    settings: PeerSettings,
+    learner: Learner, card: ModelCard | None, checkpoint: Checkpoint | None, settings: PeerSettings
 ) -> None:
     """Give an unused learner the layout of its checkpoint. Raises UserError or StateError."""
-    follow_layout(learner, checkpoint, asked=settings.share_frozen, model_digest=plan.model_digest)
     if checkpoint is not None:
+        follow_layout(learner, checkpoint)
         schema = card.schema if card and not card.is_opaque else None
         check_learner(completed(checkpoint, learner), learner, schema, settings.state)

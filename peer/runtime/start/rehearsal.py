@@ -104,7 +104,7 @@ def rehearse(
     if plan.epsilon:
         SharedBudget(plan, index)  # it needs Opacus
     learner, card = build_learner(plan, index, settings, dataset, budget=budget, start=start)
-    fit_to_checkpoint(learner, card, checkpoint, plan, settings)
+    fit_to_checkpoint(learner, card, checkpoint, settings)
     if first_round is not None:
         first_round.run(learner, plan)
 

@@ -14,6 +14,7 @@ from pydantic import BaseModel, ConfigDict
 
 from peer.base.files.checksummed import Checksummed
 from peer.errors import StateError, UserError
+from peer.migrate import states
 from peer.storage.owner.spare import read_record, write_record
 from peer.system import shell
 
@@ -57,6 +58,8 @@ class KnownTable(Checksummed):
     data: str | None = None
     size: Size = Size()
     asked: Size | None = None
+
+    converted = staticmethod(states.with_spec)
 
     @classmethod
     def stored(cls, state: Path) -> KnownTable:
