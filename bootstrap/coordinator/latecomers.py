@@ -27,7 +27,6 @@ class Latecomers:
         self._pace = pace
         self._present = present
         self._finished = finished
-        self._hurried_for: set[int] = set()
         self._peers_with_models: set[int] = set()
         self._begun = 0  # the last round that has begun
         self._begun_with: Mapping[int, PeerRecord] = {}
@@ -38,7 +37,7 @@ class Latecomers:
 
     def hurry_for(self, record: PeerRecord, finished: int) -> None:
         """Run a round at once for a peer that has missed some, and may have no usable model.
-        It then makes up the last renewal. If it goes on, the rounds hurry to the next one."""
+        It then makes up the last renewal."""
         index = record.index
         # A late round proves no model: a newcomer begins there. Only a finished renewal does.
         if self._plan.periods.ends(finished):
@@ -46,16 +45,11 @@ class Latecomers:
         elif finished < self._plan.rounds:
             self._peers_with_models.discard(index)
         has_missed_rounds = not finished or finished < self._finished() - 1
-        if index in self._peers_with_models:
-            self._hurried_for.discard(index)
+        if index in self._peers_with_models or not has_missed_rounds:
             return
-        if has_missed_rounds:
-            self._hurried_for.add(index)
-            # A restart changes the record, and may have cost the peer its part in that round.
-            if self._present(index) == record.peer and self._begun_with.get(index) != record:
-                self.hurry_one_round()
-        if index in self._hurried_for and finished > self._plan.rounds and not has_missed_rounds:
-            self._pace.hurry_to_renewal(finished)
+        # A restart changes the record, and may have cost the peer its part in that round.
+        if self._present(index) == record.peer and self._begun_with.get(index) != record:
+            self.hurry_one_round()
 
     def hurry_one_round(self) -> None:
         """Do not rest before the first round that has not begun."""

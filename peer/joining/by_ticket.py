@@ -34,7 +34,7 @@ from peer.network.swarm.swarm import Swarm
 from peer.network.transport.endpoint import Shaper
 from peer.network.wire.address import BOOTSTRAP_PORT, HostPort, is_loopback, parse_address
 from peer.plan import Plan
-from peer.plan.history import continued, is_digest_of
+from peer.plan.history import continued
 from peer.settings import PeerSettings
 from peer.storage.admission import Admission, key_in
 from peer.storage.checkpoint import Checkpoint
@@ -321,7 +321,7 @@ class ByTicket(Joining):
             await enrol(self.transport, node, index=device.index, peer_id=self.identity.peer)
         elif remembered is not None:
             plan = continued(plan, remembered, checkpoint.t)
-            is_other = not is_digest_of(checkpoint.plan, plan) and plan.digest != remembered.digest
+            is_other = plan.digest not in (checkpoint.plan, remembered.digest)
             if is_other and plan.generation <= remembered.generation:
                 await self._await_later_plan(remembered.generation)
         return plan, device.index
