@@ -47,7 +47,7 @@ def core_and_given(
     table: dict[str, Any], given: Mapping[str, Any], prefix: str = ""
 ) -> dict[str, Any]:
     """Return a plan's `table` with the core keys, and of the others those that are `given`."""
-    kept = {}
+    kept: dict[str, Any] = {}
     for key, value in table.items():
         if prefix + key not in _CORE_KEYS:
             if key in given:
@@ -62,7 +62,7 @@ def core_and_given(
 def hashed_training(written: Mapping[str, Any], training: TrainingPlan) -> dict[str, Any]:
     """Return the `written` keys of [training] as they are hashed: with the values that the fitted
     keys start from, and the list of those keys."""
-    table = {**written, **{key: getattr(training, key) for key in training.tailor}}
+    table: dict[str, Any] = {**written, **{key: getattr(training, key) for key in training.tailor}}
     others = [key for key in training.tailor if key != DECAY]
     table["tailor"] = others or None
     # Like a key at its default, the usual choice adds nothing to the hash.

@@ -197,9 +197,11 @@ class PlanKeys(PlanTable):
     @classmethod
     def _alike_under_privacy(cls, given: object) -> object:
         """Epsilon holds only if all peers train alike, so "auto" is the value it starts from."""
-        match given:
-            case {"privacy": {"noise": noise}, "training": {**training}} if noise:
-                return {**given, "training": {"tailor": (), **training}}
+        if not isinstance(given, dict):
+            return given
+        privacy, training = given.get("privacy"), given.get("training")
+        if isinstance(privacy, dict) and privacy.get("noise") and isinstance(training, dict):
+            return given | {"training": {"tailor": ()} | training}
         return given
 
     @field_validator("n")

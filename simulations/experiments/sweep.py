@@ -14,7 +14,6 @@ from typing import Any
 
 from rich.table import Table
 
-from peer.base.logs import warn_once
 from peer.errors import UserError
 from peer.metrics import app_text
 from peer.metrics.formatting import human_bytes, ratio
@@ -33,7 +32,7 @@ from simulations.running.reuse import Wanted
 from simulations.running.runner import run_jobs
 from simulations.running.study import CELLS, OVER_SAMPLES, check_collection, line_of, remark_on
 from simulations.running.study_runs import make_runs
-from simulations.scenarios.run_scenario import check_virtual, graph_digest
+from simulations.scenarios.run_scenario import check_virtual
 from simulations.scenarios.scenario_task import ScenarioTask
 from simulations.scenarios.spec.scenario import Scenario
 
@@ -125,13 +124,7 @@ def run_sweep(
     check_collection(out)
     run = partial(run_jobs, workers=processes or cores(), modules=modules, isolated=True, ray=ray)
     make_runs(cells, out, overwrite=overwrite, console=console or Console(), run=run)
-    results = [(cell, read_json(cell.folder / SUMMARY)) for cell in cells]
-    if any(summary.get("graph", "") != graph_digest(cell.scenario) for cell, summary in results):
-        warn_once(
-            f"{out} has runs that did not use the directions and attributes that their graph's "
-            "file has now. They count as they are; --overwrite repeats them"
-        )
-    return results
+    return [(cell, read_json(cell.folder / SUMMARY)) for cell in cells]
 
 
 def with_baseline(

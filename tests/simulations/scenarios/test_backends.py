@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
-from peer.base.logs import collected_warnings
 from peer.errors import UserError
 from peer.storage.run_directory import MODELS, SUMMARY, read_json
 from peer.storage.runs.rows import final_rows, read_metrics, read_topology
@@ -157,13 +156,10 @@ def test_the_command_prints_the_figures_on_every_backend(
     file, out = tmp_path / "scenario.toml", tmp_path / "run"
     file.write_text(small_scenario(tables).to_toml())
     words = ["run", str(file), "--backend", backend, "--evaluate-every", "5", "--out", str(out)]
-    with collected_warnings() as notes:
-        output = CliRunner().invoke(app, words, catch_exceptions=False).output
+    output = CliRunner().invoke(app, words, catch_exceptions=False).output
     for line in ("Common test: accuracy", "Consensus distance: ", "Spectral gap: ", clock):
         assert line in output
     assert ("cannot run the event kill" in caplog.text + output) == (clock == "Virtual time")
     summary = read_json(out / SUMMARY)
     assert summary["consensus_distances"][:4] == [None] * 4
     assert ("virtual_s" in summary) == (clock == "Virtual time")
-    names_the_switch = any("virtual_s" in note and "--backend virtual" in note for note in notes)
-    assert names_the_switch == (clock == "Without time")

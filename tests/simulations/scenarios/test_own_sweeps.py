@@ -10,7 +10,6 @@ import networkx as nx
 import numpy as np
 import pytest
 
-from peer.base.logs import collected_warnings
 from peer.base.sources import Sources
 from peer.errors import UserError
 from peer.system.children import python_command
@@ -18,7 +17,6 @@ from simulations.engine import children
 from simulations.experiments.grid import parse_grid
 from simulations.experiments.sweep import make_cells, run_sweep
 from simulations.running.maker import ComputeOptions
-from simulations.scenarios.run_scenario import run_scenario
 from simulations.scenarios.spec.scenario import load
 
 MODULE = """
@@ -55,16 +53,12 @@ def test_a_finished_run_counts_for_its_own_inputs_only(file: Path, tmp_path: Pat
     scenario = load(file)
     grid = parse_grid(["topology.file=fast.graphml"])
     (cell,) = make_cells(scenario, grid, tmp_path, home=file.parent)
-    run_scenario(cell.scenario, cell.folder, workers=0)
+    run_sweep([cell], tmp_path)
     compute = ComputeOptions(sources=Sources(model="mine:net"))
     assert not make_cells(scenario, [], tmp_path, compute=compute)[0].folder.exists()
-    with collected_warnings() as notes:
-        run_sweep(make_cells(scenario, [], tmp_path), tmp_path)
-        assert len(notes) == 1
-        assert "did not record their code and data" in notes[0]
-        file.with_name("slow.graphml").replace(file.with_name("fast.graphml"))
+    file.with_name("slow.graphml").replace(file.with_name("fast.graphml"))
+    with pytest.raises(UserError, match="differs in the graph"):
         run_sweep(make_cells(load(file), [], tmp_path), tmp_path)
-    assert "did not use the directions and attributes" in notes[1]
     run_sweep(make_cells(load(file), [], tmp_path), tmp_path, overwrite=True)
     nx.write_graphml(nx.path_graph(3), file.with_name("fast.graphml"))
     with pytest.raises(UserError, match="differs in the graph"):

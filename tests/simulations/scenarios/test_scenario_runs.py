@@ -156,7 +156,7 @@ def test_a_sweep_runs_what_is_not_finished(tmp_path: Path) -> None:
         {"plan.method": "random", "links.latency": latency} for latency in ("0.1", "0.2")
     ]
     assert not any(is_finished(cell.folder) for cell in cells)
-    run_scenario(cells[0].scenario, cells[0].folder, workers=HERE)
+    run_sweep(cells[:1], tmp_path, processes=1)
     (cells[1].folder).mkdir(parents=True)
     (cells[1].folder / "plan.toml").write_text("n = 8\n")  # ended before its first row
     made = (cells[0].folder / "summary.json").stat().st_mtime_ns

@@ -58,7 +58,7 @@ SHORT = {
     "training": {"optimiser": "sgd", "steps": 2},
 }
 """Where a world's plan differs from that of `bootstrap init`. Time-outs and pace do not."""
-SHORT_OF_MODULE = {"rounds": 4, "until": "open", "training": {"steps": 2}}
+SHORT_OF_MODULE = {"rounds": 4, "until": "open", "training": {"steps": "auto from 2"}}
 """The same for `bootstrap init --model custom`."""
 _YEAR = 365 * 86_400
 
