@@ -7,7 +7,6 @@ for the keys of `peer.plan.adjustment`.
 
 from __future__ import annotations
 
-from peer.migrate.plans import first_digests
 from peer.plan.adjustment import changed_keys, obstacle, values_of
 from peer.plan.periods import OPEN
 from peer.plan.plan import ADJUSTABLE, Plan
@@ -84,11 +83,3 @@ def _with_epochs_of(before: Plan, wanted: Plan) -> Plan:
         return wanted
     training = training.model_copy(update={"epochs": stored.epochs})
     return wanted.model_copy(update={"training": training})
-
-
-former_digests = first_digests
-
-
-def is_digest_of(digest: str, plan: Plan) -> bool:
-    """Return whether any release gave a plan this digest."""
-    return digest == plan.digest or digest in former_digests(plan)
