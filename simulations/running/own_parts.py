@@ -20,16 +20,16 @@ DATA = "data"
 _ARGUMENTS = dict(zip(Texts._fields, (DATA, "model", "task", "train", "evaluate"), strict=True))
 
 
-def own_parts(sources: Sources, methods: Iterable[str], home: Path = Path()) -> dict[str, object]:
+def own_parts(sources: Sources, methods: Iterable[str]) -> dict[str, object]:
     """Return the objects that runs of these methods call or read. Raises UserError.
 
-    Relative paths of data are put below `home`. By default they stay, so a project can be moved.
+    Relative paths of data stay so, and a project can be moved.
     """
     parts: dict[str, object] = {}
     for part, name in _ARGUMENTS.items():
         given = getattr(sources, part)
         if isinstance(given, str):
-            parts[name] = given, _named_by(given, name, home)
+            parts[name] = given, _named_by(given, name)
         elif given is not None:
             parts[name] = given, sources.options if name == DATA else ""
     if (app := sources.flower) is not None:
@@ -68,7 +68,7 @@ def _import_path(text: str, argument: str) -> tuple[str, str] | None:
     return (module, attribute) if is_path and not is_source else None
 
 
-def _named_by(text: str, argument: str, home: Path) -> Any:
+def _named_by(text: str, argument: str) -> Any:
     """Return the code of an import path, or the paths of the files of a spec of data."""
     if (path := _import_path(text, argument)) is not None:
         return getattr(import_module(path[0], argument), path[1], None)
@@ -79,4 +79,4 @@ def _named_by(text: str, argument: str, home: Path) -> Any:
     for part in filter(None, (*request.parts, request.options.get("vocabulary"))):
         for name in [part] if os.access(part, os.F_OK) else glob.glob(part, recursive=True):  # noqa: PTH207 - Path.glob takes no absolute one
             files += [Path(name), *Path(name).rglob("*")]
-    return sorted(home / file for file in files)
+    return sorted(files)
