@@ -22,11 +22,6 @@ def adjusted(wanted: Plan, before: Plan) -> Plan:
     return plan if is_same else wanted
 
 
-def served_text(plan: Plan) -> str:
-    """Return the TOML of a plan."""
-    return plan.to_toml()
-
-
 def obstacles(wanted: Plan, before: Plan) -> dict[str, str]:
     """Return the keys that keep `wanted` from continuing `before`, each with the reason."""
     founding, wanted = before.founding, _with_epochs_of(before, wanted)

@@ -23,12 +23,11 @@ from peer.network.wire.fields import (
 )
 from peer.network.wire.messages import KINDS, Message, Response, Shared
 from peer.plan import Plan
-from peer.plan.history import served_text
 
 
 def plan_text(plan: Plan) -> str:
     """Return a plan as messages carry it. Raises UserError for one that is too long for them."""
-    toml = served_text(plan)
+    toml = plan.to_toml()
     if (size := len(toml.encode())) > MAX_PLAN:
         raise UserError(
             f"the plan has {size} bytes, and can be sent with {MAX_PLAN} at most",
