@@ -20,7 +20,7 @@ from peer.network.transport.transport import Transport
 from peer.network.wire.address import WILDCARDS, HostPort, facing, key_of, parse_address, with_key
 from peer.plan import Plan
 from peer.plan.adjustment import TUNABLE, values_of, with_values
-from peer.plan.history import continued, resumed
+from peer.plan.history import continued, resumed, with_epochs_of
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import Checkpoint
 from peer.storage.state import StateDirectory
@@ -112,6 +112,7 @@ class ByAddress(Joining):
             return plan
         may_have_own_pace = self.settings.plan is not None or self.settings.index is not None
         keys = TUNABLE if may_have_own_pace else (*TUNABLE, "pace")
+        served = with_epochs_of(plan, served)
         return with_values(plan, values_of(served, keys)).founded_as(plan.founding)
 
     async def adjusted_plan(self, plan: Plan, index: int, node_is_new: asyncio.Event) -> Plan:

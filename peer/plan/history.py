@@ -17,14 +17,14 @@ def adjusted(wanted: Plan, before: Plan) -> Plan:
 
     Where `wanted` has `obstacles` other than its rounds, it is returned as it is.
     """
-    plan = _with_epochs_of(before, wanted).founded_as(before.founding)
+    plan = with_epochs_of(before, wanted).founded_as(before.founding)
     is_same = plan.model_copy(update={"rounds": before.rounds}).digest == before.digest
     return plan if is_same else wanted
 
 
 def obstacles(wanted: Plan, before: Plan) -> dict[str, str]:
     """Return the keys that keep `wanted` from continuing `before`, each with the reason."""
-    founding, wanted = before.founding, _with_epochs_of(before, wanted)
+    founding, wanted = before.founding, with_epochs_of(before, wanted)
     free = {*ADJUSTABLE, "final.verdict"}
     if wanted.last >= before.rounds or before.until is not None:
         free.add("rounds")
@@ -63,11 +63,11 @@ def continued(wanted: Plan, before: Plan, t: int) -> Plan:
     rolling = wanted.rolling
     if rolling is None and before.rolls and until != OPEN:
         rolling = True  # an open federation that gets an end stays what it was
-    founded = _with_epochs_of(before, founded)
+    founded = with_epochs_of(before, founded)
     return founded.model_copy(update={"until": until, "rolling": rolling})
 
 
-def _with_epochs_of(before: Plan, wanted: Plan) -> Plan:
+def with_epochs_of(before: Plan, wanted: Plan) -> Plan:
     """Return a plan that states the default of `training.epochs` if the federation began so.
 
     With and without that line, it has one digest. But the schedule of a user's step counts on the

@@ -7,6 +7,7 @@ import asyncio
 import re
 import shutil
 import tomllib
+from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
@@ -44,7 +45,7 @@ def written(tmp_path_factory):
     async def federate():
         async with BootstrapNode(PLAN, listen="127.0.0.1:0", state=folder / "node") as node:
             serving = asyncio.create_task(node.serve())
-            given = {"bootstrap": [node.address], "data": f"{folder / 'rows.npz'}#standardise=yes"}
+            given = {"bootstrap": [node.address], "data": str(folder / "rows.npz")}
             peers = [Peer(PeerSettings(state=folder / name, **given)) for name in ("peer", "other")]
             await asyncio.gather(*(peer.run() for peer in peers))
             node._sweep()
@@ -54,6 +55,7 @@ def written(tmp_path_factory):
     asyncio.run(federate())
     with StateDirectory(folder / "peer") as state:
         state.remember([])
+        state.keep_card(replace(state.card(), has_plain_split=True))  # such a card has a copy
     export_model(folder / "peer", folder / "export.safetensors")
     found(folder / "federation.toml", folder / "keys", token=True)
     return folder

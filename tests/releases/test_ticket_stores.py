@@ -13,6 +13,7 @@ from safetensors import safe_open
 from typer.testing import CliRunner
 
 from panmesh import Plan, export_model, load_model
+from peer.data.dataset.card import read_card
 from peer.errors import UserError
 from peer.storage.checkpoint import newest_checkpoint
 from simulations.cli.main import app
@@ -83,7 +84,7 @@ def test_a_state_exports_the_same_tensors_and_card(store):
     with safe_open(new, "numpy") as ours, safe_open(old, "numpy") as theirs:
         now, before = ours.metadata(), theirs.metadata()
     assert (now["plan"], now["round"]) == (before["plan"], before["round"])
-    assert json.loads(now["card"]).keys() >= json.loads(before["card"]).keys()
+    assert read_card(now["card"], new) == read_card(before["card"], Path(old))
     assert load_model(new).card == load_model(old, model="hf:base").card
 
 
