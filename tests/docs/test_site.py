@@ -176,8 +176,7 @@ def test_every_public_name_has_its_signature_and_example(reference: ModuleType) 
 @pytest.mark.quick
 def test_every_flag_and_key_can_be_found(reference: ModuleType) -> None:
     pages = reference.pages()
-    # The shell's completion is typer's, and the other two are former spellings.
-    unlisted = {"--install-completion", "--show-completion", "--secret", "--mqtt-password"}
+    unlisted = {"--install-completion", "--show-completion"}  # these are typer's
     for fact in surface():
         if key := re.fullmatch(r"key (plan|scenario)\S*\.(\w+)", fact):
             assert re.search(rf"[`\[]{key[2]}[`\] ]", pages[f"{key[1]}.md"]), fact

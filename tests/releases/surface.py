@@ -96,7 +96,7 @@ def _flags(name, command):
     arguments = [own for own in command.params if own.param_type_name == "argument"]
     yield from (f"argument {name} at {place}" for place in range(len(arguments)))
     for own in command.params:
-        if own not in arguments:
+        if own not in arguments and not own.hidden:
             for flag in (*own.opts, *own.secondary_opts):
                 yield f"flag {name} {flag}"
                 yield from (f"flag {name} {flag} {word}" for word in _choices(hints.get(own.name)))

@@ -10,7 +10,7 @@ import panmesh
 from tests.releases.surface import DOTTED, ROOT, surface
 
 RECORDED = Path(__file__).with_name("surface.txt")
-WITHDRAWN = ("surroundings", "traces")
+WITHDRAWN = ("--share-frozen", "PANMESH_SHARE_FROZEN", "share_frozen", "surroundings", "traces")
 """The names that are gone since that release."""
 
 

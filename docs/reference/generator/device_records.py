@@ -167,7 +167,7 @@ def model_card() -> Record:
         "This *model card* lies in a peer's state directory, and [exports](models.md#exports) "
         "have it in their metadata.",
         added={"calling": "how your own module is called, as its dry run has found"},
-        unlisted="format seed statistics site dialect with_identifiers data_version fields lacking "
+        unlisted="format seed statistics site dialect fields lacking reads_by_position has_plain_split "
         "is_opaque own code",
     )
 

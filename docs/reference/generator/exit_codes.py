@@ -59,7 +59,7 @@ CASES = (
     (
         USER_ERROR,
         "The *state*, which is the directory of `--state`, is damaged, in use, of another plan or "
-        "of a newer release. Or the disk is full.",
+        "of a newer panmesh. Or the disk is full.",
         "Follow the hint, which may be to [restore a backup](../guides/consortium.md#back-up).",
     ),
     (

@@ -8,8 +8,8 @@ from generator.markup import listed, page, paragraph
 from peer.cli.commands.audit import _COLUMNS as AUDIT_COLUMNS
 
 OPENING = (
-    "These are the keys and columns that a program is likely to need. Later releases keep them, "
-    "and may add more. Times are Unix seconds, except in a scenario, where they count from its "
+    "These are the keys and columns that a program is likely to need. An upgrade may add more. "
+    "Times are Unix seconds, except in a scenario, where they count from its "
     "start. Peers are named by their indices. A key that does not apply is null or absent."
 )
 STUDY_FILES = (
