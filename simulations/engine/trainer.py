@@ -354,23 +354,15 @@ def evaluate(
         return [UNTESTED] * c
     stack.bind(models)
     objective, tested = table.objective_of(peers), torch.from_numpy(rows).to(table.y.device)
-    right, total = (torch.zeros(c, device=models.device) for _ in range(2))
+    total = torch.zeros(c, device=models.device)
     reduced = []
     for part in _parts(tested, stack, c):
         labels = table.y[part].expand(c, -1)
         outputs = objective.shifted(stack.forward(table.inputs(part.expand(c, -1), stack)))
         reduced.append(scorer.reduce(outputs.float().cpu().numpy()).copy())
-        right += (outputs.argmax(dim=2) == labels).sum(dim=1)
         total += losses(outputs, labels).sum(dim=1)
     truth, means = table.y[tested].cpu().numpy(), (total / len(rows)).tolist()
-    found = [*map(partial(scorer.scores, truth), np.concatenate(reduced, axis=1), means)]
-    if table.y.is_floating_point():
-        return found
-    accuracies = (right / len(rows)).tolist()  # in float32, as stored runs have them
-    return [
-        Scores(accuracy, scores.loss, scores.own, scores.named, samples=scores.samples)
-        for accuracy, scores in zip(accuracies, found, strict=True)
-    ]
+    return [*map(partial(scorer.scores, truth), np.concatenate(reduced, axis=1), means)]
 
 
 def mean_losses(

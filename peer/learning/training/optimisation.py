@@ -54,9 +54,6 @@ class Loss:
         self, outputs: Tensor, labels: Tensor, reduction: Literal["mean", "sum"] = "mean"
     ) -> Tensor:
         """Return the mean or the sum of the losses of outputs [m, k]."""
-        if self.task is CLASSIFICATION and self.weights is None:
-            # The fused reduction rounds differently, and stored runs repeat bit for bit.
-            return nn.functional.cross_entropy(outputs, labels, reduction=reduction)
         if isinstance(self.task, Tallied) and reduction == "mean":  # of all values, as in torch
             return outputs[:, 0].sum() / outputs[:, 1].sum().clamp(min=1)
         each = self._each(outputs, labels)
@@ -97,13 +94,11 @@ class MlpGradient:
 
     @staticmethod
     def applies(module: nn.Module, loss: Loss, plan: Plan) -> bool:
-        """Tell whether it may replace autograd. It rounds differently, so classification by SGD,
-        of which runs are stored, keeps autograd."""
-        adamw = plan.training.optimiser == "adamw"
+        """Tell whether it may replace autograd."""
         return (
             plan.model == "mlp"
             and not plan.privacy.enabled
-            and (loss.task is REGRESSION or (loss.task is CLASSIFICATION and adamw))
+            and loss.task in (REGRESSION, CLASSIFICATION)
             and [type(part) for part in module.modules()]
             == [nn.Sequential, nn.Flatten, nn.Linear, nn.ReLU, nn.Linear]
             and [p.requires_grad for p in module.parameters()] == [True] * 4

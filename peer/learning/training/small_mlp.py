@@ -1,7 +1,7 @@
 """A round of `MlpGradient` and `AdamW` in numpy, for the small batches of a table.
 
-There, calling torch takes longer than the arithmetic. This rounds differently, so only adaptive
-plans use it. The two large products stay with torch, whose threads a peer has set.
+There, calling torch takes longer than the arithmetic. The two large products stay with torch, whose
+threads a peer has set.
 """
 
 from __future__ import annotations
@@ -51,8 +51,8 @@ class SmallMlp:
         """Tell whether it trains on inputs x [m, ...] under a plan."""
         is_table = x.is_cpu and x.ndim == 2 and x.dtype == torch.float32
         is_small = plan.training.batch <= _MOST_ROWS and outputs <= _MOST_OUTPUTS
-        is_asked = plan.adaptive and plan.training.optimiser == "adamw"
-        return is_asked and is_table and is_small and x.shape[1] <= _MOST_INPUTS
+        is_new_adamw = plan.training.optimiser == "adamw" and not plan.keeps_optimiser
+        return is_new_adamw and is_table and is_small and x.shape[1] <= _MOST_INPUTS
 
     def trained(self, x: Array, y: Array, batches: Iterable[Indices], lr: float) -> Array:
         """Return the model after a step for each batch of inputs x [m, inputs] and labels y [m]."""

@@ -275,7 +275,6 @@ class TorchLearner:
         if self._founding_damping is not None and not plan.adjusted_keys:
             other._damping = self._founding_damping
             other._tensor_share = self._founding_tensor_share
-            other._written_out = MlpGradient.applies(self._module, self._loss, plan)
             if other._plan.training.batch < self._fewest:  # only the edit has made it trainable
                 batch = {"training.batch": self._plan.training.batch}
                 other._plan = self.plan_in_use(with_values(plan, batch))
@@ -302,7 +301,7 @@ class TorchLearner:
                 return self._fit_by_step(self._step, model, t)
         lr = learning_rate(self._plan, t) * self._damping
         x, y = self._train
-        is_plain = self._written_out and anchor is None
+        is_plain = self._written_out and anchor is None and not self._tensor_share
         if (
             is_plain
             and isinstance(x, torch.Tensor)

@@ -267,14 +267,14 @@ def fit_forest(plan: Plan, index: int, data: PeerData, count: int = 100) -> Fore
     options: dict[str, Any] = {"bootstrap": True, "max_samples": most} if rows > most else {}
     if rows > _WHOLE_ROWS:  # a leaf brings two nodes of 20 bytes, and k values
         options["min_samples_leaf"] = -(-min(rows, most) * 100 * (40 + 8 * k) // _MOST_BYTES)
-    if plan.final.sums and classifies:  # [choice] better than the default, which older plans keep
+    if plan.final.sums and classifies:  # [choice] better than scikit-learn's default
         options["max_features"] = 0.5
     seed = integer_seed(plan.seed, Purpose.ESTIMATOR, index=index)
     weights = row_weights(plan, data)
     labels = data.train_y
     # Of two classes, Gini's impurity is the variance of one's indicator. scikit-learn's regressor
     # spares the checks of the labels, which take longer than growing a small tree.
-    by_indicator = plan.adaptive and plan.final.sums and classifies and len(np.unique(labels)) == 2
+    by_indicator = plan.final.sums and classifies and len(np.unique(labels)) == 2
     if by_indicator:
         labels = (labels == labels.max()).astype(np.float64)
     trees = grow_trees(count, data.train_x, labels, weights, seed=seed, **options)
@@ -310,8 +310,8 @@ def fit_forest(plan: Plan, index: int, data: PeerData, count: int = 100) -> Fore
 
 
 def try_forest(plan: Plan, index: int, data: PeerData) -> Forest:
-    """Return trees that are only weighed. [choice] A quarter of them tells nearly as much; plans
-    without sums keep all, and so their results."""
+    """Return trees that are only weighed. [choice] Beside the many candidates from sums, a quarter
+    of them tells nearly as much."""
     return fit_forest(plan, index, data, 25 if plan.final.sums else 100)
 
 
