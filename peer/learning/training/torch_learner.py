@@ -65,7 +65,6 @@ from peer.learning.training.schedule import (
     with_eps,
 )
 from peer.learning.training.scoring import Scorer, class_weights
-from peer.learning.training.small_mlp import SmallMlp
 from peer.learning.training.streamed import Inputs, on_device
 from peer.learning.training.tailoring import (
     Sizes,
@@ -300,15 +299,6 @@ class TorchLearner:
             with self.watching_base():
                 return self._fit_by_step(self._step, model, t)
         lr = learning_rate(self._plan, t) * self._damping
-        x, y = self._train
-        is_plain = self._written_out and anchor is None and not self._tensor_share
-        if (
-            is_plain
-            and isinstance(x, torch.Tensor)
-            and SmallMlp.applies(self._plan, x, self._width)
-        ):
-            small = SmallMlp(self._module, model, self._plan, self._loss, self._prior)
-            return small.trained(x.numpy(), y.numpy(), self._batches(t), lr)
         self._flat.load(model)
         in_training(self._module, self._resting)
         optimiser = OPTIMISERS[self._plan.training.optimiser](self._flat, self._plan, lr)

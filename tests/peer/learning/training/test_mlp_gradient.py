@@ -1,4 +1,4 @@
-"""The small mlp learns what torch's steps do."""
+"""The mlp's written-out gradient learns what autograd does."""
 
 import numpy as np
 import pytest
@@ -23,12 +23,13 @@ def test_it_differs_only_by_rounding_and_not_by_threads(classes, task, training,
     y = 2 * x[:, 0] if classes == 1 else rng.integers(classes, size=75)
     data = PeerData(x, y, x, y, classes, (9,))
     keys = {"n": 3, "method": "auto", "data": "own", "task": task, "training": training}
-    small = TorchLearner(mlp((9,), classes), data, Plan(**keys), 0)
+    written_out = TorchLearner(mlp((9,), classes), data, Plan(**keys), 0)
     monkeypatch.setattr(MlpGradient, "applies", lambda *_: False)
     usual = TorchLearner(mlp((9,), classes), data, Plan(**keys), 0)
+    assert written_out._written_out and not usual._written_out
     start = rng.normal(0, 0.1, usual.initial().size).astype(np.float32)
-    trained = small.fit(start, 1)
+    trained = written_out.fit(start, 1)
     assert np.abs(trained - start).max() > 0.01
-    assert 0 < np.abs(trained - usual.fit(start, 1)).max() < 1e-5
+    assert np.abs(trained - usual.fit(start, 1)).max() < 1e-5
     with threadpool_limits(2, "blas"):
-        assert np.array_equal(small.fit(start, 1), trained)
+        assert np.array_equal(written_out.fit(start, 1), trained)
