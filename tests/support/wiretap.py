@@ -16,7 +16,7 @@ from peer.network.transport.channel import Channel
 
 WHO = ContextVar("who", default=None)
 
-_ENVELOPE = "v id sender plan kind reason detail wait"
+_ENVELOPE = "v protocol id sender plan kind reason detail wait"
 _PRESENCE = (
     "index target unanswered update updates record peer control data incarnation first_round model "
     "schema_digest proof state status published finished done round topic mean digest size present "
