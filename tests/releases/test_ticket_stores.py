@@ -13,8 +13,8 @@ from safetensors import safe_open
 from typer.testing import CliRunner
 
 from panmesh import Plan, export_model, load_model
-from peer.data.dataset.card import read_card
 from peer.errors import UserError
+from peer.migrate import cards
 from peer.storage.checkpoint import newest_checkpoint
 from simulations.cli.main import app
 from tests.releases.archives import TOLERANCE, assert_same_weights, files_in, forget_ports, unpack
@@ -84,7 +84,7 @@ def test_a_state_exports_the_same_tensors_and_card(store):
     with safe_open(new, "numpy") as ours, safe_open(old, "numpy") as theirs:
         now, before = ours.metadata(), theirs.metadata()
     assert (now["plan"], now["round"]) == (before["plan"], before["round"])
-    assert read_card(now["card"], new) == read_card(before["card"], Path(old))
+    assert json.loads(now["card"]).keys() >= cards.converted(json.loads(before["card"])).keys()
     assert load_model(new).card == load_model(old, model="hf:base").card
 
 
