@@ -7,7 +7,6 @@ apostrophes inside included; everything else only separates them.
 
 from __future__ import annotations
 
-import csv
 import io
 import re
 import unicodedata
@@ -15,7 +14,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -26,10 +25,8 @@ from peer.data.dataset.dataset import Array, Samples
 from peer.data.dataset.schema import Schema
 from peer.data.sources.spec import Request, whole_number
 from peer.data.sources.tabular import Tabular
+from peer.data.sources.text_rows import texts_and_topics
 from peer.errors import UserError
-
-if TYPE_CHECKING:
-    from _csv import Reader
 
 UNKNOWN = "<unk>"
 """Token 0: every word that the vocabulary lacks. It is no target."""
@@ -81,9 +78,7 @@ def read_texts(
     path: Path, topic: int, read: Callable[[Path], str]
 ) -> tuple[list[str], list[str] | None]:
     """Return the items of a text file, or those and the topics of a CSV file whose column `topic`
-    (from 1) is the topic. `read` returns a file's text.
-
-    [choice] A first row whose topic no other row has is the header. Raises UserError.
+    (from 1) is the topic. `read` returns a file's text. Raises UserError.
     """
     try:
         if (size := path.stat().st_size) > MAX_BYTES:
@@ -93,40 +88,9 @@ def read_texts(
         lines = lines_of(read(path))
         if path.suffix.lower() != ".csv":
             return [line for line in lines if line.strip()], None
-        rows = list(_rows(lines, topic, path))
+        return texts_and_topics(lines, topic, path)
     except OSError as error:
         raise UserError(f"cannot read {str(path)!r} as text: {error}") from None
-    if len(rows) > 1 and all(name != rows[0][0] for name, _ in rows[1:]):
-        del rows[0]
-    return [text for _, text in rows], [name for name, _ in rows]
-
-
-def _rows(lines: Iterable[str], topic: int, path: Path) -> Iterator[tuple[str, str]]:
-    """Yield the topic and the text of every row of a CSV file. Raises UserError."""
-    rows = csv.reader(lines, strict=True)
-    while (row := _next(rows, path)) is not None:
-        if not row:
-            continue
-        if len(row) < max(2, topic):
-            raise UserError(
-                f"{path}, line {rows.line_num}: {len(row)} cells are no topic and text",
-                "topic=N says which column is the topic; plain text must not end in .csv",
-            )
-        name = row.pop(topic - 1).strip()
-        yield name, " ".join(row)
-
-
-def _next(rows: Reader, path: Path) -> list[str] | None:
-    """Return the next row, None at the end. Raises UserError, above all for a quote that is not
-    closed: it would take in the rest of the file."""
-    begins = rows.line_num + 1
-    try:
-        return next(rows, None)
-    except csv.Error as error:
-        raise UserError(
-            f"cannot read {str(path)!r} as text: line {begins}: {error}",
-            "quotes are closed before a separator, and doubled within a cell",
-        ) from None
 
 
 def most_frequent(items: Iterable[Sequence[str]], count: int) -> tuple[str, ...]:

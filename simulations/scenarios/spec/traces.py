@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import os
 import re
+import unicodedata
 from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
 from itertools import chain, islice
@@ -116,16 +117,21 @@ class _Indices:
 
     def __init__(self, nodes: Sequence[Hashable]) -> None:
         self._nodes = nodes
-        self._places: dict[Hashable, int] = {str(node): i for i, node in enumerate(nodes)}
+        self._places: dict[Hashable, int] = {_composed(node): i for i, node in enumerate(nodes)}
         self._places |= {node: i for i, node in enumerate(nodes)}
 
     def of(self, node: Hashable, where: str) -> int:
         """Return a node's index. Raises UserError that begins with `where`."""
-        for spelling in (node, str(node), str(node_of(str(node)))):
+        for spelling in (node, _composed(node), str(node_of(str(node)))):
             if spelling in self._places:
                 return self._places[spelling]
         hint = f"the nodes are {shown([str(known) for known in self._nodes])}"
         raise UserError(f"{where} names {str(node)[:40]!r}, which is no node", hint)
+
+
+def _composed(node: Hashable) -> str:
+    """Return a node's name with each accent joined to its letter, which macOS stores apart."""
+    return unicodedata.normalize("NFC", str(node))
 
 
 def _by_index(given: Mapping[Any, Any], indices: _Indices) -> dict[int, Intervals]:

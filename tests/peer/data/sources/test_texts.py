@@ -8,6 +8,7 @@ from typing import Any
 import numpy as np
 import pytest
 
+from peer.base.logs import collected_warnings
 from peer.data.dataset.dataset import Dataset
 from peer.data.dataset.partition import deal
 from peer.data.loading.loading import load_dataset
@@ -52,6 +53,38 @@ def test_items_of_lines_and_of_rows(tmp_path: Path) -> None:
     assert read_items(headed) == rows, "a topic that no other row has is the header's"
     last = write(tmp_path / "last.csv", "a b,x\nc,y\nd,y\n")
     assert read_items(last, topic=2) == ([["c"], ["d"]], ["y", "y"])
+
+
+ROWS = 'topic,text\nfood,"Tea, or café"\ntown,Go; now\nfood,Bread\ntown,Stay\n'
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "cp1252"])
+@pytest.mark.parametrize(
+    "text",
+    [
+        ROWS + " \n,\n",
+        "Our notes,\n,\n" + ROWS,
+        "# Exported today\nBy,us\n" + ROWS,
+        "sep=,\n" + ROWS,
+        'topic;text\nfood;Tea, or café\ntown;"Go; now"\nfood;Bread\ntown;Stay\n',
+        "food\tTea, or café\ntown\tGo, now\nfood\tBread,\ntown\tStay,\n",
+    ],
+    ids=["empty-rows", "title", "remarks", "sep", "semicolons", "tabs"],
+)
+def test_rows_are_read_as_spreadsheets_save_them(tmp_path: Path, text: str, encoding: str) -> None:
+    (tmp_path / "t.csv").write_text(text, encoding=encoding, newline="\r\n")
+    words = [["tea", "or", "café"], ["go", "now"], ["bread"], ["stay"]]
+    assert read_items(tmp_path / "t.csv") == (words, ["food", "town"] * 2)
+
+
+def test_texts_in_the_column_of_topics_get_a_warning(tmp_path: Path) -> None:
+    path = write(tmp_path / "t.csv", ROWS)
+    with collected_warnings() as notes:
+        read_items(path)
+        read_items(path, topic=2)
+    assert [note.partition(": ")[2] for note in notes] == [
+        "no two rows have the same topic; topic=N says which column is the topic"
+    ]
 
 
 def test_a_vocabulary_is_ordered_by_frequency_and_then_by_spelling() -> None:

@@ -9,7 +9,7 @@ from peer.base.logs import collected_warnings
 from peer.errors import UserError
 from simulations.scenarios.spec.churn import Absence
 from simulations.scenarios.spec.scenario import MAX_BYTES, checked, load
-from simulations.scenarios.spec.traces import MOST_INTERVALS
+from simulations.scenarios.spec.traces import MOST_INTERVALS, with_trace_by_index
 
 PLAN = {"n": 4, "rounds": 6}
 SMALL = {"train_per_peer": 10, "test_per_peer": 10}
@@ -36,6 +36,12 @@ def test_every_form_gives_the_same_absences(tmp_path, text, keys):
     with collected_warnings() as notes:
         assert traced(tmp_path, text, keys).absences == ABSENCES
     assert notes == ["the trace does not name 2, 3; such peers are always present"]
+
+
+@pytest.mark.parametrize(("node", "written"), [("süd", "su\u0308d"), ("su\u0308d", "süd")])
+def test_an_accent_may_be_stored_apart_from_its_letter(tmp_path, node, written):
+    (tmp_path / "t.csv").write_text(f"peer,on,off\n{written},0,60\n", encoding="utf-16")
+    assert with_trace_by_index({"trace": tmp_path / "t.csv"}, [node]) == {"trace": {0: [[0, 60]]}}
 
 
 def test_the_digest_and_the_copy_have_the_traces_content(tmp_path):
