@@ -85,7 +85,7 @@ Result = TypeVar("Result")
 def map_blocks(work: Callable[[int], Result], starts: range, rows: int) -> list[Result]:
     """Return `work` of each block's start, in order, for a table of so many `rows`.
 
-    A long table is worked on in threads: numpy and pyarrow release the GIL.
+    A long table is worked on in threads: numpy and pyarrow run without the GIL.
     """
     if rows < LONG:
         return list(map(work, starts))
