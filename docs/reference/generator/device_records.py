@@ -87,7 +87,7 @@ def site_verdict() -> Record:
         "outcome": '`gain`, `loss`, `unclear` or `too few rows`. "No gain" is stored as one of '
         "the last two. With `evaluate`, the last means that there is no interval",
         "measured_by": "`evaluate` if your function decides, by `interval` and without an `error`; "
-        "`nothing` if no score does; `task` if the verdict is `augmented`",
+        "`nothing` if no score does",
         "augmented": "set if your training step augments its inputs, and the task's score decides",
         "difference": "`federated` - `alone`",
         "rows_needed": "the test rows that a clear verdict would take; null without an estimate",
@@ -118,15 +118,13 @@ def verdict_counts() -> Record:
         "federation": "the verdict over all sites; null with fewer than two. It has an `outcome`, "
         "the number of `sites`, and the figures of `error` above, for errors divided by their "
         "scale. If its `measured_by` is `evaluate`, the figures are of your metric, `maximise` has "
-        "its direction, and both changes are null. If that is `nothing`, all figures are null. It "
-        "is `task` if a site's is",
+        "its direction, and both changes are null. If that is `nothing`, all figures are null",
         "peers gain loss unclear too_few_rows": "the number of verdicts, and of each outcome",
         "no_gain own_only warned": 'how many read "no gain", have only own models, and have a '
         "warning about their answers",
         "kept_model step_fails": "how many have these warnings; absent if 0",
         "by_evaluate without_interval unmeasured": "how many go by your `evaluate`, get no "
-        "interval from it, and go by nothing; absent if 0, but the last is there if a verdict is "
-        "`augmented`",
+        "interval from it, and go by nothing; absent if 0",
         "optimistic": "how many have this `by_app`; absent if 0",
         "federated_mean alone_mean": "the means of the main metric",
         "from_sums": "the mean weight of the common models and those of groups; absent if 0",
@@ -167,8 +165,8 @@ def model_card() -> Record:
         "This *model card* lies in a peer's state directory, and [exports](models.md#exports) "
         "have it in their metadata.",
         added={"calling": "how your own module is called, as its dry run has found"},
-        unlisted="format seed statistics site dialect fields lacking reads_by_position has_plain_split "
-        "is_opaque own code",
+        unlisted="format seed statistics site dialect fields lacking reads_by_position "
+        "has_plain_split is_opaque own code",
     )
 
 
