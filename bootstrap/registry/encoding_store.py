@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from pathlib import Path
+from typing import ClassVar
 
 from peer.base.files.checksummed import Checksummed
 from peer.errors import ProtocolError, RefusedError, UnreachableError
@@ -29,7 +30,7 @@ class _Saved(Checksummed):
     digest: str = ""
     text: str = ""
 
-    converted = staticmethod(nodes.encoding)
+    converted: ClassVar = staticmethod(nodes.encoding)
 
 
 class EncodingStore:

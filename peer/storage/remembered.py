@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import operator
 from pathlib import Path
-from typing import Annotated, Self
+from typing import Annotated, ClassVar, Self
 
 from pydantic import Field
 
@@ -35,7 +35,7 @@ class Remembered(Checksummed):
     evaluate: _IfGiven = None
     flower: Annotated[FlowerApp | None, Field(exclude_if=operator.not_)] = None
 
-    converted = staticmethod(states.with_spec)
+    converted: ClassVar = staticmethod(states.with_spec)
 
     @classmethod
     def of(cls, state: Path) -> Self:

@@ -19,7 +19,7 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Self
+from typing import TYPE_CHECKING, Annotated, ClassVar, Self
 
 from pydantic import Field, TypeAdapter, ValidationError
 from pydantic_core import from_json
@@ -105,7 +105,7 @@ def _steps_by_kind(spent: Iterable[Spent]) -> Counter[tuple[float, float]]:
 class _CardCopy(Checksummed):
     card: ModelCard
 
-    converted = staticmethod(states.card_copy)
+    converted: ClassVar = staticmethod(states.card_copy)
 
 
 class StateDirectory:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from hashlib import sha256
 from pathlib import Path
-from typing import Final
+from typing import ClassVar, Final
 
 from pydantic import BaseModel, ConfigDict
 
@@ -59,7 +59,7 @@ class KnownTable(Checksummed):
     size: Size = Size()
     asked: Size | None = None
 
-    converted = staticmethod(states.with_spec)
+    converted: ClassVar = staticmethod(states.with_spec)
 
     @classmethod
     def stored(cls, state: Path) -> KnownTable:
