@@ -4,11 +4,13 @@ Each needs its sentence in CHANGELOG.md. Keep its conditions so narrow that it e
 """
 
 import re
+import subprocess
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 
-from tests.releases.drawn.comparing import differences_between
+from tests.releases.drawn.comparing import MISSING, differences_between
 
 ROOT = Path(__file__).parents[3]
 
@@ -32,7 +34,14 @@ class Correction:
         return bool(is_here) and self.concerns(choices) and self.warning in new_output
 
 
-CORRECTIONS = ()
+CORRECTIONS = (
+    Correction(
+        changelog='Read a verdict\'s `augmented` in place of `measured_by = "task"`.',
+        kind=MISSING,
+        place=r".*verdict.*\['(measured_by|unmeasured)'\]",
+        concerns=lambda choices: choices.augmentation == "noise",
+    ),
+)
 
 
 def last_release():
@@ -46,5 +55,19 @@ def breaks_in(outputs, choices, corrections):
     return [
         difference
         for difference in differences_between(*outputs)
-        if not any(fix.excuses(difference, choices, outputs.new) for fix in corrections)
+        if _is_shown(difference.place)
+        and not any(fix.excuses(difference, choices, outputs.new) for fix in corrections)
     ]
+
+
+def _is_shown(place):
+    """Tell whether a program may rely on a place. A file's key has to be in the manual."""
+    key_of_file = re.fullmatch(r"out\['[^']+'\]\['(\w+)'\]", place)
+    return key_of_file is None or key_of_file[1] in _words_of_manual()
+
+
+@cache
+def _words_of_manual():
+    command = ["git", "grep", "-h", "", last_release(), "--", "docs/*.md"]
+    manual = subprocess.run(command, cwd=ROOT, capture_output=True, encoding="utf-8", check=True)
+    return {*re.findall(r"\w+", manual.stdout)}

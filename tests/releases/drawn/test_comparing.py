@@ -133,6 +133,14 @@ def test_a_correction_excuses_only_its_own(printed):
     assert not is_excused(warning="")
 
 
+@pytest.mark.ci
+def test_a_file_may_lose_only_a_key_that_the_manual_lacks(printed):
+    old = printed(observe.value, {"summary.json": {"virtual_s": 1.5, "in_no_manual": 1}}, "out")
+    new = printed(observe.value, {"summary.json": {}}, "out")
+    breaks = breaks_in(Outputs(old, new), Choices("step", "run", "auto"), [])
+    assert [difference.place for difference in breaks] == ["out['summary.json']['virtual_s']"]
+
+
 def test_the_changelog_announces_each_correction_after_the_last_release():
     changelog = " ".join((ROOT / "CHANGELOG.md").read_text(encoding="utf-8").split())
     unreleased, heading, _ = changelog.partition(f", commit {last_release()}")
