@@ -238,7 +238,7 @@ def test_revoking_can_leave_the_token_behind(file: Path) -> None:
         ("= 1", "not TOML"),
         (f'root = "{"0" * 64}"', "bootstrap"),
         ("", "root"),
-        ("\0" * 100, "not TOML"),
+        pytest.param("\0" * 100, "a NUL character is no text", id="zeroed"),
     ],
 )
 def test_a_file_that_says_no_federation(tmp_path: Path, text: str, match: str) -> None:
