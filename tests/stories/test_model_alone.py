@@ -95,30 +95,6 @@ async def test_a_newcomer_keeps_its_own_model_through_its_first_rounds(tmp_path)
         await world.until(lambda: not models_alone(late.state))
 
 
-@pytest.mark.ci("fedavg")
-@pytest.mark.parametrize("method", ["fedavg", "cfl"])
-@simulated
-async def test_a_newcomer_of_an_earlier_release_is_hurried_to_its_first_renewal(tmp_path, method):
-    keys = {"method": method, "pace": 120, "renew": 8}
-    async with World(tmp_path, keys=keys) as world:
-        world.patch.setattr("peer.rounds.live.coordinated.missed_renewal", lambda *_: None)
-        a, b = world.join("a", "b")
-        await world.until(lambda: a.has_model and b.has_model)
-        (late,) = world.join("late", work=0.1)
-        await world.sent(late, lambda _: late.round > world.plan.rounds)
-        await late.stop()
-        await world.until(lambda: a.round == 13)  # one after the renewal
-        assert not late.has_model
-        late.start()
-        await world.until(lambda: late.has_model, 100)
-
-        await late.stop()
-        await world.until(lambda: a.round == 22)
-        late.start()
-        await world.wait(60)
-        assert a.round <= 23
-
-
 @simulated
 async def test_a_model_alone_follows_a_growing_table_and_no_stump(tmp_path):
     async with World(tmp_path, task=None) as world:

@@ -161,7 +161,9 @@ async def test_a_state_without_a_known_size_goes_by_its_split(tmp_path):
     async with World(tmp_path) as world:
         a, _ = await learned(world, "ab")
         await a.stop()
+        # Only a state in an earlier format lacks the record, and the upgrade makes it.
         (a.state / KNOWN_TABLE).unlink()
+        world.patch.setattr("peer.storage.upgrade.needs_upgrade", lambda _: True)
         a.write(20)
         a.start()
         await world.until(lambda: a.logged("20 rows in place of 120"), NOTICED)
