@@ -6,7 +6,6 @@ import os
 import sys
 from importlib import import_module
 
-from peer.base.files.environment import DATASETS
 from peer.cli.process import end_by_exception, run_command
 from peer.errors import FederationError
 from peer.settings.variables import without_settings
@@ -29,8 +28,6 @@ def main() -> None:
 
 
 def _run() -> None:
-    if folder := os.environ.get(DATASETS):
-        os.environ[DATASETS] = folder
     # What is set for a peer of this machine's own must not change what a run's peers do.
     for name in os.environ.keys() - without_settings(os.environ).keys():
         del os.environ[name]
