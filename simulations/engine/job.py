@@ -50,9 +50,9 @@ class Job:
     target: Scale | None
     own: dict[int, OwnEncoding | None]
     """The own encodings of this worker's peers, by the plan's index."""
-    held: Sequence[PeerData] = ()
+    held: Sequence[PeerData]
     """The data of each holding, where the arena cannot have them."""
-    common: Mapping[int, CommonTest] | None = None
+    common: Mapping[int, CommonTest]
     """The common test set by cluster, if the engine has one."""
 
 

@@ -119,7 +119,6 @@ class Engine(Commands):
         precision: str = "float32",
         holdings: Sequence[Holding] | None = None,
         shard: range | None = None,
-        task: str | None = None,
         most: int | None = None,
         sources: Sources | None = None,
         common_test: bool = False,
@@ -131,15 +130,15 @@ class Engine(Commands):
         one peer at a time as a device does, bit by bit. `precision` is that of the products'
         operands where models are stacked, float32 or bfloat16. `holdings` say what each peer
         holds, and what else some may `hold` later. `shard`: the peers of the plan that this engine
-        has, with what they deal; all other methods count from its first. `task`: what --task says.
-        `most`: see `Shares.check_held`. `sources` replace `data`, `model` and `task`; objects among
-        them need 0 workers. `common_test`: prepare for `evaluate_commonly`. Raises UserError.
+        has, with what they deal; all other methods count from its first. `most`: see
+        `Shares.check_held`. `sources` replace `data` and `model`; objects among them need 0
+        workers. `common_test`: prepare for `evaluate_commonly`. Raises UserError.
         """
         self.plan = plan
         self.peers = range(plan.n) if shard is None else shard
         if holdings is None or shard is not None:
             holdings = [Holding(i, plan.cluster_of(i)) for i in self.peers]
-        sources = sources or Sources(data, model, task)
+        sources = sources or Sources(data, model)
         dataset = load_data(plan, sources, dealt=True, device=device)
         self.card = card_of(plan, dataset, sources)
         shares = Shares.deal(dataset, plan, holdings)

@@ -73,7 +73,6 @@ class ShardedEngine(Commands):
         described: list[Description] = self._everyone("describe")
         first = described[0]
         self.manifest, self.initial, self.stacked = first.manifest, first.initial, first.stacked
-        self.workers = calls.count
         self.samples = [samples for own in described for samples in own.samples]
         self._ranges = [own.peers for own in described]
         self._owner = np.repeat(np.arange(calls.count), [len(own) for own in self._ranges])
@@ -184,10 +183,6 @@ class ShardedEngine(Commands):
 
     def synchronize(self) -> None:
         """Nothing is under way when a call returns."""
-
-    def memory(self) -> list[float]:
-        """Return MiB in use, of every shard."""
-        return self._everyone("memory")
 
     def close(self) -> None:
         """End the shards."""

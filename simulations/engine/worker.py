@@ -361,7 +361,6 @@ class Worker(Distances, Mixer):
 
         If a user's module or metric fails on other peers' samples, return the message.
         """
-        assert self._job.common is not None
         x, y = self._job.common[cluster]
         own = self._own(peers)
         exported = self._matrix("personal") if self._plan.has_personal_model else self._models

@@ -72,7 +72,6 @@ class Lockstep(Population):
     def __init__(self, plan: Plan, method: str, graphs: RoundGraphs | None = None) -> None:
         """Without `graphs`, all peers reach each other. Raises UserError for an unknown method."""
         self.plan, self.method = plan, method
-        self.indices: Sequence[int] = range(plan.n)  # peers that exchange nothing may run apart
         self.absent: frozenset[int] = frozenset()
         """The peers that leave out the next round, as all others know. Only on graphs."""
         first = MatcherSettings.from_plan(plan, 0)
@@ -91,7 +90,7 @@ class Lockstep(Population):
         """Run the next round at every peer and return its rows, by index."""
         self.t += 1
         plan, manifest = self.plan, self.manifest
-        present = [i for i in self.indices if i not in self.absent]
+        present = [i for i in range(plan.n) if i not in self.absent]
         programs = [self._program(i) for i in present]
         requests = self._advance(programs, [None] * len(programs))
         while not isinstance(requests[0], Evaluate):

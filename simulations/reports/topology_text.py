@@ -127,10 +127,8 @@ def shares_line(scenario: Scenario, run: Path) -> str:
     return f"Shares of the consensus: {share_range([mixing.shares])}, {meaning}"
 
 
-def measure_lines(
-    scenario: Scenario, summary: Mapping[str, Any], run: Path | None = None
-) -> list[str]:
-    """Return the lines below the table of a scenario's run; its directory `run` adds the shares."""
+def measure_lines(scenario: Scenario, summary: Mapping[str, Any], run: Path) -> list[str]:
+    """Return the lines below the table of a scenario's run, whose directory is `run`."""
     headline, plan = headline_in(summary), scenario.plan
     lines = [f"The table tests each peer on {own_test(plan)}."]
     if summary["common_mean"] is None:
@@ -145,5 +143,5 @@ def measure_lines(
         *lines,
         f"Consensus distance: {significant(summary['consensus_distance'])}, {DISTANCE}",
         gap_line(scenario, summary["spectral_gap"]),
-        *([] if run is None else [shares_line(scenario, run)]),
+        shares_line(scenario, run),
     ]

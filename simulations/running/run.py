@@ -13,6 +13,8 @@ from typing import TYPE_CHECKING, Any
 from pydantic import ValidationError
 
 from bootstrap.coordinator.store import FILE as COORDINATOR
+from bootstrap.methods.cfl.tree_store import TREE, TreeStore
+from bootstrap.methods.exchanges import ClusterRounds
 from bootstrap.registry.index_registry import FILE as REGISTRY
 from peer.base.logs import warn_once
 from peer.errors import FederationError, UserError
@@ -264,8 +266,7 @@ def run_population(
             checkpoints.after_round()
             if progress is not None:
                 progress(plan.method, population.t)
-        if plan.traits.sends_updates:
-            _keep_tree(population, out)
+        _keep_tree(population, out)
         if wants_models(plan, models):
             marks = making.export_marks(plan)
             for i, model in enumerate(population.exported):
@@ -322,10 +323,7 @@ def _harm(
 
 
 def _keep_tree(population: Population, out: Path) -> None:
-    """Write the parameter tree that CFL has grown to the run directory."""
-    from bootstrap.methods.cfl.tree_store import TREE, TreeStore
-    from bootstrap.methods.exchanges import ClusterRounds
-
+    """Write the parameter tree to the run directory, if CFL has grown one."""
     if isinstance(population, CentralPopulation) and isinstance(population.method, ClusterRounds):
         store = TreeStore(out / TREE, population.plan.digest)
         store.save(population.method.server.tree, population.t)

@@ -73,7 +73,6 @@ class Cell:
 
     setting: StudySetting
     variant: Variant
-    seed: int
     plan: Plan
 
 
@@ -98,7 +97,7 @@ class Study:
         """
         check_count(len(self.settings) * len(self.variants) * len(self.seeds))
         return [
-            Cell(setting, variant, seed, self._plan(setting, variant, seed))
+            Cell(setting, variant, self._plan(setting, variant, seed))
             for setting in self.settings
             for seed in self.seeds
             for variant in self.variants
