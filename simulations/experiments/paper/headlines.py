@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Any
 
 from simulations.experiments.paper.table import (
     CFL_SETUP,
@@ -11,7 +10,7 @@ from simulations.experiments.paper.table import (
     PANM_SETUP,
     PaperClaim,
     PaperTable,
-    above,
+    panm_above,
     variants_of,
 )
 from simulations.running.study import StudySetting, Variant
@@ -31,10 +30,6 @@ def _one_setting(_full: bool) -> list[StudySetting]:
 def _far_above(text: str, better: str, worse: str, *, points: int) -> PaperClaim:
     said = f"{text}: {better} at least {points} points above {worse}"
     return PaperClaim(said, {"method": better}, {"method": worse}, margin=-points / 100)
-
-
-def _panm_above(text: str, *others: str, **options: Any) -> list[PaperClaim]:
-    return [claim for method in PANM for claim in above(text, method, others, **options)]
 
 
 HEADLINES: dict[str, PaperTable] = {
@@ -61,10 +56,10 @@ HEADLINES: dict[str, PaperTable] = {
             *variants_of("auto"),
         ),
         (
-            *_panm_above("PANM", "local", "random", "pens", "fedavg"),
-            *_panm_above("IFCA is poor with a wrong c", "ifca c=2"),
-            *_panm_above("on par with full IFCA", "ifca c=4", margin=0.01),
-            *_panm_above("PANM surpasses Oracle", "oracle"),
+            *panm_above("PANM", "local", "random", "pens", "fedavg"),
+            *panm_above("IFCA is poor with a wrong c", "ifca c=2"),
+            *panm_above("on par with full IFCA", "ifca c=4", margin=0.01),
+            *panm_above("PANM surpasses Oracle", "oracle"),
         ),
         setup=_PANM_ON_CIFAR,
         plan="panm-cifar",
@@ -87,8 +82,8 @@ HEADLINES: dict[str, PaperTable] = {
             *(Variant(f"{method} guarded", method, _DEFAULT_PANM) for method in PANM),
         ),
         (
-            *_panm_above("precision", "pens", figure="precision"),
-            *_panm_above("recall", "pens", figure="recall"),
+            *panm_above("precision", "pens", figure="precision"),
+            *panm_above("recall", "pens", figure="recall"),
         ),
         baseline=False,
         setup=replace(PANM_SETUP, data=("fashion-mnist",), test_samples=None),

@@ -89,3 +89,8 @@ def above(
     for name in worse:
         said, other = f"{text}: {better} {where} {name}", {"method": name}
         yield PaperClaim(said, {"method": better}, other, margin=margin, **options)
+
+
+def panm_above(text: str, *others: str, **options: Any) -> list[PaperClaim]:
+    """Return the claims of `above` for each form of PANM."""
+    return [claim for method in PANM for claim in above(text, method, others, **options)]

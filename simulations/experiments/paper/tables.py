@@ -22,6 +22,7 @@ from simulations.experiments.paper.table import (
     PaperSetup,
     PaperTable,
     above,
+    panm_above,
     variants_of,
 )
 from simulations.running.study import StudySetting, Variant
@@ -169,8 +170,8 @@ TABLES: dict[str, PaperTable] = {
                 "Random improves on local training", {"method": "random"}, {"method": "local"}
             ),
             *above("wrong neighbours impede", "oracle", ("fixed", "random")),
-            *(c for m in PANM for c in above("PANM", m, ("pens", "random", "fixed"))),
-            *(c for m in PANM for c in above("PANM surpasses Oracle", m, ("oracle",))),
+            *panm_above("PANM", "pens", "random", "fixed"),
+            *panm_above("PANM surpasses Oracle", "oracle"),
         ),
         {"partition.clusters": 2},
     ),
@@ -179,8 +180,8 @@ TABLES: dict[str, PaperTable] = {
         _heterogeneity,
         EVERYBODY,
         (
-            *(c for m in PANM for c in above("PANM is robust", m, ("pens", "random", "fixed"))),
-            *(c for m in PANM for c in above("PANM outperforms Oracle in some", m, ("oracle",))),
+            *panm_above("PANM is robust", "pens", "random", "fixed"),
+            *panm_above("PANM outperforms Oracle in some", "oracle"),
             *(
                 claim
                 for m in PANM
@@ -234,31 +235,21 @@ TABLES: dict[str, PaperTable] = {
                 )
                 for method in PANM
             ),
-            *(
-                claim
-                for m in PANM
-                for claim in above("on par with full IFCA", m, ("ifca c=4",), margin=0.01)
-            ),
-            *(c for m in PANM for c in above("PANM", m, ("fedavg",))),
+            *panm_above("on par with full IFCA", "ifca c=4", margin=0.01),
+            *panm_above("PANM", "fedavg"),
         ),
     ),
     "train-size": PaperTable(
         "Figure 7, left: training images of a peer",
         _one_key("images", "partition.train_per_peer", (100, 200, 400), (100, 250, 500, 1000)),
         EVERYBODY,
-        (
-            *(c for m in PANM for c in above("PANM", m, (*BLIND, "pens"))),
-            *(c for m in PANM for c in above("comparable", m, ("oracle",), margin=0.01)),
-        ),
+        (*panm_above("PANM", *BLIND, "pens"), *panm_above("comparable", "oracle", margin=0.01)),
     ),
     "peers": PaperTable(
         "Figure 7, right: number of peers",
         _one_key("peers", "n", (40, 60, 80), (40, 60, 100, 200)),
         EVERYBODY,
-        (
-            *(c for m in PANM for c in above("PANM", m, (*BLIND, "pens"))),
-            *(c for m in PANM for c in above("comparable", m, ("oracle",), margin=0.01)),
-        ),
+        (*panm_above("PANM", *BLIND, "pens"), *panm_above("comparable", "oracle", margin=0.01)),
         setup=_panm_varies("n"),
     ),
     "cosines": PaperTable(

@@ -8,7 +8,6 @@ from __future__ import annotations
 import json
 import os
 import re
-import socket
 import subprocess
 import sys
 import time
@@ -22,6 +21,7 @@ import psutil
 from peer.errors import FederationError
 from peer.system.memory import peak_memory
 from simulations.experiments.bench.harness import announce
+from simulations.running.launcher import free_port
 
 DEVICES: Final = 4
 RESTING_ROUNDS: Final = 2
@@ -46,7 +46,7 @@ class Fleet:
         self._folder = folder
         self._flags = [*flags]
         self._rounds = rounds
-        address = f"127.0.0.1:{_free_port()}"
+        address = f"127.0.0.1:{free_port()}"
         where = ["--listen", address, "--advertise", address]
         self.run("bootstrap", "init", "fleet", "--model", "custom", *where)
         plan = folder / "fleet" / "plan.toml"
@@ -148,9 +148,3 @@ class Fleet:
                 (self._folder / f"clock-{site}").read_text(encoding="ascii").split()[-1]
             ),
         )
-
-
-def _free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return int(probe.getsockname()[1])
