@@ -226,6 +226,7 @@ class ComputeFlags(SourceFlags):
     def resolve(self, attackers: AttackFlags) -> tuple[ComputeOptions, dict[str, Any]]:
         """Import the modules; return the options, and the changes to the plan. Raises UserError."""
         from peer.base.sources import Sources
+        from peer.data.pretrained.base import planned_model
         from peer.learning.flower.build import simulated_app
         from peer.learning.task_check import measure_keys, task_kind
         from simulations.running.maker import ComputeOptions
@@ -249,7 +250,7 @@ class ComputeFlags(SourceFlags):
             precision=self.precision.value,
         )
         data = None if self.data is None else OWN  # no run says that it had the plan's
-        changes = {"task.kind": kind, "model": model_option(self.model), "data": data}
+        changes = {"task.kind": kind, "model": planned_model(self.model), "data": data}
         return compute, changes | measure_keys(self.metric, self.direction)
 
 
@@ -279,6 +280,7 @@ class RayFlags:
         self, compute: ComputeOptions | None = None, modules: Sequence[str] | None = None
     ) -> RayOptions | None:
         """Return the cluster for runs with `compute` and `modules`; None without --ray."""
+        from peer.data.pretrained.base import planned_model
         from simulations.running.ray_cluster import RayOptions
 
         if self.ray is None:
@@ -286,7 +288,7 @@ class RayFlags:
         imports, gpus = [*(modules or [])], 0
         if compute is not None:
             _, model, *functions = compute.sources.texts
-            paths = [None if model_option(model) else model, *functions]
+            paths = [None if planned_model(model) else model, *functions]
             imports += [path.partition(":")[0] for path in paths if path]
             gpus = int(compute.device == "cuda")
         return RayOptions(self.ray, self.ray_cores, gpus, tuple(imports), wait=self.ray_wait)
@@ -298,13 +300,6 @@ def plan_argument(given: Path) -> Plan:
     from simulations.scenarios.spec.scenario import shipped
 
     return load_plan(given, others=[own.name for own in shipped()])
-
-
-def model_option(model: str | None) -> str | None:
-    """Return the plan's model that --model sets: that of a pretrained one. Raises UserError."""
-    from peer.data.pretrained.base import planned_model
-
-    return planned_model(model)
 
 
 def import_methods(modules: list[str] | None) -> None:

@@ -27,7 +27,6 @@ from simulations.cli.options import (
     StepSpec,
     app,
     import_methods,
-    model_option,
 )
 from simulations.experiments.sites import DEFAULT_METHODS
 
@@ -100,19 +99,20 @@ def sites(
     # The workers come first, so that they load their libraries while this process loads its own.
     with Workers(modules or ()) as workers:
         from peer.data.dataset.dialect import Dialect
+        from peer.data.pretrained.base import planned_model
         from peer.runtime.python.objects import sources_of
-        from simulations.experiments.grid import parse_seeds, parse_single
+        from simulations.experiments.grid import parse_list, parse_seeds, parse_single
         from simulations.experiments.sites import planning
         from simulations.experiments.sites.folder import SitesFolder, check_out, kept_in
         from simulations.running.jobs import on_ctrl_c
         from simulations.running.maker import ComputeOptions
         from simulations.running.study import check_methods
 
-        names = [name.strip() for name in methods.split(",") if name.strip()]
+        names = parse_list(methods)
         check_methods(names)
         numbers = parse_seeds(seeds)
         changes: dict[str, Any] = {"rounds": rounds, "task.metric": metric}
-        changes["model"] = model_option(model)
+        changes["model"] = planned_model(model)
         if model is not None and changes["model"] is None:
             if ":" not in model:
                 raise UserError(

@@ -109,20 +109,16 @@ class Split:
         start = 0
         for cluster in range(count):
             members = [i for i, c in enumerate(clusters) if c == cluster]
-            samples = given[members[0]] if len(members) == 1 else _united(given, members)
-            for i in members:
-                places = np.arange(len(samples))
-                if len(members) > 1:
-                    places = np.searchsorted(samples, given[i])
-                rows[i] = start + places
+            if len(members) == 1:
+                samples = given[members[0]]
+                rows[members[0]] = start + np.arange(len(samples))
+            else:
+                samples = np.unique(np.concatenate([given[0][:0], *(given[i] for i in members)]))
+                for i in members:
+                    rows[i] = start + np.searchsorted(samples, given[i])
             picked.append(samples)
             start += len(samples)
         return cls(picked, rows)
-
-
-def _united(given: Sequence[Array], members: Sequence[int]) -> Array:
-    """Return what any of the members was given, sorted."""
-    return np.unique(np.concatenate([given[0][:0], *(given[i] for i in members)]))
 
 
 @dataclass(frozen=True)

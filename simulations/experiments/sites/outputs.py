@@ -19,7 +19,6 @@ from peer.learning.learner import LocalState, columns_of
 from peer.learning.training.tasks import unscaled
 from peer.metrics.headline import headline_of, positive_of
 from peer.metrics.rows import MetricRow
-from peer.plan import Plan
 from peer.storage.runs.rows import read_topology
 from peer.views.web.intervals import PooledModel
 from peer.wording import flag
@@ -94,7 +93,39 @@ class OutputResults(Results):
 
     def verdicts(self, method: str) -> VerdictTable | None:
         """See `Results`."""
-        return _verdicts_of(self, method)
+        trial = self.first
+        plan, data = trial.plan_of(method), trial.dataset
+        scorer = trial.scorer(plan)
+        target = data.target
+
+        def outputs(name: str, index: int) -> Array:
+            if trial.keeps_outputs:
+                return trial.outputs[name][index]
+            scores = trial.scores[name][trial.tests_of(index)]
+            if target is None:
+                return np.asarray(np.log(scores.clip(LEAST_PROBABLE)))
+            return np.asarray((scores[:, None] - target.centre) / target.scale)
+
+        rows = []
+        pooled_errors = {}
+        has_pooled = trial.pooled in trial.scores
+        for index, kind in enumerate(trial.chosen):
+            alone, *otherwise = trial.trainings[index] or [outputs(BEST, index)]
+            pair = outputs(method, index), alone
+            site = deal(data, plan, index, own=False)
+            verdict = compare(scorer, index, site, *pair, kind=kind, otherwise=otherwise)
+            verdict = with_chance(verdict, scorer, site, pair[0])
+            verdict = with_parts(verdict, _parts_in(trial.tensors(method, index)))
+            rows.append(MetricRow(t=plan.rounds, index=index, verdict=verdict))
+            if has_pooled and (
+                errors := errors_of(scorer, site, outputs(trial.pooled, index), pair[1])
+            ):
+                pooled_errors[index] = errors.federated
+        pooled = None
+        if has_pooled:
+            scores = dict(enumerate(self.scores(trial.pooled)))
+            pooled = PooledModel(self.pooled_meaning(trial.pooled), scores, pooled_errors)
+        return verdict_table(plan, rows, read_topology(trial.folder(method)), pooled)
 
     def groups_by_networks(self) -> list[list[str]] | None:
         """See `Results`."""
@@ -109,7 +140,12 @@ class OutputResults(Results):
     @property
     def title(self) -> str:
         """See `Results`."""
-        return _title(self.first.plan, self.first.dataset)
+        plan, data = self.first.plan, self.first.dataset
+        if data.base is not None and data.base.reads == "images":
+            return f"{plan.n} sites predict the classes of images"
+        if data.labels:
+            return f"{plan.n} sites predict column {shown(data.labels)}"
+        return super().title
 
     @property
     def facts(self) -> dict[str, int]:
@@ -126,42 +162,6 @@ class OutputResults(Results):
 def _has_own_loss(dataset: Dataset) -> bool:
     """Tell whether the module computes its loss itself, which is then no score by a guess."""
     return dataset.calling is not None and dataset.calling.label_kind == "loss"
-
-
-def _verdicts_of(results: OutputResults, method: str) -> VerdictTable | None:
-    trial = results.first
-    plan, data = trial.plan_of(method), trial.dataset
-    scorer = trial.scorer(plan)
-    target = data.target
-
-    def outputs(name: str, index: int) -> Array:
-        if trial.keeps_outputs:
-            return trial.outputs[name][index]
-        scores = trial.scores[name][trial.tests_of(index)]
-        if target is None:
-            return np.asarray(np.log(scores.clip(LEAST_PROBABLE)))
-        return np.asarray((scores[:, None] - target.centre) / target.scale)
-
-    rows = []
-    pooled_errors = {}
-    has_pooled = trial.pooled in trial.scores
-    for index, kind in enumerate(trial.chosen):
-        alone, *otherwise = trial.trainings[index] or [outputs(BEST, index)]
-        pair = outputs(method, index), alone
-        site = deal(data, plan, index, own=False)
-        verdict = compare(scorer, index, site, *pair, kind=kind, otherwise=otherwise)
-        verdict = with_chance(verdict, scorer, site, pair[0])
-        verdict = with_parts(verdict, _parts_in(trial.tensors(method, index)))
-        rows.append(MetricRow(t=plan.rounds, index=index, verdict=verdict))
-        if has_pooled and (
-            errors := errors_of(scorer, site, outputs(trial.pooled, index), pair[1])
-        ):
-            pooled_errors[index] = errors.federated
-    pooled = None
-    if has_pooled:
-        scores = dict(enumerate(results.scores(trial.pooled)))
-        pooled = PooledModel(results.pooled_meaning(trial.pooled), scores, pooled_errors)
-    return verdict_table(plan, rows, read_topology(trial.folder(method)), pooled)
 
 
 def _parts_in(tensors: LocalState) -> dict[str, float]:
@@ -194,11 +194,3 @@ def _introduction(planned: Planned, trial: Trial) -> list[str]:
 def _has_bare_inputs(data: Dataset) -> bool:
     """Tell whether the inputs came as tensors, and neither of columns nor of a pretrained model."""
     return not data.features and data.base is None
-
-
-def _title(plan: Plan, data: Dataset) -> str:
-    if data.base is not None and data.base.reads == "images":
-        return f"{plan.n} sites predict the classes of images"
-    if data.labels:
-        return f"{plan.n} sites predict column {shown(data.labels)}"
-    return f"{plan.n} sites train a network"
