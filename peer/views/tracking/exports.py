@@ -7,7 +7,6 @@ from pathlib import Path
 
 from peer.base.files.spreadsheet import csv_text
 from peer.base.files.user_files import write_output
-from peer.errors import UserError, install
 from peer.metrics.rows import MetricRow
 from peer.storage.run_directory import read_plan
 from peer.storage.runs.rows import read_metrics
@@ -33,20 +32,15 @@ def track_run(run: Path, targets: list[Target]) -> int:
 def write_table(run: Path, out: Path, form: str) -> int:
     """Write a run's metrics as a table, a row a peer and round, and return how many rows it has.
 
-    Raises UserError when it holds no run, or what Parquet needs is not installed.
+    Raises UserError when it holds no run.
     """
     rows = [_flat(row) for row in read_metrics(run)]
     names = list(dict.fromkeys(name for row in rows for name in row))
     if form == "csv":
         write_output(out, csv_text([names, *(map(row.get, names) for row in rows)]))
         return len(rows)
-    try:
-        import pyarrow
-        import pyarrow.parquet
-    except ImportError:
-        raise UserError(
-            "Parquet needs pyarrow, which is not installed", install("parquet")
-        ) from None
+    import pyarrow.parquet
+
     table = pyarrow.table({name: [row.get(name) for row in rows] for name in names})
     buffer = io.BytesIO()
     pyarrow.parquet.write_table(table, buffer)
