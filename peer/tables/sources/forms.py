@@ -11,7 +11,6 @@ import numpy as np
 
 from peer.base.user_code import user_code_errors
 from peer.data.dataset.classes import MAX_CLASSES, ClassPlan
-from peer.data.encoding.column import Column
 from peer.data.sources.arrays import as_array, from_one_hot
 from peer.data.sources.registry import parse_spec
 from peer.data.sources.spec import Request, whole_number
@@ -19,6 +18,7 @@ from peer.data.sources.tabular import Tabular
 from peer.data.sources.texts import read_texts
 from peer.errors import UserError
 from peer.plan.catalog import CUSTOM
+from peer.tables.files.mending import text_column
 from peer.tables.files.reading import from_frame, read_prose
 from peer.tables.files.table import Table
 from peer.tables.sources.tables import Tables, own_roles, read_frames, read_site_frames, read_tables
@@ -82,16 +82,12 @@ def _image_tables(
             "class": [path.parent.name for path in (*train, *test)],
             "side": ["train"] * len(train) + ["test"] * len(test),
         }
-        columns = tuple(_column(name, own) for name, own in cells.items())
-        tables.append(Table(folder, (*cells,), columns, 1 + np.arange(len(cells["file"])), "image"))
+        rows = np.arange(len(train) + len(test))
+        columns = tuple(text_column(name, rows, own) for name, own in cells.items())
+        tables.append(Table(folder, (*cells,), columns, 1 + rows, "image"))
     side = "side" if any(test for _, _, test in folders) else None
     roles = own_roles(request, text=("file",), label="class", split_column=side, omit=("side",))
     return Tables(tuple(tables), roles, images=True)
-
-
-def _column(name: str, cells: list[str]) -> Column:
-    places = {cell: place for place, cell in enumerate(dict.fromkeys(cells))}
-    return Column(name, "text", np.array([places[cell] for cell in cells], np.int32), (*places,))
 
 
 def _text_table(path: Path, request: Request) -> Tables:
