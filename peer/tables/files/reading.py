@@ -36,8 +36,6 @@ from peer.tables.files.options import (
 from peer.tables.files.rules import rules_of
 from peer.tables.files.table import Table
 
-__all__ = ["from_frame", "is_table", "named_files", "read_table"]
-
 SUFFIXES = frozenset(
     (".csv", ".tsv", ".tab", ".psv", ".txt", ".dat", ".data", ".arff", ".parquet", ".pq", ".xlsx",
      ".xlsm", ".xls", ".ods", ".feather", ".arrow", ".arrows", ".ipc", ".jsonl", ".ndjson", ".sav",
