@@ -15,8 +15,6 @@ from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
-import zmq.asyncio
-
 from bootstrap.registry.conditions import Conditions
 from bootstrap.registry.entrance import Entrance
 from bootstrap.registry.last_start import LastStart, check_continues
@@ -83,7 +81,6 @@ class BootstrapNode:
         exit_when_done: whether `serve` returns at the end: all n peers have finished and left, or
             one has and the others were not seen for `network.linger`.
         on_results: called once, when it is over.
-        context: a ZeroMQ context to share.
         credentials: in a federation with keys, the bootstrap node's.
         insecure: whether it may listen beyond loopback without credentials.
         observable: whether it answers observers on other machines without credentials.
@@ -104,7 +101,6 @@ class BootstrapNode:
         reclaim_after: float = 60.0,
         exit_when_done: bool = False,
         on_results: Callable[[Results], None] | None = None,
-        context: zmq.asyncio.Context | None = None,
         credentials: Credentials | None = None,
         insecure: bool = False,
         observable: bool = False,
@@ -122,7 +118,6 @@ class BootstrapNode:
         self._transport = transport = self._entrance.open(
             listen=listen,
             data=plan.traits.is_central,
-            context=context,
             credentials=credentials,
             insecure=insecure,
             observable=observable,
@@ -229,17 +224,6 @@ class BootstrapNode:
                 if time.monotonic() > before + SWEEP + OVERSLEPT:
                     self._peers.excuse_silence()
                 self._sweep()
-
-    @property
-    def done(self) -> bool:
-        """Whether all n peers have finished their last round, and a coordinator has summed up."""
-        summed_up = self._coordinator is None or self._coordinator.summed_up
-        return summed_up and self.results.are_complete
-
-    @property
-    def ending(self) -> bool:
-        """Whether it is over, and nobody but those who have finished is waited for."""
-        return self._progress.ending
 
     def _sweep(self) -> None:
         """Do what is due every second, whatever was asked."""

@@ -59,11 +59,6 @@ class Progress:
         """Stay a little longer: a peer that was turned away may come again."""
         self._turned_away = self._clock()
 
-    @property
-    def ending(self) -> bool:
-        """Whether it is over, and nobody but those who have finished is waited for."""
-        return self._over_since is not None
-
     def log_progress(self) -> None:
         """Say now and then who is waited for, or how far those are who are present."""
         now, here = self._clock(), self._peers.here()
@@ -125,7 +120,7 @@ class Progress:
         """
         if self._peers.registry.index_of(peer) is not None:
             return
-        if self.ending and self._exit_when_done:
+        if self._over_since is not None and self._exit_when_done:
             raise RefusedError(Reason.GONE, "the federation has finished; this node ends")
         if not self._plan.traits.is_central and self._results.are_complete:
             raise RefusedError(

@@ -7,7 +7,6 @@ its log and the peer.
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
@@ -47,7 +46,7 @@ class Reachability:
         transport: asks, and counts. clock: monotonic seconds.
     """
 
-    def __init__(self, transport: Transport, clock: Callable[[], float] = time.monotonic) -> None:
+    def __init__(self, transport: Transport, clock: Callable[[], float]) -> None:
         self._transport = transport
         self._clock = clock
         self._trials: dict[str, _Trial] = {}

@@ -57,16 +57,12 @@ def _takes_classes(source: DataSource, theirs: Schema | None) -> bool:
 
 
 def rehearse(
-    settings: PeerSettings,
-    plan: Plan,
-    preview: Preview,
-    guard: Guard,
-    first_round: FirstRound | None = None,
+    settings: PeerSettings, plan: Plan, preview: Preview, guard: Guard, first_round: FirstRound
 ) -> tuple[Dataset | None, str]:
     """Return the peer's own data set, if it can be made, and in words what is still unchecked.
 
-    The `guard` is one for a trial. A `first_round` is run with the learner. Raises the UserError or
-    StateError that would end the peer.
+    The `guard` is one for a trial. The `first_round` is run with the learner. Raises the UserError
+    or StateError that would end the peer.
     """
     is_anew = settings.is_invited and is_behind(settings.state, plan)
     is_anew = is_anew or joins_again(settings.state, settings.given_ticket())
@@ -78,7 +74,7 @@ def rehearse(
         go_on = continued if settings.plan is None else resumed
         plan = go_on(plan, Plan.load(settings.state / PLAN), checkpoint.t)
     settings = with_own_measure(settings.for_index(index), plan)
-    settings = settings if first_round is None else first_round.watching(settings)
+    settings = first_round.watching(settings)
     if settings.is_invited and awaits_task(plan):
         plan = with_task(plan, decided_task([guess_task(settings.sources, plan)]))
         unchecked = "the task, columns and classes, on which the first devices have yet to agree"
@@ -105,8 +101,7 @@ def rehearse(
         SharedBudget(plan, index)  # it needs Opacus
     learner, card = build_learner(plan, index, settings, dataset, budget=budget, start=start)
     fit_to_checkpoint(learner, card, checkpoint, settings)
-    if first_round is not None:
-        first_round.run(learner, plan)
+    first_round.run(learner, plan)
 
     if theirs is None:
         is_settled = checkpoint or first or card.is_opaque or (card.encoding and not card.base)
