@@ -7,7 +7,6 @@ from typing import Annotated, Self
 
 from pydantic import Field, model_validator
 
-from peer.base.files.atomic import storing
 from peer.base.files.checksummed import Checksummed
 from peer.errors import ProtocolError, StateError
 from peer.migrate import member_lists
@@ -19,6 +18,7 @@ from peer.network.security.membership_file import Card
 from peer.network.transport.endpoint import Shaper
 from peer.network.wire.address import parse_address
 from peer.network.wire.fields import Digest
+from peer.storage.owner.spare import read_record, write_record
 from peer.storage.run_directory import ADMISSION, NODE_KEY
 
 
@@ -39,15 +39,11 @@ class Admission(Checksummed):
     @classmethod
     def of(cls, state: Path) -> Self | None:
         """Return the admission in a state directory, if there is one. Raises StateError."""
-        try:
-            return cls.load(state / ADMISSION)
-        except FileNotFoundError:
-            return None
+        return read_record(cls, ADMISSION, state, None)
 
     def keep(self, state: Path) -> None:
         """Write it to a state directory. Raises StateError."""
-        with storing(state / ADMISSION):
-            self.write(state / ADMISSION)
+        write_record(self, ADMISSION, state, None)
 
     def overlay(
         self,

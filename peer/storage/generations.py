@@ -149,8 +149,7 @@ def holds_model(state: Path) -> bool:
 
 def earlier_models(state: Path) -> list[Path]:
     """Return the directories of a state's earlier models, the newest last."""
-    found = (path for path in (state / run.EARLIER).glob("*") if path.name.isdecimal())
-    return sorted(found, key=lambda path: int(path.name))
+    return run.numbered_folders(state / run.EARLIER)
 
 
 def stored_plan(state: Path) -> Plan | None:

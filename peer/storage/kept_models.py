@@ -66,8 +66,7 @@ class KeptModel(NamedTuple):
 
 def kept_models(state: Path) -> list[Path]:
     """Return the folders of the kept models, the newest last."""
-    found = (path for path in (state / KEPT).glob("*") if path.name.isdecimal())
-    return sorted(found, key=lambda path: int(path.name))
+    return run.numbered_folders(state / KEPT)
 
 
 def keep_model(state: Path, source: Path) -> None:

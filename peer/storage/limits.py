@@ -8,9 +8,9 @@ from enum import Enum, auto
 from pathlib import Path
 from typing import Any, Final, Self
 
-from peer.base.files.atomic import storing
 from peer.base.files.checksummed import Checksummed
 from peer.errors import StateError
+from peer.storage.owner.spare import read_record, write_record
 from peer.wording import flag
 
 log = logging.getLogger(__name__)
@@ -44,9 +44,7 @@ class Limits(Checksummed):
         if not state.is_dir():  # whoever opens the state says what is wrong with it
             return cls()
         try:
-            return cls.load(state / LIMITS)
-        except FileNotFoundError:
-            return cls()
+            return read_record(cls, LIMITS, state, None) or cls()
         except StateError as error:
             error.hint = error.hint or "remove it, and give every limit again"
             raise
@@ -70,8 +68,7 @@ class Limits(Checksummed):
         before = self.stored(state)
         if self == before:
             return
-        with storing(state / LIMITS):
-            self.write(state / LIMITS)
+        write_record(self, LIMITS, state, None)
         for name, value in before:
             if value is not None and getattr(self, name) is None:
                 log.warning("%s is lifted", flag(name, value))

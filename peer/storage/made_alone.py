@@ -14,6 +14,7 @@ from peer.errors import StateError
 from peer.plan import Plan
 from peer.storage.checkpoint import Checkpoint
 from peer.storage.remembered import Remembered
+from peer.storage.run_directory import numbered_folders
 from peer.storage.runs.writer import RunWriter
 from peer.storage.state import StateDirectory
 from peer.system.files import move, remove, sync_directory
@@ -36,8 +37,7 @@ MADE_ALONE: Final = (
 
 def models_alone(state: Path, kind: str = ALONE) -> list[Path]:
     """Return the directories of the models that a device has made alone, the newest last."""
-    found = (path for path in (state / kind).glob("*") if path.name.isdecimal())
-    return sorted(found, key=lambda path: int(path.name))
+    return numbered_folders(state / kind)
 
 
 def keep_model_alone(

@@ -13,6 +13,7 @@ from peer.base.files.checksummed import Checksummed
 from peer.base.flower_app import FlowerApp
 from peer.errors import StateError
 from peer.migrate import states
+from peer.storage.owner.spare import read_record
 from peer.system.files import remove
 from peer.wording import flag
 
@@ -41,9 +42,7 @@ class Remembered(Checksummed):
     def of(cls, state: Path) -> Self:
         """Return what a state directory remembers. Raises StateError if the file is damaged."""
         try:
-            return cls.load(state / REMEMBERED)
-        except FileNotFoundError:
-            return cls()
+            return read_record(cls, REMEMBERED, state, None) or cls()
         except StateError as error:
             error.hint = error.hint or "start the peer once with its " + flag("data")
             raise

@@ -103,6 +103,12 @@ def write_json(path: Path, value: Mapping[str, Any] | Sequence[Mapping[str, Any]
     write_atomically(path, json.dumps(value, indent=2) + "\n")
 
 
+def numbered_folders(parent: Path) -> list[Path]:
+    """Return the folders in `parent` whose names are numbers, the highest last."""
+    found = (path for path in parent.glob("*") if path.name.isdecimal())
+    return sorted(found, key=lambda path: int(path.name))
+
+
 def replica_states(state: Path) -> list[Path]:
     """Return the directories of the replicas that have run with a state directory, by number."""
     found = [path for path in state.glob(f"{REPLICA}*") if path.name[len(REPLICA) :].isdecimal()]

@@ -182,8 +182,6 @@ def provenance() -> str:
     """Return the comment lines that say what a run was made with."""
     made_with = {"panmesh": panmesh_version(), "python": platform.python_version()}
     for package in ("torch", "numpy", "scikit-learn", "pyzmq"):
-        try:
+        with suppress(PackageNotFoundError):
             made_with[package] = version(package)
-        except PackageNotFoundError:
-            continue
     return "".join(f"# {name} {number}\n" for name, number in made_with.items())
