@@ -7,6 +7,14 @@ from peer.network.wire.address import WILDCARDS, HostPort, check_ports, parse_ad
 from peer.settings.values import SettingValues
 from peer.wording import flag
 
+_ADVERTISE = (
+    "give "
+    + flag("advertise", "HOST")
+    + ", or "
+    + flag("advertise", "auto")
+    + ": the one that faces the bootstrap node"
+)
+
 
 def shifted(address: str, number: int) -> str:
     """Return the address of replica `number`, given the first's: each takes two ports. An address
@@ -27,11 +35,7 @@ def nothing_to_dial(settings: SettingValues) -> UserError:
         + " listens at every address of this machine"
         + (": without keys anybody could join and read along," if keyless else ",")
         + " and others need one to dial",
-        "give "
-        + flag("advertise", "HOST")
-        + ", or "
-        + flag("advertise", "auto")
-        + ": the one that faces the bootstrap node"
+        _ADVERTISE
         + (
             "; and " + flag("federation", "FILE") + ", or say " + flag("insecure", True)
             if keyless
@@ -46,10 +50,5 @@ def check_advertised(address: str, replicas: int) -> None:
     check_ports("advertise", advertised, replicas=replicas)
     if advertised.host in WILDCARDS:
         raise UserError(
-            flag("advertise", address) + f": {advertised.host} is no address to dial",
-            "give "
-            + flag("advertise", "HOST")
-            + ", or "
-            + flag("advertise", "auto")
-            + ": the one that faces the bootstrap node",
+            flag("advertise", address) + f": {advertised.host} is no address to dial", _ADVERTISE
         )

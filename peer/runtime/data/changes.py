@@ -10,7 +10,7 @@ from pathlib import Path
 
 from peer.base.condition import Cause
 from peer.base.names import name_key, shown
-from peer.base.user_code import HELD, with_place
+from peer.base.user_code import with_place
 from peer.data.dataset.card import ModelCard
 from peer.data.loading.reading import takes_changes
 from peer.data.sources.growth import forget_reading
@@ -23,23 +23,20 @@ from peer.errors import (
     ModuleFailsError,
     OtherModuleError,
     PlanChanged,
-    RefusedError,
     SchemaMismatchError,
     UserError,
 )
 from peer.network.transport.router import Router, refuse_for_now
 from peer.network.wire.devices import AWAITS_CONSENT
-from peer.network.wire.fields import Reason
-from peer.network.wire.messages import Reply
 from peer.plan import Plan
 from peer.plan.adjustment import values_of
 from peer.plan.catalog import CUSTOM
 from peer.plan.safety import GROUPS_REVEAL
 from peer.runtime.data.data_source import DataWatch
-from peer.runtime.data.table_keeper import RETRY_FUNCTION
+from peer.runtime.data.table_keeper import RETRY_FUNCTION, are_known
+from peer.runtime.health.slow_start import stay_away
 from peer.runtime.module.new_code import carry_over
 from peer.runtime.owner.floors import Floors
-from peer.runtime.owner.last_data import absolute_spec
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import CHECKPOINTS
 from peer.storage.generations import (
@@ -50,7 +47,6 @@ from peer.storage.generations import (
     stored_plan,
 )
 from peer.storage.owner.consent import Consent
-from peer.storage.owner.known_table import KnownTable
 from peer.storage.state import StateDirectory, stored_card
 
 log = logging.getLogger(__name__)
@@ -96,7 +92,7 @@ class Refusals:
         until the owner agrees. Another plan ends the wait from outside, by `PlanChanged`."""
         refused = self._refused
         if refused and plan.digest == refused.digest and not _adjusts(plan, refused):
-            router.otherwise = self._stay_away
+            stay_away(router, self._reason)
             self._condition.note(self._cause, self._explanation)
             await self._await_change()
             router.otherwise = refuse_for_now
@@ -108,7 +104,7 @@ class Refusals:
         self._is_adjusted = has_node and has_begun and _adjusts(plan, stored_plan(self._state))
         if self._is_adjusted or (self._is_member and not has_begun) or is_behind(self._state, plan):
             # A power cut must not end a device that would have waited through this change.
-            self._may_wait |= self._are_known(data)
+            self._may_wait |= are_known(self._state, data)
         self._first_generation = self._first_generation or plan.generation
         self._is_member |= plan.generation > self._first_generation
         has_floors = Floors.stored(self._state) != Floors()
@@ -127,13 +123,6 @@ class Refusals:
             retry_at = time.monotonic() + RETRY
         while time.monotonic() < retry_at and not (watch and watch.has_changed()):  # noqa: ASYNC110
             await asyncio.sleep(LOOK)
-
-    def _are_known(self, data: str | None) -> bool:
-        """Tell whether the device has learned from the data of this spec."""
-        last = KnownTable.stored(self._state).data
-        if data is None or last is None:
-            return False
-        return last == absolute_spec(data) or (last.startswith(HELD) and data.startswith(HELD))
 
     def begin_rounds(self) -> None:
         """Note that the plan could be followed. From now on, only a misfit is outlived."""
@@ -177,21 +166,20 @@ class Refusals:
             forget_reading(self._settings.sources)
             self._cause = Cause.TABLE_REFUSED
             trouble = "waits for its data"
-            self._reason = f"this device {trouble}"
         elif self._refused.model == CUSTOM and isinstance(error, ModuleFailsError):
             self._cause = Cause.MODULE_FAILS
             trouble = "waits, because its module fails"
-            self._reason = f"this device {trouble}"
         elif self._refused.model == CUSTOM and isinstance(
             error, ModelMismatchError | OtherModuleError
         ):
             self._cause = Cause.OTHER_MODULE
             trouble = "waits for the same module as the others have"
-            self._reason = f"this device {trouble}"
         else:
             self._cause = Cause.PLAN_REFUSED
             trouble = "cannot follow the changed plan"
-            self._reason = f"this device {trouble}; its own log has the reason"
+        self._reason = f"this device {trouble}"
+        if self._cause is Cause.PLAN_REFUSED:
+            self._reason += "; its own log has the reason"
         message = with_place(error)
         self._explanation = f"{trouble}: " + "; ".join(filter(None, (message, error.hint)))
         log.error("this device %s: %s", trouble, message)
@@ -201,10 +189,6 @@ class Refusals:
             return True
         log.warning("its last model stays in use; it tries again when its data or the plan change")
         return True
-
-    def _stay_away(self, _: object) -> Reply:
-        # The others wait for a peer that says "not yet".
-        raise RefusedError(Reason.GONE, self._reason)
 
 
 def _adjusts(plan: Plan, before: Plan | None) -> bool:

@@ -14,6 +14,7 @@ import time
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 from typing import Any, Final, TypeVar
 
 from peer.base.condition import Cause
@@ -26,11 +27,9 @@ from peer.data.loading.reading import takes_changes
 from peer.data.sources.growth import forget_reading, has_other_samples, watch
 from peer.data.sources.objects import Form, form_of
 from peer.data.sources.registry import SOURCES, reader_of
-from peer.errors import ConsentError, RefusedError, StateError, UserError
+from peer.errors import ConsentError, StateError, UserError
 from peer.learning.learner import Learner, local_state, restore
 from peer.network.transport.router import Router
-from peer.network.wire.fields import Reason
-from peer.network.wire.messages import Reply
 from peer.plan import Plan
 from peer.runtime.data import data_source
 from peer.runtime.data.data_source import (
@@ -41,6 +40,7 @@ from peer.runtime.data.data_source import (
     prior_of,
 )
 from peer.runtime.data.loader_source import has_other_lengths, kind_of_source
+from peer.runtime.health.slow_start import stay_away
 from peer.runtime.owner.last_data import absolute_spec
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import CHECKPOINTS
@@ -73,6 +73,16 @@ def can_grow(sources: Sources) -> bool:
         return callable(sources.data) or form_of(sources.data) is Form.LOADERS
     name = reader_of(sources)[1].text.partition(":")[0]
     return name not in SOURCES and not sources.data.startswith(HELD)
+
+
+def are_known(state: Path, spec: str | None) -> bool:
+    """Tell whether the device of a state has learned from the data of a spec."""
+    last = KnownTable.stored(state).data
+    if spec is None or last is None:
+        return False
+    # A program's object has another name at every start.
+    are_objects = last.startswith(HELD) and spec.startswith(HELD)
+    return are_objects or last == absolute_spec(spec)
 
 
 class FunctionWatch:
@@ -177,7 +187,7 @@ class TableKeeper:
                 self._accept()
                 router.otherwise = answer
                 return found
-            router.otherwise = _stay_away
+            stay_away(router, "this device waits for its data")
             await self._pause()
             while not await self._in_worker(self._is_due):
                 await self._pause()
@@ -267,11 +277,7 @@ class TableKeeper:
         is_watched = self._watch.has_files or self._function is not None
         if not (is_watched and (has_other_inputs or isinstance(error, UnusableDataError))):
             return False
-        last = KnownTable.stored(path).data or ""
-        # A program's object has another name at every start.
-        are_objects = last.startswith(HELD) and self._spec.startswith(HELD)
-        is_known = are_objects or last == absolute_spec(self._spec)
-        return is_known and holds_model(path) and not self._fits_last_model()
+        return are_known(path, self._spec) and holds_model(path) and not self._fits_last_model()
 
     def _fits_last_model(self) -> bool:
         """Tell whether the table still serves the model from before a change of the plan. Then it
@@ -312,8 +318,3 @@ class TableKeeper:
         self._retry_at = math.inf
         self._has_asked = False
         self._state.condition.clear(*_CAUSES)
-
-
-def _stay_away(_: object) -> Reply:
-    # The others would wait for a peer that says "not yet".
-    raise RefusedError(Reason.GONE, "this device waits for its data")

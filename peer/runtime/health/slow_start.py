@@ -51,13 +51,17 @@ def watching_start(
     return watched
 
 
+def stay_away(router: Router, reason: str) -> None:
+    """Answer as a device that is gone. The others would wait for one that says "not yet"."""
+
+    def refuse(_: object) -> Reply:
+        raise RefusedError(Reason.GONE, reason)
+
+    router.otherwise = refuse
+
+
 async def await_last_step(in_worker: InWorker, condition: Condition, router: Router) -> NoReturn:
     """Raise LastStepEnded once the worker is free. Until then the device can say that it hangs."""
-
-    def stay_away(_: object) -> Reply:
-        # The others would wait for a peer that says "not yet".
-        raise RefusedError(Reason.GONE, "this device waits for the end of its training")
-
-    router.otherwise = stay_away
+    stay_away(router, "this device waits for the end of its training")
     await watching_start(in_worker, condition, Cause.HANGS)(lambda: None)
     raise LastStepEnded

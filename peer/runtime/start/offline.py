@@ -7,7 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from peer.data.dataset.card import ModelCard, with_order_of
+from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Dataset
 from peer.errors import OtherModuleError, StateError, UserError
 from peer.export.own_code import remember_code
@@ -105,14 +105,6 @@ class OfflinePreparation:
         )
         remember_code(card)
         return learner, card
-
-    def _in_known_order(self, card: ModelCard, checkpoint: Checkpoint | None) -> ModelCard:
-        """Return the card with the order of columns in which the site's programs pass arrays.
-
-        A stored model keeps its order. A new one has the table's.
-        """
-        stored = None if checkpoint is None else self._state.card()
-        return card if stored is None else with_order_of(stored, card)
 
 
 def build_learner(

@@ -11,7 +11,7 @@ from peer.base.condition import Cause
 from peer.base.logs import collected_warnings, warn_once
 from peer.base.parts import part
 from peer.base.tasks import Start
-from peer.data.dataset.card import ModelCard
+from peer.data.dataset.card import ModelCard, with_order_of
 from peer.data.dataset.dataset import Dataset
 from peer.data.encoding.summary import Summary
 from peer.data.loading.reading import takes_changes
@@ -186,7 +186,8 @@ class Preparation(OfflinePreparation):
         """Store the learner's card, or make it the `next_card`, and return it as it is stored."""
         stored = self._state.card() if checkpoint else None
         _warn_of_lost_step(stored, card)
-        card = self._in_known_order(card, checkpoint)
+        if stored is not None:  # it keeps the order in which the site's programs pass arrays
+            card = with_order_of(stored, card)
         if stored is not None and stored.is_opaque != card.is_opaque:
             self.next_card = card
         else:
