@@ -6,25 +6,16 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final, Self
 
-from peer.storage.limits import AtRestart, Limits
+from peer.storage.limits import Limits
 
 RELAY_LIMIT: Final = 100.0
 """Megabytes per second that a node relays at most, by default."""
 RECLAIM_AFTER: Final = 60.0
 """Seconds for which an absent peer keeps its place, by default."""
 
-AT_RESTART: Final = {
-    AtRestart.KEPT: "relay_limit reclaim_after federation key web_token_file",
-    # These are in node.toml. A node without tickets listens on loopback by default.
-    AtRestart.KEPT_ELSEWHERE: "listen advertise",
-    AtRestart.STRICT_DEFAULT: "insecure observable web imports",
-    AtRestart.NO_LIMIT: "plan state exit_when_done log",
-}
-"""The names of all options of `bootstrap`. A new option must be entered here."""
-
 
 class NodeLimits(Limits):
-    """The options that are `AtRestart.KEPT`."""
+    """The options that protect or limit a node, and that no other file of its state keeps."""
 
     relay_limit: float | None = None
     reclaim_after: float | None = None

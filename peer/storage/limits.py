@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Collection, Mapping
-from enum import Enum, auto
 from pathlib import Path
 from typing import Any, Final, Self
 
@@ -18,21 +17,6 @@ log = logging.getLogger(__name__)
 LIMITS: Final = "limits.json"
 LIFTED: Final = "none"
 """The value by which an option lifts what the state keeps of it."""
-
-
-class AtRestart(Enum):
-    """Why a start that leaves an option out is no less safe than the start before it."""
-
-    KEPT = auto()
-    """`Limits` keep it."""
-    KEPT_ELSEWHERE = auto()
-    """Another file of the state keeps it."""
-    STRICT_DEFAULT = auto()
-    """It allows something, and its default allows the least."""
-    DEMANDED = auto()
-    """Where it protects something, nothing runs without it."""
-    NO_LIMIT = auto()
-    """It neither protects nor limits."""
 
 
 class Limits(Checksummed):

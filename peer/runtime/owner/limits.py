@@ -10,26 +10,14 @@ from peer.errors import StateError
 from peer.network.wire.address import parse_address
 from peer.runtime.owner.daily_bytes import FILE as DAY_FILE
 from peer.settings import PeerSettings
-from peer.storage.limits import LIFTED, AtRestart, Limits
+from peer.storage.limits import LIFTED, Limits
 from peer.wording import flag
 
-AT_RESTART: Final = {
-    AtRestart.KEPT: "daily_bytes relay_limit listen federation mqtt_ca",
-    # The floors are in floors.json, and the data with their omitted columns in data.json.
-    AtRestart.KEPT_ELSEWHERE: "share epsilon members data dealt model task train evaluate "
-    "flower run_config node_config",
-    AtRestart.STRICT_DEFAULT: "relay insecure observable metrics track imports "
-    "threads device replicas",
-    AtRestart.DEMANDED: "secret secret_file mqtt_password mqtt_password_file",
-    AtRestart.NO_LIMIT: "bootstrap ticket ticket_file name plan index peer mqtt state advertise "
-    "log quiet stay",
-}
-"""The names of all fields of `PeerSettings`. A new setting must be entered here."""
 _EVERY_ADDRESS: Final = "::"
 
 
 class DeviceLimits(Limits):
-    """The settings that are `AtRestart.KEPT`.
+    """The settings that protect or limit a device, and that no other file of its state keeps.
 
     `listen` has port 0: the admission keeps the port, and gives way if that is taken.
     """

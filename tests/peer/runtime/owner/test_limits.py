@@ -1,6 +1,7 @@
 """A restart forgets no limit, at a device or at a bootstrap node."""
 
 import logging
+from enum import Enum, auto
 from pathlib import Path
 
 import pytest
@@ -15,8 +16,8 @@ from peer.errors import StateError
 from peer.joining.by_ticket import listen_address
 from peer.network.wire.address import HostPort
 from peer.runtime.owner.daily_bytes import Day
-from peer.runtime.owner.limits import AT_RESTART, DeviceLimits, keep_limits, with_kept_limits
-from peer.storage.limits import LIMITS, AtRestart
+from peer.runtime.owner.limits import DeviceLimits, keep_limits, with_kept_limits
+from peer.storage.limits import LIMITS
 
 BROKER = "mqtts://127.0.0.1"
 CASES = [
@@ -29,6 +30,43 @@ CASES = [
 ]
 
 
+class AtRestart(Enum):
+    """Why a start that leaves an option out is no less safe than the start before it."""
+
+    KEPT = auto()
+    """`Limits` keep it."""
+    KEPT_ELSEWHERE = auto()
+    """Another file of the state keeps it."""
+    STRICT_DEFAULT = auto()
+    """It allows something, and its default allows the least."""
+    DEMANDED = auto()
+    """Where it protects something, nothing runs without it."""
+    NO_LIMIT = auto()
+    """It neither protects nor limits."""
+
+
+OF_PEER = {
+    AtRestart.KEPT: "daily_bytes relay_limit listen federation mqtt_ca",
+    # The floors are in floors.json, and the data with their omitted columns in data.json.
+    AtRestart.KEPT_ELSEWHERE: "share epsilon members data dealt model task train evaluate "
+    "flower run_config node_config",
+    AtRestart.STRICT_DEFAULT: "relay insecure observable metrics track imports "
+    "threads device replicas",
+    AtRestart.DEMANDED: "secret secret_file mqtt_password mqtt_password_file",
+    AtRestart.NO_LIMIT: "bootstrap ticket ticket_file name plan index peer mqtt state advertise "
+    "log quiet stay",
+}
+"""The names of all fields of `PeerSettings`. A new setting must be entered here."""
+OF_NODE = {
+    AtRestart.KEPT: "relay_limit reclaim_after federation key web_token_file",
+    # These are in node.toml. A node without tickets listens on loopback by default.
+    AtRestart.KEPT_ELSEWHERE: "listen advertise",
+    AtRestart.STRICT_DEFAULT: "insecure observable web imports",
+    AtRestart.NO_LIMIT: "plan state exit_when_done log",
+}
+"""The names of all options of `bootstrap`. A new option must be entered here."""
+
+
 def classified(table):
     return sorted(name for names in table.values() for name in names.split())
 
@@ -38,8 +76,8 @@ def start(state, **given):
 
 
 def test_every_setting_of_a_peer_is_classified_once():
-    assert classified(AT_RESTART) == sorted(PeerSettings.model_fields)
-    kept = AT_RESTART[AtRestart.KEPT].split()
+    assert classified(OF_PEER) == sorted(PeerSettings.model_fields)
+    kept = OF_PEER[AtRestart.KEPT].split()
     assert kept == list(DeviceLimits.model_fields) == [case[0] for case in CASES]
 
 
@@ -47,8 +85,8 @@ def test_every_option_of_a_node_is_classified_once():
     options = {option.name for option in typer.main.get_command(node_command.app).params}
     options = {name.replace("web_token", "web_token_file") for name in options}
     of_no_run = {"help", "help_all", "version", "install_completion", "show_completion"}
-    assert classified(of_node.AT_RESTART) == sorted(options - of_no_run)
-    assert of_node.AT_RESTART[AtRestart.KEPT].split() == list(of_node.NodeLimits.model_fields)
+    assert classified(OF_NODE) == sorted(options - of_no_run)
+    assert OF_NODE[AtRestart.KEPT].split() == list(of_node.NodeLimits.model_fields)
 
 
 @pytest.mark.parametrize(
