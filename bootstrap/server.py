@@ -15,6 +15,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
+import zmq.asyncio
+
 from bootstrap.registry.conditions import Conditions
 from bootstrap.registry.entrance import Entrance
 from bootstrap.registry.last_start import LastStart, check_continues
@@ -81,6 +83,7 @@ class BootstrapNode:
         exit_when_done: whether `serve` returns at the end: all n peers have finished and left, or
             one has and the others were not seen for `network.linger`.
         on_results: called once, when it is over.
+        context: a ZeroMQ context to share.
         credentials: in a federation with keys, the bootstrap node's.
         insecure: whether it may listen beyond loopback without credentials.
         observable: whether it answers observers on other machines without credentials.
@@ -101,6 +104,7 @@ class BootstrapNode:
         reclaim_after: float = 60.0,
         exit_when_done: bool = False,
         on_results: Callable[[Results], None] | None = None,
+        context: zmq.asyncio.Context | None = None,
         credentials: Credentials | None = None,
         insecure: bool = False,
         observable: bool = False,
@@ -118,6 +122,7 @@ class BootstrapNode:
         self._transport = transport = self._entrance.open(
             listen=listen,
             data=plan.traits.is_central,
+            context=context,
             credentials=credentials,
             insecure=insecure,
             observable=observable,
