@@ -57,8 +57,13 @@ def splits_of(attempts: Mapping[int, Sequence[Attempt]]) -> list[int]:
 
 
 def clustering_figure(plan: Plan, rows: Sequence[MetricRow]) -> Figure:
-    """Return accuracy, norms and cosines over the rounds, one below the other, splits marked."""
+    """Return accuracy, norms and cosines over the rounds, one below the other, splits marked.
+
+    Raises ValueError when the rows tell of no attempts: then this was no run of CFL.
+    """
     attempts = attempts_of(rows)
+    if not attempts:
+        raise ValueError("the rows tell of no attempts to split")
     with styled_figure(7.6, 9.0) as figure:
         accuracy, norms, cosines = figure.subplots(3, 1, sharex=True)
         draw_accuracy(accuracy, rows, text=model_of(plan.model).text, headline=headline_of(plan))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import numpy as np
+import pytest
 
 from peer.metrics.rows import MetricRow
 from peer.plan import Plan
@@ -63,3 +64,8 @@ def test_a_figure_of_accuracy_norms_and_cosines() -> None:
     np.testing.assert_allclose(lines(cosines, slice(2)), [[[2, -0.2]], [[2, 0.3]]])
     for axes in (accuracy, norms, cosines):
         assert np.asarray(axes.lines[-1].get_xdata()).tolist() == [2, 2]  # the split
+
+
+def test_rows_of_another_method_are_refused() -> None:
+    with pytest.raises(ValueError, match="no attempts"):
+        clustering_figure(PLAN, [row.model_copy(update={"notes": {}}) for row in rows()])
