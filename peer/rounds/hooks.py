@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from peer.learning.learner import Vector
@@ -19,17 +19,14 @@ class Hooks:
 
     `reach`: indices of the peers that it can reach; it hears of no others. `quorum`: peers that
     must be present before round 1, itself included. `shaper`: emulates links. `forge`: replaces the
-    models that it trained before they are sent. `degrees` and `mixing`: as `MatcherSettings` has
-    them. `graphs` take their place where the graph has arrows or changes: in each round, the peer
-    then chooses among that round's sources. `absences`: rounds that it leaves out, and does not
-    make up for, if it starts in one of them.
+    models that it trained before they are sent. `graphs`: in each round, the peer chooses among
+    that round's sources. `absences`: rounds that it leaves out, and does not make up for, if it
+    starts in one of them.
     """
 
     reach: frozenset[int]
     quorum: int
     shaper: Shaper | None = None
     forge: Forge | None = None
-    degrees: Mapping[int, int] | None = None
-    mixing: Mapping[int, float] | None = None
     graphs: RoundGraphs | None = None
     absences: Sequence[range] = ()

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import logging
 import secrets
 import socket
 from collections import Counter
@@ -28,8 +27,6 @@ from peer.network.transport.strain import time_limit
 from peer.network.wire.address import CONTROL, LAST_PORT, HostPort, resolve, unmapped
 from peer.network.wire.counters import Fault
 from peer.wording import flag
-
-log = logging.getLogger(__name__)
 
 ACCEPTED_AT_ONCE: Final = 16
 MAX_UNKNOWN: Final = 1024

@@ -64,8 +64,7 @@ class GossipRounds(LiveRounds):
         super().__init__(context, finisher)
         plan, learner = self.plan, self.learner
         self.pace = Pace(plan)
-        degrees, mixing = (hooks.degrees, hooks.mixing) if hooks else (None, None)
-        settings = MatcherSettings.from_plan(plan, self.index, degrees, mixing)
+        settings = MatcherSettings.from_plan(plan, self.index)
         graphs = hooks.graphs if hooks else None
         self._neighbourhood = None if graphs is None else Neighbourhood(graphs, self.index)
         self._matcher = create_matcher(plan.method, settings.within(self._neighbourhood))
