@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Final, Literal
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar
 
 import numpy as np
 import numpy.typing as npt
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
 
 Precision = Literal["float32", "float16", "bfloat16"]
 Vector = npt.NDArray[np.float32]
+Item = TypeVar("Item")
 
 WIDTH: Final[dict[str, int]] = {"float32": 4, "float16": 2, "bfloat16": 2}
 """Bytes of a value on the wire."""
@@ -106,9 +108,12 @@ async def receive_vector(
     taken = list(chunks)
     if isinstance(chunks, list):
         chunks.clear()
-    if size <= INLINE:
-        return take_vector(taken, size, precision, norm_limit, trainable)
-    return await asyncio.to_thread(take_vector, taken, size, precision, norm_limit, trainable)
+    return await computed(size, partial(take_vector, taken, size, precision, norm_limit, trainable))
+
+
+async def computed(size: int, work: Callable[[], Item]) -> Item:
+    """Return the result of `work` on `size` values, from a thread if they are many."""
+    return work() if size <= INLINE else await asyncio.to_thread(work)
 
 
 def is_sound(vector: Vector, norm_limit: float, trainable: int | None = None) -> bool:

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import asyncio
 import time
-from collections.abc import Callable
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from peer.errors import ProtocolError, RefusedError, UnreachableError
 from peer.network.swarm.swarm import Swarm
@@ -22,12 +20,10 @@ from peer.network.wire.named_arrays import (
     length_of,
     most_bytes,
 )
-from peer.network.wire.vectors import INLINE
+from peer.network.wire.vectors import computed
 from peer.rounds.live.barrier import Ask
 from peer.rounds.live.snapshots import Snapshot
 from peer.rounds.live.transfers import Arrival, Transfers, checksum_of, piece_of, piece_size
-
-Item = TypeVar("Item")
 
 
 class Delivery(NamedTuple):
@@ -45,9 +41,6 @@ class AlgorithmMessages:
         self._swarm, self._ask, self._transfers = swarm, ask, transfers
         self._weights, self._norm_limit = weights, norm_limit
 
-    async def _computed(self, work: Callable[[], Item]) -> Item:
-        return work() if self._weights <= INLINE else await asyncio.to_thread(work)
-
     async def answer(self, request: PullArrays, snapshot: Snapshot) -> Response:
         """Return a piece of the snapshot's message for the peer that asks. Raises RefusedError."""
         if (message := snapshot.messages.get(request.receiver)) is None:
@@ -59,7 +52,7 @@ class AlgorithmMessages:
         layouts, parts = encoded(message)
         form = str(request.receiver), False
         if form not in snapshot.checksums:
-            snapshot.checksums[form] = await self._computed(partial(checksum_of, parts))
+            snapshot.checksums[form] = await computed(self._weights, partial(checksum_of, parts))
         offset, total = request.wanted.offset, length_of(layouts)
         size = piece_size(total, request.wanted.rate)
         self._transfers.note((request.sender, snapshot.t), offset + size, total)
@@ -94,4 +87,4 @@ class AlgorithmMessages:
                 index, arrival, reply.piece, chunks, t=t, total=total, rate=wanted.rate, began=began
             )
         decode = partial(decoded, reply.arrays, [content], self._norm_limit)
-        return Delivery(await self._computed(decode))
+        return Delivery(await computed(self._weights, decode))

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import TypeVar
 
 from peer.errors import ProtocolError, RefusedError, UnreachableError
 from peer.network.swarm.swarm import Swarm
@@ -15,7 +13,7 @@ from peer.network.wire.changes import Packed
 from peer.network.wire.fields import Buffer, Piece, Reason, State, Wanted
 from peer.network.wire.messages import Model, Pull, Response
 from peer.network.wire.quantisation import Rounded, Values, decoded
-from peer.network.wire.vectors import INLINE, WIDTH, Vector, check_values, take_vector
+from peer.network.wire.vectors import WIDTH, Vector, check_values, computed, take_vector
 from peer.plan import Plan
 from peer.rounds.bases import Base, Bases, check_digest
 from peer.rounds.live.barrier import Ask
@@ -28,8 +26,6 @@ from peer.rounds.live.transfers import (
     piece_of,
     piece_size,
 )
-
-Item = TypeVar("Item")
 
 
 @dataclass(frozen=True)
@@ -64,23 +60,21 @@ class Pulls:
         self._bases = bases
         self._transfers = transfers
 
-    async def _computed(self, work: Callable[[], Item]) -> Item:
-        return work() if self._size <= INLINE else await asyncio.to_thread(work)
-
     async def answer(self, request: Pull, snapshot: Snapshot, samples: int) -> Response:
         """Return the reply to a request for a snapshot. Raises RefusedError."""
         wanted = request.wanted
         model, base, digest = snapshot.model, "", ""
         if isinstance(model, Packed):
             digest = model.digest
-            model, base = await self._computed(partial(self._bases.content, model, wanted.base))
+            content = partial(self._bases.content, model, wanted.base)
+            model, base = await computed(self._size, content)
         if request.gradient and not snapshot.gradient:
             raise RefusedError(Reason.BAD_REQUEST, "this plan sends no gradients")
         parts = [model, snapshot.gradient] if request.gradient else [model]
         total = sum(map(len, parts))
         form = base, request.gradient
         if form not in snapshot.checksums:
-            snapshot.checksums[form] = await self._computed(partial(checksum_of, parts))
+            snapshot.checksums[form] = await computed(self._size, partial(checksum_of, parts))
         size = piece_size(total, wanted.rate)
         if self._swarm.membership.is_present(request.sender):
             self._transfers.note((request.sender, snapshot.t), wanted.offset + size, total)
@@ -113,7 +107,7 @@ class Pulls:
                 raise RefusedError(Reason.BUSY, "its transfer is cut") from error
             raise
         try:
-            return await self._computed(partial(self._decoded, index, reply, chunks, base))
+            return await computed(self._size, partial(self._decoded, index, reply, chunks, base))
         except ProtocolError:
             self._bases.forget(index)
             raise
