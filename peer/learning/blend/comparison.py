@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, Literal
 
 import numpy as np
 from pydantic import ValidationError
@@ -95,7 +95,7 @@ def compare(
     `data`. `kind` is that of the model alone, and `otherwise` are its outputs after other
     trainings. Under a tailored plan, a constant answer is a second rival in each measure."""
     if is_uncertain(data.calling):
-        return unmeasured(scorer.plan, data)
+        return empty_verdict(scorer.plan, len(data.test_y), "nothing")
     plan, labels = scorer.plan, data.test_y
     score = partial(_score, scorer, labels)
     if plan.tailored:
@@ -178,15 +178,17 @@ def _errors_with_luck(
     )
 
 
-def unmeasured(plan: Plan, data: PeerData) -> Verdict:
-    """Return the verdict of a site at which no measure is known to mean a better model."""
+def empty_verdict(
+    plan: Plan, samples: int | None, measured_by: Literal["evaluate", "nothing"]
+) -> Verdict:
+    """Return a verdict without figures, of a site with so many test samples."""
     return Verdict(
-        rows=len(data.test_y),
+        rows=samples or 0,
         federated=None,
         alone=None,
         alone_model=NETWORK,
         maximise=headline_of(plan).maximise,
-        measured_by="nothing",
+        measured_by=measured_by,
     )
 
 

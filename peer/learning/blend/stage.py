@@ -200,9 +200,8 @@ class BlendStage(FinalStage):
         progress.blend = progress.verdict = None
         if self._is_uncertain:  # nothing can choose, so the federated network is final
             if plan.has_verdict:
-                verdict = comparison.unmeasured(plan, self._data).model_copy(
-                    update={"parts": parts}
-                )
+                verdict = comparison.empty_verdict(plan, len(self._data.test_y), "nothing")
+                verdict = verdict.model_copy(update={"parts": parts})
                 progress.verdict = self._with_renewal_warnings(verdict)
             return model
         self._turns.give_back()

@@ -18,6 +18,7 @@ from peer.base.files.rewritten import rewritten_files
 from peer.base.logs import warn_once
 from peer.base.names import printable
 from peer.errors import UserError
+from peer.learning.blend.comparison import empty_verdict
 from peer.learning.ending.network import Network
 from peer.learning.ending.stage import with_verdict
 from peer.learning.flower.learner import flower_in
@@ -33,7 +34,7 @@ from peer.learning.learner import (
 )
 from peer.learning.selection.scored import Lead, Scored, Spread
 from peer.learning.selection.stage import SelectionStage
-from peer.learning.selection.verdicts import empty_verdict, with_lead
+from peer.learning.selection.verdicts import with_lead
 from peer.metrics.difference import MAX_SCORE
 from peer.metrics.headline import headline_of
 from peer.metrics.verdict import Verdict

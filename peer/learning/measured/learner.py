@@ -13,6 +13,7 @@ from peer.base.contrast import Contrast
 from peer.base.logs import warn_once
 from peer.base.names import shown
 from peer.errors import EvaluationError, StepError, UserError
+from peer.learning.blend.comparison import empty_verdict
 from peer.learning.ending.alone import last_round_alone
 from peer.learning.ending.network import Network, model_part
 from peer.learning.ending.renewals import UNITS_OF_LEARNING
@@ -35,7 +36,7 @@ from peer.learning.measured.parts import beginning_of
 from peer.learning.opaque.learner import OpaqueLearner
 from peer.learning.opaque.loaders import Loaders, length_of, samples_in
 from peer.learning.selection.scored import Lead, Scored, Trial
-from peer.learning.selection.verdicts import empty_verdict, with_lead
+from peer.learning.selection.verdicts import with_lead
 from peer.metrics.verdict import Verdict
 from peer.plan import Plan
 from peer.plan.catalog import OWN

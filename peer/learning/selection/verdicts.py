@@ -3,29 +3,10 @@
 from __future__ import annotations
 
 import math
-from typing import Literal
 
-from peer.learning.blend.candidates import NETWORK
 from peer.learning.selection.scored import Lead
 from peer.metrics.difference import MAX_SCORE, student
-from peer.metrics.headline import headline_of
 from peer.metrics.verdict import Verdict
-from peer.plan import Plan
-
-
-def empty_verdict(
-    plan: Plan, samples: int | None, measured_by: Literal["evaluate", "nothing"]
-) -> Verdict:
-    """Return a verdict without figures, of a site with so many test samples."""
-    return Verdict(
-        rows=samples or 0,
-        federated=None,
-        alone=None,
-        alone_model=NETWORK,
-        interval=None,
-        maximise=headline_of(plan).maximise,
-        measured_by=measured_by,
-    )
 
 
 def with_lead(verdict: Verdict, lead: Lead, luck: float, to_shown: float) -> Verdict:
