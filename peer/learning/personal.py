@@ -28,6 +28,7 @@ from peer.learning.learner import (
     WithOutputs,
     Wrapper,
     contrast_of,
+    innermost,
     local_state,
     proximal,
     restore,
@@ -54,7 +55,8 @@ def with_personal(learner: Learner, plan: Plan) -> Learner:
     manifest = learner.manifest
     if not plan.training.personal or manifest.personal:
         return learner
-    groups = dict(learner.groups()) if isinstance(learner, Grouped) else {}
+    whole = innermost(learner)
+    groups = dict(whole.groups()) if isinstance(whole, Grouped) else {}
     names = [*(entry.name for entry in manifest.entries), *manifest.local]
     frozen = [entry.name for entry in manifest.frozen]
     patterns = plan.training.personal

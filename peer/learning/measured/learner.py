@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable
 from functools import cached_property, partial
 from typing import Any, Final, NamedTuple
 
@@ -323,10 +323,6 @@ class Measured(Scored):
         """Take over a `local_state`. Raises ValueError for that of another model."""
         restore(self.whole, {n: own for n, own in state.items() if not n.startswith(MAKING)})
         self._scale = tuple(state[_SCALE].tolist()) if _SCALE in state else None
-
-    def groups(self) -> Mapping[str, Sequence[str]]:
-        """Return what the words of training.personal stand for; only `forward` would show that."""
-        return self.whole.groups() if hasattr(self.whole, "groups") else {}
 
     def share_frozen(self) -> None:
         """See `peer.storage.checkpoint.follow_layout`."""

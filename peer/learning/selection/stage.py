@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator
 from functools import cached_property
 from typing import Any, Final
 
@@ -275,11 +275,6 @@ class SelectionStage(FinalStage):
         self._in_use.restore(state)
         text = making.get(_VERDICT)
         self._verdict = None if text is None else Verdict.model_validate_json(text.tobytes())
-
-    def groups(self) -> Mapping[str, Sequence[str]]:
-        """Return the tensors that each word of training.personal stands for."""
-        whole: Any = self.whole
-        return whole.groups()  # type: ignore[no-any-return]
 
     def share_frozen(self) -> None:
         """See `peer.storage.checkpoint.follow_layout`."""
