@@ -15,6 +15,7 @@ from torch.utils import data as torch_data
 
 from peer.learning.ending.fall_back import HELD_SHARE
 from peer.learning.opaque.loaders import is_array, is_dataset, is_keyed, length_of
+from peer.learning.training.step_loaders import Forwarding
 from peer.metrics.difference import LEAST_UNITS
 
 GROUPS: Final = 10
@@ -23,26 +24,21 @@ LEAST_BATCHES: Final = 4
 """[choice] Fewer batches give no interval."""
 
 
-class SomeBatches:
+class SomeBatches(Forwarding):
     """The first `count` batches of a loader, but for those that are `left_out`. All its other
     attributes are the loader's."""
 
     def __init__(self, loader: Any, count: int, left_out: Container[int] = range(0)) -> None:
-        self._loader = loader
+        super().__init__(loader)
         self._count = count
         self._left_out = left_out
 
     def __iter__(self) -> Iterator[Any]:
-        batches = enumerate(islice(self._loader, self._count))
+        batches = enumerate(islice(self._original, self._count))
         return (batch for number, batch in batches if number not in self._left_out)
 
     def __len__(self) -> int:
         return sum(number not in self._left_out for number in range(self._count))
-
-    def __getattr__(self, name: str) -> Any:
-        if name.startswith("_"):
-            raise AttributeError(name)
-        return getattr(self._loader, name)
 
 
 class _SomeSamples(torch_data.Subset[Any]):

@@ -29,7 +29,7 @@ class PlannedLoader(DataLoader[Any]):
         return self._count
 
 
-class _Forwarding:
+class Forwarding:
     """Has all attributes of the `original` that it lacks itself."""
 
     def __init__(self, original: Any) -> None:
@@ -41,7 +41,7 @@ class _Forwarding:
         return getattr(self._original, name)
 
 
-class Changed(_Forwarding):
+class Changed(Forwarding):
     """A loader whose batches have passed through `change`."""
 
     def __init__(self, loader: Any, change: Callable[[Any], Any]) -> None:
@@ -57,7 +57,7 @@ class Changed(_Forwarding):
         return len(self._original)
 
 
-class Counted(_Forwarding):
+class Counted(Forwarding):
     """`count` batches of a loader, from its batch `start` on, and of as many passes as it takes."""
 
     def __init__(self, loader: Any, start: int, count: int) -> None:
@@ -73,7 +73,7 @@ class Counted(_Forwarding):
         return self._count
 
 
-class Repeated(_Forwarding):
+class Repeated(Forwarding):
     """So many `passes` over a loader."""
 
     def __init__(self, loader: Any, passes: int) -> None:
@@ -134,7 +134,7 @@ class _KeptPart(Subset[Any]):
             setattr(self.dataset, name, value)
 
 
-class _SkippingSampler(_Forwarding):
+class _SkippingSampler(Forwarding):
     """`count` draws of a sampler, as the `places` of those samples that have one."""
 
     def __init__(self, sampler: Any, places: Mapping[int, int], count: int) -> None:
@@ -150,7 +150,7 @@ class _SkippingSampler(_Forwarding):
         return self._count
 
 
-class _SkippingBatchSampler(_Forwarding):
+class _SkippingBatchSampler(Forwarding):
     """The batches of a batch sampler that have at least `fewest` samples with `places`."""
 
     def __init__(self, batcher: Any, places: Mapping[int, int], fewest: int) -> None:
