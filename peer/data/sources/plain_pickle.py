@@ -115,11 +115,36 @@ class _Machine:
             elif name in _PUSH_NEW:
                 self.stack.append(_PUSH_NEW[name]())
             elif name != "STOP":
-                if name not in _STEPS:
-                    raise RefusedPickleError(f"the instruction {name}")
-                _STEPS[name](self, argument)
+                self._step(name, argument)
         (result,) = self.stack
         return result
+
+    def _step(self, name: str, argument: Any) -> None:
+        stack = self.stack
+        match name:
+            case "BINPUT" | "LONG_BINPUT":
+                self.memo[argument] = stack[-1]
+            case "BINGET" | "LONG_BINGET":
+                stack.append(self.memo[argument])
+            case "PROTO":
+                if argument > 3:
+                    raise RefusedPickleError(f"protocol {argument}")
+            case "MARK":
+                stack.append(_MARK)
+            case "TUPLE":
+                stack.append(tuple(self._to_mark()))
+            case "TUPLE1" | "TUPLE2" | "TUPLE3":
+                stack.append(self._pop(int(name[-1])))
+            case "APPEND" | "APPENDS" | "SETITEM" | "SETITEMS":
+                self._add_items(name)
+            case "GLOBAL":
+                self._named(argument)
+            case "REDUCE":
+                self._reduce()
+            case "BUILD":
+                self._build()
+            case _:
+                raise RefusedPickleError(f"the instruction {name}")
 
     def _to_mark(self) -> list[Any]:
         start = max(i for i, item in enumerate(self.stack) if item is _MARK)
@@ -134,44 +159,15 @@ class _Machine:
         del self.stack[-count:]
         return items
 
-    def protocol(self, version: int) -> None:
-        if version > 3:
-            raise RefusedPickleError(f"protocol {version}")
-
-    def mark(self, _: None) -> None:
-        self.stack.append(_MARK)
-
-    def put(self, key: int) -> None:
-        self.memo[key] = self.stack[-1]
-
-    def get(self, key: int) -> None:
-        self.stack.append(self.memo[key])
-
-    def tuple_to_mark(self, _: None) -> None:
-        self.stack.append(tuple(self._to_mark()))
-
-    def tuple_1(self, _: None) -> None:
-        self.stack.append(self._pop(1))
-
-    def tuple_2(self, _: None) -> None:
-        self.stack.append(self._pop(2))
-
-    def tuple_3(self, _: None) -> None:
-        self.stack.append(self._pop(3))
-
-    def append(self, _: None) -> None:
-        (item,) = self._pop(1)
-        list.append(self.stack[-1], item)
-
-    def appends(self, _: None) -> None:
-        items = self._to_mark()
-        list.extend(self.stack[-1], items)
-
-    def set_item(self, _: None) -> None:
-        self._set(self._pop(2))
-
-    def set_items(self, _: None) -> None:
-        self._set(self._to_mark())
+    def _add_items(self, name: str) -> None:
+        if name == "APPEND":
+            (item,) = self._pop(1)
+            list.append(self.stack[-1], item)
+        elif name == "APPENDS":
+            items = self._to_mark()
+            list.extend(self.stack[-1], items)
+        else:
+            self._set(self._pop(2) if name == "SETITEM" else self._to_mark())
 
     def _set(self, items: Sequence[Any]) -> None:
         # Hashing a deep tuple would overflow the stack, so keys are texts.
@@ -179,44 +175,23 @@ class _Machine:
             raise RefusedPickleError("a key that is not a text")
         dict.update(self.stack[-1], zip(items[::2], items[1::2], strict=True))
 
-    def named(self, name: str) -> None:
+    def _named(self, name: str) -> None:
         if name not in _GLOBALS:
             raise RefusedPickleError(f"the name {name.replace(' ', '.')}")
         self.stack.append(_GLOBALS[name])
 
-    def reduce(self, _: None) -> None:
+    def _reduce(self) -> None:
         function, arguments = self._pop(2)
-        # Only `named` puts anything callable on the stack, and only from the table.
+        # Only `_named` puts anything callable on the stack, and only from the table.
         if not callable(function):
             raise RefusedPickleError("a call of something that is no function")
         self.stack.append(function(*arguments))
 
-    def build(self, _: None) -> None:
+    def _build(self) -> None:
         (state,) = self._pop(1)
         if not isinstance(self.stack[-1], _Array | _ByteType):
             raise RefusedPickleError("an object with a state of its own")
         self.stack[-1].fill(state)
-
-
-_STEPS: dict[str, Callable[[_Machine, Any], None]] = {
-    "PROTO": _Machine.protocol,
-    "MARK": _Machine.mark,
-    "BINPUT": _Machine.put,
-    "LONG_BINPUT": _Machine.put,
-    "BINGET": _Machine.get,
-    "LONG_BINGET": _Machine.get,
-    "TUPLE": _Machine.tuple_to_mark,
-    "TUPLE1": _Machine.tuple_1,
-    "TUPLE2": _Machine.tuple_2,
-    "TUPLE3": _Machine.tuple_3,
-    "APPEND": _Machine.append,
-    "APPENDS": _Machine.appends,
-    "SETITEM": _Machine.set_item,
-    "SETITEMS": _Machine.set_items,
-    "GLOBAL": _Machine.named,
-    "REDUCE": _Machine.reduce,
-    "BUILD": _Machine.build,
-}
 
 
 def read_plain_pickle(data: bytes) -> dict[str, Any]:
