@@ -8,13 +8,11 @@ from __future__ import annotations
 
 import warnings
 from collections.abc import Callable, Sequence
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 from peer.base.files.user_files import user_path
 from peer.compute.surroundings import plain_torch
-from peer.data.dataset.dialect import Dialect
 from peer.errors import PanmeshWarning, UserError
 from peer.export.formats.app_arrays import app_arrays, state_warning, write_arrays
 from peer.export.formats.endings import FORMATS, format_of
@@ -144,24 +142,14 @@ def _export_network(state: Path | str, out: Path, form: str | None, device: str)
 
 
 def predict_file(
-    state: Path | str,
-    file: Path | str,
-    *,
-    label: str | None = None,
-    omit: Sequence[str] = (),
-    separator: str | None = None,
-    dialect: Dialect | None = None,
-    task: str | None = None,
-    device: str = "cpu",
+    state: Path | str, file: Path | str, *, label: str | None = None, omit: Sequence[str] = ()
 ) -> list[str]:
     """Return the predicted class of each sample in a file: npz (key x), a table, an image or
     a text.
 
     Of a table, `label` and `omit` are columns to leave out, beside those that the training left
-    out; `separator` and `dialect` are found out if not given. Raises UserError.
+    out. Raises UserError.
     """
-    model = load_model(state, task=task, device=device)
-    dialect = dialect or Dialect()
-    given = Given(label, omit, replace(dialect, separator=separator or dialect.separator))
-    inputs = kind_of(model.card).of_file(user_path(file), given)
+    model = load_model(state)
+    inputs = kind_of(model.card).of_file(user_path(file), Given(label, omit))
     return model.labels(model.classes_of(inputs))
