@@ -191,8 +191,7 @@ def _at_once(
 ) -> None:
     """Make several calls of the engine side by side; raise what the first that failed raised."""
     with ThreadPoolExecutor(PARALLEL) as pool:
-        for _ in pool.map(lambda given: call(*given), arguments):
-            pass
+        list(pool.map(lambda given: call(*given), arguments))
 
 
 def _docker(*arguments: str) -> str:

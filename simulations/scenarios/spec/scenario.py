@@ -146,14 +146,13 @@ class Scenario(SpecTable):
         return self.churn.draw(peers, staying=staying, rounds=self.plan.rounds, seed=self.plan.seed)
 
     @cached_property
-    def _scripted(self) -> set[int]:
+    def _scripted(self) -> frozenset[int]:
         """The peers that the script stops or starts."""
-        return {
-            i
-            for event in self.script
-            if isinstance(event, Kill | LeaveEvent | Join)
-            for i in select(event.peers, self.people, ())
-        }
+        return self._befallen(Kill, LeaveEvent, Join)
+
+    def _befallen(self, *kinds: type[Kill | LeaveEvent | Join]) -> frozenset[int]:
+        events = (event for event in self.script if isinstance(event, kinds))
+        return frozenset(i for event in events for i in select(event.peers, self.people, ()))
 
     @cached_property
     def rewires(self) -> bool:
@@ -169,12 +168,7 @@ class Scenario(SpecTable):
     @cached_property
     def absent(self) -> frozenset[int]:
         """Those that are not there at the beginning: they join later."""
-        return frozenset(
-            i
-            for event in self.script
-            if isinstance(event, Join)
-            for i in select(event.peers, self.people, ())
-        )
+        return self._befallen(Join)
 
     @cached_property
     def states(self) -> list[tuple[int, int, str | None]]:

@@ -18,7 +18,7 @@ from peer.plan.tables.common import MAX_PEERS
 from peer.plan.tables.partition import PartitionPlan
 from simulations.scenarios.spec.cells import MAX_FILE
 from simulations.scenarios.spec.links import Quality
-from simulations.scenarios.spec.mixing import WEIGHT, Edge, mixing_weights
+from simulations.scenarios.spec.mixing import WEIGHT, mixing_weights
 
 CLUSTER = "cluster"
 """The attribute of a node that is its true cluster."""
@@ -64,7 +64,8 @@ def numbered(
         graph.add_edge(indices[a], indices[b])
         attributes[a, b] = given.graph.get("edge_default", {}) | data
         weights[a, b] = attributes[a, b].get(WEIGHT)
-    _take_weights(graph, weights, indices, source)
+    for (a, b), weight in mixing_weights(weights, source, directed=graph.is_directed()).items():
+        graph.edges[indices[a], indices[b]][WEIGHT] = weight
     names = {str(name) for data in attributes.values() for name in data}
     if unknown := sorted(names - {*Quality.model_fields, WEIGHT, "id"}):
         warn_once(f"{source}: the edges' {', '.join(unknown)} is ignored; {UNITS}")
@@ -79,14 +80,6 @@ def numbered(
         for (a, b), value in values.items():
             graph.edges[indices[a], indices[b]][name] = value
     return graph
-
-
-def _take_weights(
-    graph: nx.Graph[int], weights: Mapping[Edge, Any], indices: Mapping[Hashable, int], source: str
-) -> None:
-    """Give a numbered graph the weights of the user's edges, if they are mixing weights."""
-    for (a, b), weight in mixing_weights(weights, source, directed=graph.is_directed()).items():
-        graph.edges[indices[a], indices[b]][WEIGHT] = weight
 
 
 def _values_of(
