@@ -30,6 +30,7 @@ from simulations.reports.figures.studies import (
     averaging_figure,
     bags_figure,
     learning_figure,
+    shown_groups,
     study_figure,
 )
 from simulations.reports.figures.timelines import moments, scenario_figure
@@ -213,7 +214,7 @@ def _score_pictures(collection: Collection) -> Iterator[Drawn]:
 
 def pictures_of_collection(collection: Collection) -> Iterator[Drawn]:
     """Yield what there is to see of many runs."""
-    runs = collection.runs
+    runs = [run for group in shown_groups(collection) for run in group.runs]
     if any(group.line.score_mean is not None for group in collection.groups):
         yield from _score_pictures(collection)
     if any(row.precision is not None for run in runs for row in run.rows):

@@ -180,6 +180,11 @@ def _over_seeds(collection: Collection) -> str:
     return f"mean of {seeds} seeds ± one standard deviation"
 
 
+def shown_groups(collection: Collection) -> list[Group]:
+    """Return the groups of the settings that a picture has room for."""
+    return [group for groups in _shown(collection).values() for group in groups]
+
+
 def _shown(collection: Collection) -> dict[str, list[Group]]:
     return dict([*collection.settings().items()][:MOST_SETTINGS])
 

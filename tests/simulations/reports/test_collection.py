@@ -16,6 +16,8 @@ from peer.plan.methods import METHODS
 from peer.storage.runs.writer import RunWriter
 from simulations.reports.collection import ANY, read_collection, setting_name, short_key
 from simulations.reports.curves import Curve, band, over_rounds, over_time
+from simulations.reports.figures.studies import MOST_SETTINGS
+from simulations.reports.gallery import pictures_of_collection
 from simulations.reports.latex import Column, Sheet, Value, escape, latex
 from simulations.reports.purity_theory import stage_one
 from simulations.reports.report import locate, write_report
@@ -86,6 +88,14 @@ def test_what_runs_differ_in_makes_settings_and_names(comparison: Path) -> None:
     assert pens.accuracy_sd == pytest.approx(np.std([0.7, 0.8], ddof=1))
     assert pens.below_local == 0
     assert collection.groups[5].line.below_local == 4
+
+
+def test_bags_in_settings_that_are_not_shown_give_no_picture(tmp_path):
+    for epochs in range(1, MOST_SETTINGS + 3):
+        method = "local" if epochs <= MOST_SETTINGS else "pens"
+        add_run(tmp_path, 0.5, method=method, training__epochs=epochs)
+    pictures = pictures_of_collection(read_collection(tmp_path))
+    assert [picture.name for picture in pictures] == ["learning", "final"]
 
 
 def test_the_report_on_many_runs(comparison: Path) -> None:
