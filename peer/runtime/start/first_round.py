@@ -80,11 +80,12 @@ class FirstRound:
 
         return call
 
-    def run(self, learner: Learner, plan: Plan) -> None:
+    def run(self, learner: Learner, plan: Plan | None = None) -> None:
         """Train and score an unused learner, if the user's code does either. A large one is also
-        `timed`. Raises UserError."""
+        `timed`, if its `plan` is known. Raises UserError."""
         self._try_own_code(learner)
-        self.timed = timed(learner, plan, has_trained=self.has_begun)
+        if plan is not None:
+            self.timed = timed(learner, plan, has_trained=self.has_begun)
 
     def _try_own_code(self, learner: Learner) -> None:
         from peer.learning.measured.learner import Measured

@@ -70,14 +70,16 @@ class Paid:
         sums: list[PaidSum] = []
         while len(sums) < MOST_SUMS and f"{len(sums)}/members" in tensors:
             members = tensors[f"{len(sums)}/members"]
-            is_list = members.dtype == np.int32 and members.ndim == 1
-            is_list = is_list and ((members >= 0) & (members < MAX_PEERS)).all()
+            is_list = members.dtype == np.int32 and members.ndim == 1 and (members >= 0).all()
             if not is_list or not LEAST_MEMBERS <= members.size <= MOST_MEMBERS:
                 raise ValueError("a paid sum of impossible members")
             values = tensors.get(f"{len(sums)}/totals")
             sums.append(
                 PaidSum(tuple(members.tolist()), None if values is None else _noisy(values))
             )
+        asked = {member for paid in sums for member in paid.members}
+        if max(asked, default=0) >= MAX_PEERS:
+            raise ValueError("a paid sum of impossible members")
         return cls(sums)
 
 

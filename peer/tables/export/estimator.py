@@ -3,21 +3,33 @@
 from __future__ import annotations
 
 import math
-from typing import Any, Self
+from typing import Any, Protocol, Self
 
 import numpy as np
 from sklearn.base import BaseEstimator, ClassifierMixin, RegressorMixin
 from sklearn.frozen import FrozenEstimator
 
 from peer.base.names import shown
+from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Array
 from peer.errors import UserError
 from peer.export.answers.printing import class_labels
-from peer.export.model import LearnedModel
 from peer.tables.export.columns import named_rows, table_columns, warn_of_order
 
 
-def frozen_estimator(model: LearnedModel) -> Any:
+class Learned(Protocol):
+    """What an estimator needs of a `LearnedModel`."""
+
+    card: ModelCard
+
+    def predict(self, inputs: Any) -> Array:
+        """Return the class number [m] of each input, or its value."""
+
+    def scores(self, inputs: Any) -> Array:
+        """Return the probabilities [m, classes]."""
+
+
+def frozen_estimator(model: Learned) -> Any:
     """Return what `LearnedModel.estimator` does. Raises UserError for a task of another kind."""
     kinds = {"classification": Classifier, "regression": Regressor}
     if model.card.is_tallied:
@@ -33,7 +45,7 @@ def frozen_estimator(model: LearnedModel) -> Any:
 class _Fitted(BaseEstimator):  # type: ignore[misc]
     """What classifiers and regressors share: a `model` that has learned already."""
 
-    def __init__(self, model: LearnedModel) -> None:
+    def __init__(self, model: Learned) -> None:
         self.model = model
 
     def fit(self, X: Any, y: Any = None) -> Self:  # noqa: ARG002
