@@ -19,7 +19,6 @@ from peer.learning.training.tailoring import samples_of_round
 from peer.metrics.rows import MetricRow, Seconds, TopologyRow, precision_and_recall
 from peer.plan import Plan
 from peer.storage.checkpoint import PeerState
-from simulations.scenarios.run_figures import common_columns, is_evaluated
 from simulations.scenarios.script_runner import ScriptRunner
 from simulations.scenarios.spec.scenario import Scenario
 from simulations.scenarios.virtual.consensus import Consensus
@@ -71,11 +70,12 @@ class Finished(NamedTuple):
 
     def rows(self) -> tuple[MetricRow, TopologyRow]:
         """Return the rows, scores and all."""
-        if self.judgement is None or self.judgement.scores is None:
+        scores = self.judgement.scores if self.judgement is not None else None
+        if scores is None:
             return self.metric, self.topology
-        update = columns_of(self.judgement.scores)
-        if (common := self.judgement.common) is not None:
-            update["on_common_test"] = common_columns(common)
+        update = columns_of(scores)
+        if self.judgement is not None and (common := self.judgement.common) is not None:
+            update["on_common_test"] = {**common.metrics, "loss": columns_of(common)["loss"]}
         return self.metric.model_copy(update=update), self.topology
 
 
@@ -267,7 +267,7 @@ class VirtualFederation(ABC, Generic[Peer]):
         weights: dict[int, float] | None = None,
     ) -> None:
         """Write the rows of round t, which the peer has finished now."""
-        due = is_evaluated(self.plan, t, self._evaluate_every)
+        due = t % self._evaluate_every == 0 or t == self.plan.rounds
         if due:
             self._measure_distance(peer, t)
         due |= t in self._before_absence  # a peer's last score counts while it is away
