@@ -197,7 +197,8 @@ def retire_model(state: StateDirectory, *, began_apart: bool = False) -> None:
             target.parent.mkdir(0o700, exist_ok=True)
             if _has_finished_model(path):
                 keep_model(path, path)
-            copy_whole(path, (*_OF_MODEL, REMEMBERED), target, by_links=True)
+            files = (*_OF_MODEL, REMEMBERED)
+            copy_whole(path, files, target, linked=files)
             sync_directory(path)
         state.expect_no_checkpoint()
         for pattern in _OF_MODEL:

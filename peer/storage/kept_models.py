@@ -82,7 +82,7 @@ def keep_model(state: Path, source: Path) -> None:
     try:
         target.parent.mkdir(0o700, exist_ok=True)
         files = (weights.name, *_BESIDE_WEIGHTS)
-        copy_whole(source, files, target, by_links=True, renamed={weights.name: USABLE})
+        copy_whole(source, files, target, linked=files, renamed={weights.name: USABLE})
         _remove_old(state)
     except OSError as error:
         raise StateError(f"cannot keep the model in {target}: {error.strerror}") from None

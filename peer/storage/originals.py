@@ -19,9 +19,12 @@ log = logging.getLogger(__name__)
 
 ORIGINAL = "before-upgrade"
 _FILES = (
-    "*.json", "*.jsonl", "*.toml", "*.safetensors", "models/*", "tree/*", "cluster-models/*",
+    "*.json", "*.jsonl", "*.toml", "*.safetensors", "notes.txt", "models/*", "tree/*",
+    "cluster-models/*",
 )  # fmt: skip
 """What a node may replace. Its secret key never changes, and gets no copy."""
+_OTHER_MODELS = tuple(f"{kind}/**/*" for kind in ("kept", "earlier", "former", "alone", "stand-in"))
+"""The models beside the current one. A device removes them in time, and a pin names one."""
 
 
 def needs_upgrade(file: Path) -> bool:
@@ -38,11 +41,15 @@ def keep_original(directory: Path, *, inner: str | None = None) -> None:
 
     The copy appears whole or not at all, and never replaces an earlier one. Raises StateError.
     """
-    patterns = _FILES if inner is None else (*_FILES, *(f"{inner}/{own}" for own in _FILES))
+    patterns = [*_FILES, *_OTHER_MODELS]
+    if inner is not None:
+        patterns += [f"{inner}/{own}" for own in _FILES]
+    # Those weights are never written again, so links keep them without taking space.
+    weights = [f"{own}.safetensors" for own in _OTHER_MODELS]
     try:
         names = (ORIGINAL if n == 1 else f"{ORIGINAL}-{n}" for n in count(1))
         target = next(directory / name for name in names if not (directory / name).exists())
-        copy_whole(directory, patterns, target)
+        copy_whole(directory, patterns, target, linked=weights)
     except OSError as error:
         raise StateError(
             f"cannot keep a copy of {directory} before its upgrade: {error.strerror}",
@@ -62,6 +69,11 @@ def convert_plan_file(file: Path) -> None:
             write_atomically(file, converted)
 
 
+def _files_of(directory: Path, patterns: Iterable[str]) -> set[Path]:
+    files = {file for pattern in patterns for file in directory.glob(pattern)}
+    return files.union(*map(_shelved_for, files))
+
+
 def _shelved_for(file: Path) -> list[Path]:
     """Return what a file needs of the shelf beside it, if it is a checkpoint."""
     # These load numpy, without which the node's command starts.
@@ -77,24 +89,25 @@ def copy_whole(
     patterns: Iterable[str],
     target: Path,
     *,
-    by_links: bool = False,
+    linked: Iterable[str] = (),
     renamed: Mapping[str, str] | None = None,
 ) -> None:
     """Copy some files of a directory to a new `target`, which appears whole or not at all.
 
-    `by_links` writes no file again, so what is appended to one later shows in both places.
-    `renamed` gives some files other names. A checkpoint brings its shelf along. Raises OSError.
+    Files of the patterns `linked` are not written again, so what is appended to one later shows in
+    both places. `renamed` gives some files other names. A checkpoint brings its shelf along.
+    Raises OSError.
     """
-    copy = link_or_copy if by_links else copy_atomically
     unfinished = target.with_name(f".{target.name}.part")
     shutil.rmtree(unfinished, ignore_errors=True)
     try:
-        files = {file for pattern in patterns for file in directory.glob(pattern)}
-        for file in sorted(files.union(*map(_shelved_for, files))):
+        linked_files = _files_of(directory, linked)
+        for file in sorted(_files_of(directory, patterns)):
             if file.is_file():
                 name = str(file.relative_to(directory))
                 path = unfinished / (renamed or {}).get(name, name)
                 path.parent.mkdir(parents=True, exist_ok=True)
+                copy = link_or_copy if file in linked_files else copy_atomically
                 copy(file, path)
         for folder in (*filter(Path.is_dir, unfinished.rglob("*")), unfinished):
             sync_directory(folder)

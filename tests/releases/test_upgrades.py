@@ -13,8 +13,9 @@ from bootstrap.registry.upgrade import upgrade_fleet, upgrade_run
 from panmesh import PeerSettings, Plan
 from peer.base.files.checksummed import write_fields
 from peer.base.files.formats import Format
+from peer.base.files.shelf import SHELF
 from peer.network.wire.fields import Stage
-from peer.storage.checkpoint import CHECKPOINTS, USABLE, is_outdated, read_checkpoint
+from peer.storage.checkpoint import CHECKPOINTS, USABLE, is_outdated, read_checkpoint, shelved_for
 from peer.storage.generations import keep_for_rollback, stored_plan
 from peer.storage.kept_models import kept_models
 from peer.storage.originals import ORIGINAL, needs_upgrade
@@ -30,8 +31,8 @@ ARCHIVES = [
     for file in sorted(Path(__file__).parent.glob("*.tar.xz"))
     if not file.name.endswith(("-sweep.tar.xz", "-studies.tar.xz"))  # these hold no state
 ]
-WRITES = ("os.rename", "os.remove")
-"""Every file is written under a temporary name, so only these change a state."""
+WRITES = ("os.rename", "os.remove", "os.link")
+"""Every file is linked, or written under a temporary name, so only these change a state."""
 
 
 @pytest.fixture(scope="module", params=ARCHIVES)
@@ -114,6 +115,19 @@ def test_a_converted_state_reads_the_same_and_is_converted_once(stores, tmp_path
         upgrade_device(state)
         assert files_in(state) == upgraded
     assert "damaged" not in caplog.text
+
+
+def test_the_copy_has_every_model_of_a_device(stores, tmp_path):
+    source = fullest(file.parent for file in stores.rglob(IDENTITY))
+    state = shutil.copytree(source, tmp_path / "state")
+    shelved = shelved_for(checkpoints_in(state))
+    needed = {
+        name
+        for name in files_in(state)
+        if name.suffix != ".pem" and (name.parts[0] != SHELF or name.name in shelved)
+    }
+    upgrade_device(state)
+    assert needed - files_in(state / ORIGINAL).keys() == set()
 
 
 def test_a_kill_at_any_write_of_a_devices_upgrade_loses_nothing(stores, tmp_path):
