@@ -41,7 +41,7 @@ from peer.network.wire.address import CONTROL, DATA
 from peer.network.wire.coding import shared
 from peer.network.wire.counters import Fault
 from peer.network.wire.devices import DeviceReport
-from peer.network.wire.fields import MAX_SHARED, Reason
+from peer.network.wire.fields import MAX_SHARED, PROTOCOL, Reason
 from peer.network.wire.messages import FetchStart, Guess, Response
 from peer.plan import Plan
 from peer.storage.admission import Admission
@@ -299,10 +299,10 @@ class Admissions(Entrance):
         is_ticket = self.saved.has_ticket(caller) and not name
         if credentials.is_revoked(caller) and not is_ticket:
             raise DeniedError(Denial.REVOKED, name)
-        uses_left = []
+        uses_left = "-"
         if (fleet := self.saved.fleet_of(caller)) is not None:
             name = self._decided(visit, partial(check_open, fleet)).name
-            uses_left = [str(fleet.uses_left)]
+            uses_left = str(fleet.uses_left)
         elif not name:
             name = self._decided(visit, lambda: self.directory.invitations.check(caller)).name
         if len(visit.call.arguments) == 1:
@@ -310,7 +310,8 @@ class Admissions(Entrance):
         elif visit.call.arguments:
             await self.overlay.gateway.dial_back(visit)
         else:
-            await self.overlay.gateway.answer(visit, name, panmesh_version(), *uses_left)
+            facts = name, panmesh_version(), uses_left, str(PROTOCOL)
+            await self.overlay.gateway.answer(visit, *facts)
 
     async def _send_preview(self, visit: Visit, name: str) -> None:
         """Show a device what its data must fit. It would get all of this by joining."""

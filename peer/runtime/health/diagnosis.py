@@ -125,7 +125,7 @@ async def _check_invited(settings: PeerSettings) -> tuple[list[Finding], Preview
         lost = Finding(REACH, Level.FAILED, f"no bootstrap node answers: {error}", hint)
         unknown = Finding(KEYS, Level.SKIPPED, "whole, but only the node can confirm them")
         return [unknown, _NO_VERSION, lost], preview
-    name, version, uses_left, *_ = *answer, "", "", ""
+    name, version, uses_left, protocol, *_ = *answer, "", "", "", ""
     if uses_left.isdecimal():
         keys = "the ticket for {} is valid; uses left: " + uses_left
     with suppress(UnreachableError, ValidationError):  # the node may be busy
@@ -133,8 +133,11 @@ async def _check_invited(settings: PeerSettings) -> tuple[list[Finding], Preview
         preview = Preview.model_validate_json(await ask_sealed(key, node, addresses, Verb.CHECK))
         preview.members = preview.members or stored
     same = Finding(VERSION, Level.OK, f"{_OWN_VERSION}, as the bootstrap node")
-    if version != panmesh_version():
-        told = f"{_OWN_VERSION} here, {version[:20]} at the bootstrap node"
+    told = f"{_OWN_VERSION} here, {version[:20]} at the bootstrap node"
+    if protocol != str(PROTOCOL):
+        told += ", which speaks another protocol"
+        same = Finding(VERSION, Level.FAILED, told, "upgrade the older one")
+    elif version != panmesh_version():
         same = Finding(VERSION, Level.WARNING, told, "upgrade the older one")
     reach = await _reachability(settings, key, node, addresses)
     return [

@@ -98,6 +98,20 @@ async def test_a_device_that_its_table_has_ended_starts_again_with_a_mending_opt
         await made.until(lambda: made.round_of("late"))
 
 
+async def test_a_node_of_another_protocol_fails_the_check_of_the_version(tmp_path, monkeypatch):
+    async def version(ticket):
+        settings = PeerSettings(bootstrap=[ticket.text()], state=tmp_path / "late")
+        findings, _ = await check_network(settings)
+        return findings[1]
+
+    async with federation(tmp_path) as made:
+        ticket = made.directory.invite("late", 600)
+        assert (await version(ticket)).level == "ok"
+        monkeypatch.setattr("bootstrap.tickets.admissions.PROTOCOL", 2)
+        found = await version(ticket)
+        assert (found.level, found.hint) == ("failed", "upgrade the older one")
+
+
 async def test_only_a_valid_ticket_is_shown_anything(tmp_path):
     async with federation(tmp_path) as made:
         used = made.directory.invite("used", 600)
