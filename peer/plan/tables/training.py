@@ -8,12 +8,14 @@ from pydantic import (
     Field,
     SerializationInfo,
     SerializerFunctionWrapHandler,
+    ValidationError,
+    ValidatorFunctionWrapHandler,
     field_validator,
     model_serializer,
     model_validator,
 )
 
-from peer.plan.fitted_keys import from_words, in_words
+from peer.plan.fitted_keys import FITTABLE, from_words, in_words
 from peer.plan.tables.common import PlanTable
 
 LEAST_IN_ROUND: Final = 10
@@ -108,6 +110,17 @@ class TrainingPlan(PlanTable):
     @classmethod
     def _fitted_keys(cls, given: object) -> object:
         return from_words(given) if isinstance(given, dict) else given
+
+    @field_validator(*FITTABLE, mode="wrap")
+    @classmethod
+    def _value_or_words(cls, given: object, check: ValidatorFunctionWrapHandler) -> object:
+        """Of a mistyped word, pydantic would only say that it is no number."""
+        try:
+            return check(given)
+        except ValidationError as error:
+            if not error.errors()[0]["type"].endswith("_parsing"):
+                raise
+            raise ValueError('give a value, "auto", or "auto from" and a value') from None
 
     @model_serializer(mode="wrap")
     def _as_written(

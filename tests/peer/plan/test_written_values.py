@@ -127,6 +127,12 @@ def test_another_word_is_refused_by_its_key(value):
         Plan.from_toml(edited(FIRST, {"training.lr": value}))
 
 
+@pytest.mark.parametrize("key", ["lr", "steps", "batch", "prior", "weight_decay"])
+def test_a_mistyped_word_is_told_the_right_ones(key):
+    with pytest.raises(UserError, match=rf'training\.{key}: give a value, "auto", or "auto from"'):
+        Plan.from_toml(f'[training]\n{key} = "atuo"')
+
+
 def test_a_fleet_keeps_a_time_out_that_its_trial_was_given():
     keys = {
         "name": "sites",
