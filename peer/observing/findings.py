@@ -173,6 +173,8 @@ def _pause(plan: Plan, members: Mapping[int, Sighting]) -> Finding | None:
     if running >= needed or not members:
         return None
     why = "no device is running"
+    if any(members[index].needs_upgrade for index in absent):
+        why = "no device of this protocol is running"
     if running:
         is_unsure = any(seen.presence in _UNSURE for seen in members.values())
         count = f"at most {running}" if is_unsure else running

@@ -79,6 +79,14 @@ def test_a_long_second_attempt_is_no_failing_fit(attempt, stuck):
     assert stuck_causes(MODELS, told, 1000, has_begun=True) == stuck
 
 
+def test_devices_of_another_protocol_are_not_said_to_be_down():
+    reports = [
+        DeviceReport(index=index, name=name, state="dead", round=50, protocol=2)
+        for index, name in enumerate("ab")
+    ]
+    assert "paused: no device of this protocol is running" in said_of(log_of(MODELS, reports)).text
+
+
 def test_the_last_member_is_paused_even_if_it_tells_nothing():
     said = said_of(federation(None))
     assert said.code == 1
