@@ -327,7 +327,7 @@ async def test_two_processes_meet_one_is_killed_and_all_of_it_is_watched(
         async with mqtt_federation(server, tmp_path, plan) as members:
             for process in (a, b):
                 process.start()
-            watching.start(screen.line)
+            watching.start((screen.line, screen.line))
             await members.until(lambda: len(members.held("peers")) == 2)
             await members.until(
                 lambda: all(max(screen.rows(i), default=(0, "")) >= (2, "running") for i in (0, 1))
