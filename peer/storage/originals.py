@@ -43,9 +43,9 @@ def keep_original(directory: Path, *, inner: str | None = None) -> None:
     """
     patterns = [*_FILES, *_OTHER_MODELS]
     if inner is not None:
-        patterns += [f"{inner}/{own}" for own in _FILES]
+        patterns += [f"{inner}/{pattern}" for pattern in _FILES]
     # Those weights are never written again, so links keep them without taking space.
-    weights = [f"{own}.safetensors" for own in _OTHER_MODELS]
+    weights = [f"{pattern}.safetensors" for pattern in _OTHER_MODELS]
     try:
         names = (ORIGINAL if n == 1 else f"{ORIGINAL}-{n}" for n in count(1))
         target = next(directory / name for name in names if not (directory / name).exists())

@@ -105,8 +105,8 @@ def write_json(path: Path, value: Mapping[str, Any] | Sequence[Mapping[str, Any]
 
 def numbered_folders(parent: Path) -> list[Path]:
     """Return the folders in `parent` whose names are numbers, the highest last."""
-    found = (path for path in parent.glob("*") if path.name.isdecimal())
-    return sorted(found, key=lambda path: int(path.name))
+    folders = (path for path in parent.glob("*") if path.name.isdecimal())
+    return sorted(folders, key=lambda path: int(path.name))
 
 
 def replica_states(state: Path) -> list[Path]:

@@ -83,7 +83,7 @@ def _image_tables(
             "side": ["train"] * len(train) + ["test"] * len(test),
         }
         rows = np.arange(len(train) + len(test))
-        columns = tuple(text_column(name, rows, own) for name, own in cells.items())
+        columns = tuple(text_column(name, rows, texts) for name, texts in cells.items())
         tables.append(Table(folder, (*cells,), columns, 1 + rows, "image"))
     side = "side" if any(test for _, _, test in folders) else None
     roles = own_roles(request, text=("file",), label="class", split_column=side, omit=("side",))
