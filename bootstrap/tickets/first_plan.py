@@ -106,8 +106,8 @@ suspicion = 6.0
 request_timeout = 30.0
 """
 _FITTING: Final = """\
-# Each device fits the keys that are "auto" to its module, loader and samples. A number in such a
-# place is used as it stands.
+# The devices choose optimiser and lr together, on validation samples. Each fits the other keys that
+# are "auto" to its loader and samples. A number in such a place is used as it stands.
 # A device with --train ignores these keys, but for personal and fine_tune. Without --evaluate,
 # steps, epochs and batch may still shape its loader.
 """

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from peer.base.code_probe import CodeProbe
+    from peer.base.recipe import Chosen
 
 _WRITING = threading.Lock()
 
@@ -44,6 +45,8 @@ class Cause(StrEnum):
     """A step of a round takes far longer than at the others, and than it did before."""
     STARTS_SLOWLY = "starts-slowly"
     """A starting device has been reading its data, or trying its module, for a long time."""
+    RACING = "racing"
+    """The device takes part in the choice of the optimiser and its rate."""
     FITTING = "fitting"
     """A fit is running."""
     FIT_FAILED = "fit-failed"
@@ -165,6 +168,8 @@ class Condition:
     """The members that the device has left after a test of its gain; None if it makes no tests."""
     code: CodeProbe | None = None
     """What that module computes of a made-up input with made-up weights."""
+    training: Chosen | None = None
+    """The recipe that a race has chosen, if the plan has left that open."""
     moves_until: float = 0.0
     """The monotonic time until which a model counts as being under way, to or from this device."""
     others_move_until: float = 0.0

@@ -54,6 +54,7 @@ class Purpose(IntEnum):
     PRIVACY = 30
     AUGMENTATION = 31
     CHURN = 32
+    JURY = 33
     CIRCLES = 33
     BANDWIDTH = 34
     UPLOAD = 35

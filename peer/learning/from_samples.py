@@ -25,6 +25,7 @@ from peer.learning.personal import with_personal
 from peer.learning.task_check import check_without_base
 from peer.learning.training import sklearn_learner
 from peer.learning.training.budget import Budget
+from peer.learning.training.recipe import SiteRecipe
 from peer.learning.training.tasks import output_count, task_for, task_of
 from peer.learning.trial import initial_vector, try_learner
 from peer.plan import Plan
@@ -99,6 +100,7 @@ def read_site(site: Site, sources: Sources) -> Reading:
         threads=site.threads,
         start=site.start,
         step=sources.load_step(),
+        recipe=SiteRecipe(),
     )
     is_undivided = plan.partition.kind == "sites" or (own and plan.partition.kind == "none")
     is_as_given = is_undivided and site.poison is None and site.part == 1
@@ -302,11 +304,11 @@ def _learner(
     budget: Budget | None = None,
     start: LocalState | None = None,
     step: Callable[..., object] | None = None,
+    recipe: SiteRecipe | None = None,
 ) -> TorchLearner | sklearn_learner.EstimatorLearner:
     if start is not None:
-        learner = _learner(
-            card, index, plan, data, device=device, threads=threads, budget=budget, step=step
-        )
+        make = partial(_learner, card, index, plan, data, device=device, threads=threads)
+        learner = make(budget=budget, step=step, recipe=recipe)
         learner.start_from(initial_vector(learner, start))
         return learner
     task = task_of(card.sources.task)
@@ -322,7 +324,7 @@ def _learner(
     torch.set_num_threads(threads)
     module = module_of(card, data.shape)
     return TorchLearner(
-        module, data, plan, index, device=device, budget=budget, task=task, step=step
+        module, data, plan, index, device=device, budget=budget, task=task, step=step, recipe=recipe
     )
 
 

@@ -10,11 +10,11 @@ import hashlib
 import json
 import math
 from abc import ABC, abstractmethod
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import cached_property
 from types import MappingProxyType
-from typing import Any, NamedTuple, Protocol, Self, runtime_checkable
+from typing import Any, NamedTuple, Protocol, Self, TypeVar, runtime_checkable
 
 import numpy as np
 import numpy.typing as npt
@@ -25,6 +25,8 @@ from peer.errors import UserError
 from peer.metrics.rows import METRICS, ByApp
 from peer.metrics.verdict import Verdict
 from peer.plan import DefencePlan
+
+Item = TypeVar("Item")
 
 Vector = npt.NDArray[np.float32]
 """A model as one flat float32 vector, shape [e]."""
@@ -374,6 +376,15 @@ class Opaque(Protocol):
 
     def rest(self) -> None:
         """Give back the memory of a large module, until the next `fit`."""
+        ...
+
+
+@runtime_checkable
+class Proxy(Protocol):
+    """A learner that stands for another one, which may be in another process."""
+
+    def at_learner(self, function: Callable[..., Item], *arguments: Any) -> Item:
+        """Return `function(learner, *arguments)` of that one."""
         ...
 
 

@@ -8,6 +8,7 @@ from difflib import get_close_matches
 from typing import Any
 
 from peer.base.logs import warn_once
+from peer.base.recipe import DAMPED
 from peer.base.sources import UNMEASURED, Sources
 from peer.errors import MetricError, UserError
 from peer.metrics.headline import built_in_names, has_known_direction, headline_named
@@ -219,6 +220,11 @@ def check_learning(plan: Plan) -> None:
         raise UserError(
             f"training.optimiser: sklearn-sgd has no {plan.training.optimiser}",
             "take sgd, or the model mlp or sklearn-mlp",
+        )
+    if plan.model in ESTIMATORS and plan.training.optimiser in DAMPED:
+        raise UserError(
+            f"training.optimiser: {plan.model} has no {plan.training.optimiser}",
+            "take adamw, or the model mlp",
         )
     if plan.privacy.enabled and plan.task.class_weights == "balanced":
         raise UserError(

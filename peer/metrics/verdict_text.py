@@ -71,7 +71,8 @@ _NO_INTERVAL_OF_APP = (
 )
 _CHOSEN_BY_APP = "the app's evaluation data, so its score and the verdict are optimistic"
 _PARTS = {
-    "stopped-early": "federated as it was in its best round",
+    "initial": "the network as it was brought",
+    "stopped-early": "federated as it was in an earlier round",
     "tuned-mean": "mean of the weights before and after local training",
     "tuned-lightly": "federated with a little local training",
     "tuned-heavily": "federated with much local training",

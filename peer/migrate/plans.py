@@ -34,7 +34,6 @@ _ADVICE_ON_AUTO: Final = (
 _DEFAULTS: Final = {"lr": 0.05, "steps": None, "batch": 50, "prior": None}
 """Those of the keys that `tailor` could list, in the order in which panmesh listed them."""
 _PLAIN_AUTO: Final = {"steps": 12, "batch": 32, "prior": None}
-_FITTED_DECAY: Final = 0.15
 
 _FIRST_KEYS: Final = "name n min_peers seed rounds method model model_digest data classes"
 _FIRST_TABLES: Final = {
@@ -139,21 +138,16 @@ def _lists_fitted_keys(training: object) -> bool:
     """Tell whether a [training] table says by `tailor` alone which keys are fitted."""
     if not isinstance(training, MutableMapping):
         return False
-    has_auto = any(isinstance(training.get(key), str) for key in (*_DEFAULTS, "weight_decay"))
+    has_auto = any(isinstance(training.get(key), str) for key in _DEFAULTS)
     listed = training.get("tailor")
     return isinstance(listed, list) and bool(listed) and not has_auto
 
 
 def _write_auto(training: Any) -> None:
-    """Write "auto" into a stored [training] table for the keys that were fitted.
-
-    Those were the keys that `tailor` listed, and with any of them AdamW's weight decay of 0.15.
-    """
+    """Write "auto" into a stored [training] table for the keys that `tailor` listed."""
     if not _lists_fitted_keys(training):
         return
     is_adamw = training.get("optimiser") == "adamw"
-    if is_adamw and training.get("weight_decay") == _FITTED_DECAY:
-        training["weight_decay"] = "auto"
     listed = list(training["tailor"])
     has_other_order = listed != [key for key in _DEFAULTS if key in listed]
     if has_other_order or ("steps" in listed and "steps" not in training):

@@ -10,6 +10,7 @@ from statistics import fmean
 from typing import Any, NamedTuple
 
 from peer.base.condition import Cause, Ending
+from peer.base.recipe import Chosen
 from peer.metrics.bag_groups import BagGroups, LastBag, groups_of_bags, shows_bag_groups
 from peer.metrics.difference import Overall
 from peer.metrics.formatting import peer_names
@@ -488,6 +489,19 @@ class FederationLog:
             **({"overall": self.overall.to_json()} if self.overall else {}),
             "peers": [self.peer_summary(index) for index in self.peers],
         }
+
+    def recipes(self) -> dict[Chosen, list[int]]:
+        """Return the peers by the recipe that a race has given them, as far as that is known."""
+        peers: dict[Chosen, list[int]] = {}
+        for index in self.peers:
+            condition, row = self.sighting(index).condition, self._last.get(index)
+            chosen = None if row is None else Chosen.in_json(row.notes)
+            if condition is not None and condition.training is not None:
+                chosen = condition.training.as_chosen()
+            if chosen is not None:
+                same = next((known for known in peers if known.recipe == chosen.recipe), chosen)
+                peers.setdefault(same, []).append(index)
+        return peers
 
     def peer_summary(self, index: int) -> dict[str, Any]:
         """Return how a peer is now, JSON-able."""

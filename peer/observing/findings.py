@@ -59,6 +59,7 @@ WORDS: Final[Mapping[str, str]] = {
     "the device",
     Cause.STARTS_SLOWLY: "the device has been started, but reading its data or trying its "
     "module takes long, and may hang",
+    Cause.RACING: "the optimiser and its rate are being chosen",
     Cause.FITTING: "a fit of the common models is running",
     Cause.FIT_FAILED: "the fit of the common models has failed, and is tried again",
     Cause.BUDGET_SPENT: "there is no common model, and too little epsilon is left to fit one; "

@@ -8,6 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from statistics import fmean
 
+from peer.base.recipe import Chosen
 from peer.metrics import app_text
 from peer.metrics.bag_groups import LastBag, groups_of_bags
 from peer.metrics.found_groups import has_planted_groups
@@ -22,7 +23,8 @@ _COUNTS = {2: "two", 3: "three", 4: "four", 5: "five", 6: "six"}
 class RunResult:
     """What a run has come to. `score` and `alone` are means of the `headline` metric, None where
     they are not known. `who` is like "the peers", and a `setting` like "with cfl". If it
-    `lacks_measure`, any scores are by a guess that decides nothing."""
+    `lacks_measure`, any scores are by a guess that decides nothing. `training` is the recipe
+    that a race has given all of them."""
 
     headline: Headline
     score: float | None
@@ -33,6 +35,7 @@ class RunResult:
     is_finished: bool = True
     is_optimistic: bool = False
     lacks_measure: bool = False
+    training: Chosen | None = None
 
     @property
     def sentence(self) -> str:
@@ -57,7 +60,8 @@ class RunResult:
         if self.groups > 1 and not self.lacks_measure:
             parts.append(f"and found {_COUNTS.get(self.groups, self.groups)} groups")
         text = ", ".join(filter(None, parts)).replace(" %", "\N{NO-BREAK SPACE}%")
-        return f"{text[0].upper()}{text[1:]}."
+        of_training = f" The training is {self.training}." if self.training else ""
+        return f"{text[0].upper()}{text[1:]}.{of_training}"
 
 
 def _against(headline: Headline, score: float, alone: float) -> str:
@@ -83,10 +87,12 @@ def result_of(log: FederationLog) -> RunResult:
     is_unmarked = not rows and log.plan.model == FLOWER and log.plan.judges_by_loss
     is_unmarked |= any(app_text.mark(told.verdict.by_app) for told in log.verdicts())
     measures = {told.verdict.measured_by for told in log.verdicts()}
+    recipes = [*log.recipes()]
     return RunResult(
         log.headline,
         log.headline.mean(scores),
         alone=None if log.plan.traits.is_alone else alone,
+        training=recipes[0] if len(recipes) == 1 else None,
         groups=0 if log.partial else _count_groups(log),
         who=who,
         setting="training alone" if log.plan.traits.is_alone else "",

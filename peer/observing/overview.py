@@ -86,6 +86,17 @@ def state_line(log: FederationLog) -> str:
     )
 
 
+def training_lines(log: FederationLog) -> list[str]:
+    """Return a sentence on each recipe that a race has chosen."""
+    recipes = log.recipes()
+    if len(recipes) == 1:
+        return [f"The training is {chosen}" for chosen in recipes]
+    return [
+        f"The training at {peer_names(log.plan, peers)} is {chosen}"
+        for chosen, peers in [*recipes.items()][:MOST_PROBLEMS]
+    ]
+
+
 def _rests(log: FederationLog) -> bool:
     """Tell whether it is known that no member runs rounds now."""
     pauses = [found for found in log.findings if found.cause in _PAUSES]

@@ -12,7 +12,6 @@ import json
 from collections.abc import Mapping
 from typing import Any, Final
 
-from peer.plan.fitted_keys import DECAY
 from peer.plan.tables.training import TrainingPlan
 
 
@@ -34,7 +33,6 @@ _CORE_KEYS: Final = _dotted(
     network="staleness precision quantisation history request_timeout round_timeout "
     "probe_interval probe_timeout suspicion linger norm_limit ban_score",
 )
-_USUALLY_FITTED_DECAY: Final = 0.15
 
 
 def digest_of(table: Mapping[str, Any]) -> str:
@@ -63,11 +61,5 @@ def hashed_training(written: Mapping[str, Any], training: TrainingPlan) -> dict[
     """Return the `written` keys of [training] as they are hashed: with the values that the fitted
     keys start from, and the list of those keys."""
     table: dict[str, Any] = {**written, **{key: getattr(training, key) for key in training.tailor}}
-    others = [key for key in training.tailor if key != DECAY]
-    table["tailor"] = others or None
-    # Like a key at its default, the usual choice adds nothing to the hash.
-    is_usual_decay = training.optimiser == "adamw" and table[DECAY] == _USUALLY_FITTED_DECAY
-    is_fitted = DECAY in training.tailor
-    if is_fitted != (is_usual_decay and bool(others)):
-        table["fits_weight_decay"] = is_fitted
+    table["tailor"] = [*training.tailor] or None
     return {key: value for key, value in table.items() if value is not None}

@@ -203,7 +203,7 @@ class PlanMeaning(PlanKeys):
         """beta of `peer.rounds.rules.outer_step`, 0 where there is none."""
         own = self.matching.outer_momentum
         if own is None or not self.traits.reads("matching.outer_momentum"):
-            holds = self.traits.momentum_with_adamw or self.training.optimiser != "adamw"
+            holds = self.traits.momentum_with_adamw or self.training.optimiser == "sgd"
             return self.traits.outer_momentum if holds or self.tailors_blend else 0.0
         return own
 
@@ -268,7 +268,7 @@ class PlanMeaning(PlanKeys):
     def keeps_optimiser(self) -> bool:
         """Whether a user's module has one AdamW for its first T rounds, and not one a round."""
         training = self.training
-        is_adamw = training.optimiser == "adamw" and not self.privacy.enabled
+        is_adamw = training.optimiser != "sgd" and not self.privacy.enabled
         return self.tailored and training.cosine and is_adamw
 
     @property

@@ -39,6 +39,8 @@ def module_training(given: Mapping[str, Any]) -> dict[str, Any]:
         training |= FOR_SGD
     else:
         training |= FOR_ADAMW
+    if "lr" not in named:
+        training["optimiser"] = given.get("training.optimiser") or FITTED
     training["cosine"] = "lr_decay" not in named
     return training | {key: FITTED for key in FITTABLE if key not in named}
 

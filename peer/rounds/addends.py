@@ -13,10 +13,12 @@ from peer.learning.learner import Manifest
 class Of(IntEnum):
     """What a mean is of, in the order in which a round takes them."""
 
-    NETWORKS = 0
-    ERRORS = 1
-    FOLDS = 2
-    VERDICTS = 3
+    FIRST_HEAT = 0
+    FINAL_HEAT = 1
+    NETWORKS = 2
+    ERRORS = 3
+    FOLDS = 4
+    VERDICTS = 5
 
 
 class Part(NamedTuple):

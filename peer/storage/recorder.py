@@ -10,6 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
+from peer.base.recipe import TRAINING
 from peer.data.dataset.card import ModelCard, card_text, read_card
 from peer.data.dataset.schema import Schema
 from peer.learning.learner import (
@@ -276,6 +277,8 @@ class Recorder:
     ) -> None:
         """Write the rows of round t."""
         place = {"t": t, "index": self.index, "cluster": self.plan.true_cluster(self.index)}
+        if (chosen := self._state.condition.training) and self.plan.periods.ends(t):
+            notes = notes | {TRAINING: chosen.to_json()}
         row = MetricRow(
             **place,
             **columns_of(scores),

@@ -98,9 +98,10 @@ def problems(log: FederationLog) -> list[RenderableType]:
 
 
 def learning(log: FederationLog) -> list[RenderableType]:
-    """Return whose rows the models hold, and what is awaited, under way or left out."""
+    """Return the recipe, whose rows the models hold, and what is awaited, under way or left out."""
     notes = overview.finding_lines(log, are_stuck=False)
-    return [*map(Text, fit_lines(log)), *(Text(line, "yellow") for line in notes)]
+    facts = [*overview.training_lines(log), *fit_lines(log)]
+    return [*map(Text, facts), *(Text(line, "yellow") for line in notes)]
 
 
 def gain_and_partners(log: FederationLog) -> list[RenderableType]:

@@ -17,6 +17,7 @@ import numpy as np
 import numpy.typing as npt
 
 from peer.base.logs import warn_once
+from peer.base.recipe import DAMPED
 from peer.base.sources import Sources
 from peer.data.dataset.lazy_rows import makes_batches
 from peer.data.dataset.partition import PeerData
@@ -511,8 +512,9 @@ def _worker_count(wanted: int | None, device: str, n: int) -> int:
 
 
 def _can_stack(plan: Plan) -> bool:
-    """Gradients by sample and tailored training are the device's own affair."""
-    return not (plan.privacy.enabled or plan.tailored or plan.training.tailor)
+    """Gradients by sample, damping and tailored training are the device's own affair."""
+    is_tailored = plan.tailored or plan.training.tailor
+    return not (plan.privacy.enabled or is_tailored or plan.training.optimiser in DAMPED)
 
 
 def _ranges(loads: npt.NDArray[Any], count: int) -> list[tuple[int, int]]:

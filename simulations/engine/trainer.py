@@ -27,7 +27,7 @@ from peer.learning.blend.progress import Progress
 from peer.learning.ending.alone import with_momentum
 from peer.learning.ending.network import Network
 from peer.learning.learner import UNTESTED, Scores
-from peer.learning.training.optimisation import OPTIMISERS, Sgd
+from peer.learning.training.optimisation import Sgd, optimiser_for
 from peer.learning.training.schedule import batches, epoch_orders, learning_rate
 from peer.learning.training.scoring import Scorer
 from peer.plan import Plan
@@ -186,7 +186,7 @@ class StackTrainer:
         labels, shares = self._table.y[rows], _shares(sizes, places.shape[2], device)
         trained = models[:, : self.trainable]
         active = _Active(trained, torch.empty(trained.shape, device=device))
-        optimiser = OPTIMISERS[training.optimiser](active, self._plan, learning_rate(self._plan, t))
+        optimiser = optimiser_for(active, self._plan, learning_rate(self._plan, t))
         objective = self._table.objective_of([own.peer for own in clients])
         generators, bound = self._generators(clients, t, device), 0
         for step, own_sizes in enumerate(sizes.tolist()):

@@ -34,6 +34,7 @@ from peer.learning.learner import (
 )
 from peer.learning.personal import with_personal
 from peer.learning.training.prior import PRIOR
+from peer.learning.training.recipe import SiteRecipe
 from peer.learning.training.schedule import judging, loss_sample
 from peer.learning.training.scoring import Scorer
 from peer.learning.training.sklearn_learner import EstimatorLearner
@@ -425,7 +426,7 @@ class Worker(Distances, Mixer):
             return self._learners[i]
         job, plan = self._job, self._plan
         index, data = job.first + i, self._data(i)
-        make = partial(self._plain_learner, index)
+        make = partial(self._plain_learner, index, SiteRecipe())
         learner: Learner = (whole := make(plan, data))
         if plan.blends or plan.has_verdict:
             own = self._progress[i]
@@ -459,13 +460,14 @@ class Worker(Distances, Mixer):
         )
 
     def _plain_learner(
-        self, index: int, plan: Plan, data: PeerData
+        self, index: int, recipe: SiteRecipe, plan: Plan, data: PeerData
     ) -> TorchLearner | EstimatorLearner:
         if model_of(plan.model).library == "sklearn":
             return EstimatorLearner(plan.model, data, plan, index)
         module = module_of(self._job.card, data.shape)
+        device, task, step = self._job.device, self._task, self._own_step
         return TorchLearner(
-            module, data, plan, index, device=self._job.device, task=self._task, step=self._own_step
+            module, data, plan, index, device=device, task=task, step=step, recipe=recipe
         )
 
     def _module(self) -> nn.Module:

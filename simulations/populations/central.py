@@ -40,6 +40,7 @@ from peer.rounds.finisher import pools
 from peer.rounds.permutation import Permutation
 from simulations.populations.attacks import Models, Threat
 from simulations.populations.lockstep import Population, Row, Saved
+from simulations.populations.race import hold_race, notes_of_recipe
 from simulations.populations.saved_methods import restored_method, saved_method
 from simulations.populations.snapshots import arrive, offered
 from simulations.populations.sums import among, renew_sums
@@ -210,6 +211,7 @@ class CentralPopulation(Population):
         """Run the next round and return every peer's row, by index."""
         self.t += 1
         plan, everyone = self.plan, range(self.plan.n)
+        hold_race(plan, among(self.clients.learners))
         renew_sums(plan, self.t, among(self.clients.learners), self._threat)
         self._bytes_sent.clear()
         self._bytes_received.clear()
@@ -294,6 +296,7 @@ class CentralPopulation(Population):
         members = assignment.members(i, self._clusters)
         drawn = c > 1 and self.t == 1  # the last draw is what the round begins with
         notes = assignment.notes(i, self.plan)
+        notes |= notes_of_recipe(self.plan, self.t, among(self.clients.learners), i)
         if attempt is not None:
             notes["attempt"] = attempt.to_json()
         return {

@@ -30,6 +30,7 @@ from peer.rounds.program import AddUp, Compare, Consult, Program, Publish, Pull,
 from peer.rounds.rules import Divergence
 from peer.storage.checkpoint import PeerState
 from simulations.populations.lockstep import Lockstep, Row, Saved
+from simulations.populations.race import hold_race, notes_of_recipe
 from simulations.populations.snapshots import Rules, SimulatedSnapshot
 from simulations.populations.sums import among, renew_sums
 
@@ -134,10 +135,13 @@ class ReferencePopulation(Lockstep):
 
     def step(self, *, evaluate: bool = True) -> list[Row]:
         """Run the next round at every peer and return its rows, by index."""
+        present = [peer.index for peer in self.present]
+        hold_race(self.plan, among(self.learners), present)
         renew_sums(self.plan, self.t + 1, among(self.learners), self.threat)
         rows = super().step(evaluate=evaluate)
-        if self._is_on_graphs:
-            for row in rows:
+        for row in rows:
+            row["notes"] |= notes_of_recipe(self.plan, self.t, among(self.learners), row["index"])
+            if self._is_on_graphs:
                 row["weights"] = self.peers[row["index"]].applied
         return rows
 

@@ -25,6 +25,7 @@ from simulations.engine.pool import Engine
 from simulations.engine.sharded import ShardedEngine
 from simulations.engine.shares import Holding
 from simulations.populations.lockstep import Lockstep, Row, Saved
+from simulations.populations.race import hold_race, notes_of_recipe
 from simulations.populations.reference import ReferencePopulation
 from simulations.populations.snapshots import offered
 from simulations.populations.stacked_similarity import StackedSimilarity, by_peer
@@ -118,10 +119,14 @@ class StackedPopulation(Lockstep):
     def step(self, *, evaluate: bool = True) -> list[Row]:
         """Run the next round at every peer and return its rows, by index."""
         threat = None if self._reference is None else self._reference.threat
+        hold_race(self.plan, self.engine.at_learner)
         renew_sums(self.plan, self.t + 1, self.engine.at_learner, threat)
         self._lapped = time.perf_counter()
         if self._reference is None:
-            return super().step(evaluate=evaluate)
+            rows = super().step(evaluate=evaluate)
+            for i, row in enumerate(rows):
+                row["notes"] |= notes_of_recipe(self.plan, self.t, self.engine.at_learner, i)
+            return rows
         assert isinstance(self.engine, Engine)
         self.t += 1
         self.engine.train(self.t)  # the reference follows the rule for trainings that diverge

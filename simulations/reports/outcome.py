@@ -28,6 +28,7 @@ def best_result(collection: Collection) -> RunResult:
         score=headline.mean(own.score for own in seeds),
         alone=headline.mean(alone) if has_baseline else None,
         groups=seeds[0].groups if len({own.groups for own in seeds}) == 1 else 0,
+        training=seeds[0].training if len({own.training for own in seeds}) == 1 else None,
         setting=setting,
         is_finished=not collection.unfinished,
     )

@@ -17,6 +17,7 @@ from peer.learning.kinds.kind import kind_of
 from peer.learning.task_check import measure_keys
 from peer.matching.registry import is_algorithm
 from peer.plan import CentralPlan, CflPlan, DefencePlan, FinalPlan, MatchingPlan, Plan
+from peer.plan.recipes import leaves_rate_open
 from peer.plan.tables.protection import UNDEFENDED
 from peer.runtime.start.idle_keys import warn_of_idle_keys
 from peer.runtime.start.plan_check import warn_of_choice
@@ -312,6 +313,7 @@ class PopulationMaker:
         # A method's own prior gives way to a user's step; one that the plan asks for is refused.
         prior = plan.training.prior if special else plan.prior
         reads_rounds = plan.blends or plan.has_verdict or plan.training.cosine
+        reads_rounds |= leaves_rate_open(plan)
         common = plan.model_copy(
             update={
                 # One method stands for all that train in the usual way.

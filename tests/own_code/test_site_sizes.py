@@ -1,16 +1,13 @@
 """The default training follows a site's size, and skewed classes part no sites."""
 
-from itertools import pairwise
-
 import numpy as np
 import pytest
 import torch
 from torch import nn
 
-import panmesh
 from peer.learning.learner import innermost
 from peer.learning.relaxation import RELAXATION, relaxation
-from peer.learning.training.tailoring import Sizes, tailored, tensor_share
+from peer.learning.training.tailoring import Sizes, tailored
 from peer.plan import Plan
 from peer.plan.module_settings import module_training
 from simulations.running.run import changed
@@ -21,19 +18,13 @@ pytestmark = [pytest.mark.ci, pytest.mark.filterwarnings("ignore::panmesh.Panmes
 
 
 def sizes_of(samples):
-    return Sizes(weights=1000, samples=samples, batch=32, has_step=False)
+    return Sizes(samples=samples, batch=32, has_step=False)
 
 
-def test_a_fleet_fits_its_rate_and_decay_from_20_to_10000_samples():
+def test_a_round_is_an_epoch_of_12_to_100_steps():
     plan = fleet_plan()
-    by_size = {m: tailored(plan, sizes_of(m)).training for m in (20, 384, 500, 1536, 3200, 10_000)}
-    for small in by_size[20], by_size[384]:
-        assert (small.steps, small.lr, small.weight_decay) == (12, 0.02, 0.15)
-    assert (by_size[1536].steps, by_size[1536].lr, by_size[1536].weight_decay) == (48, 0.01, 0.0375)
-    for smaller, larger in pairwise(by_size.values()):
-        assert smaller.steps <= larger.steps
-        assert smaller.lr >= larger.lr and smaller.weight_decay >= larger.weight_decay
-    assert [tensor_share(plan, sizes_of(m)) for m in (20, 384, 1536)] == [0, 0, 0.375]
+    steps = [tailored(plan, sizes_of(m)).training.steps for m in (20, 384, 1536, 3200, 10_000)]
+    assert steps == [12, 12, 48, 100, 100]
 
 
 @pytest.mark.parametrize("key", ["lr", "weight_decay"])
@@ -41,14 +32,6 @@ def test_a_large_site_takes_the_users_value_exactly(key):
     given = {f"training.{key}": 0.0123}
     plan = changed(Plan(n=2, training=module_training(given)), given)
     assert getattr(tailored(plan, sizes_of(5000)).training, key) == 0.0123
-    assert bool(tensor_share(plan, sizes_of(5000))) == (key != "lr")
-
-
-def test_a_given_decay_that_equals_the_usual_one_is_not_lowered():
-    sites = {name: (*clouds(40), *clouds(20)) for name in "ab"}
-    plan = {"training.weight_decay": 0.15}
-    result = panmesh.simulate_sites(sites, model=plain, methods="local", rounds=1, plan=plan)
-    assert tailored(result.plan, sizes_of(5000)).training.weight_decay == 0.15
 
 
 def test_a_large_site_begins_nearer_to_the_mean():
@@ -64,11 +47,10 @@ def test_a_long_round_hardly_moves_the_weights_of_an_absent_class():
 
     torch.manual_seed(0)
     x, y = clouds(6000, spread=1.0)
-    fitted = fleet_plan(n=2, classes=3)
-    same_rate = tailored(fitted, sizes_of(3200)).training.lr
-    exact = changed(fitted, {"training.lr": same_rate, "training.batch": 32})
     moves = []
-    for plan in fitted, exact:
+    for optimiser in "damped-adamw", "adamw":
+        keys = {"training.optimiser": optimiser, "training.lr": 0.005, "training.weight_decay": 0.0}
+        plan = fleet_plan(n=2, classes=3, **keys)
         learner = innermost(learner_of(plan, 0, (x[y < 2], y[y < 2]), linear))
         change = learner.fit(learner.initial(), 1) - learner.initial()
         by_class = np.linalg.norm(learner.manifest.unflatten(change)["1.weight"], axis=1)

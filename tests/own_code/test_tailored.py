@@ -146,10 +146,14 @@ def test_a_fleet_gets_the_very_models_of_its_trial(method, tmp_path):
     sites = {str(i): site(i % 2, count=100 + 150 * i) for i in range(4)}
     trial = panmesh.simulate_sites(sites, model=normalised, methods=method, rounds=6)
     fleet = fleet_plan(n=4, rounds=6)
-    assert fleet.training == trial.plan.training
+    chosen = trial.plan.training
+    recipe = {"training.optimiser": chosen.optimiser, "training.lr": chosen.lr}
+    assert changed(fleet, recipe).training == chosen
     assert method != "auto" or fleet.matching == trial.plan.matching
     x = clouds(20)[0]
-    for peer in panmesh.run(trial.plan, data=sites, model=normalised, state=tmp_path):
+    # The devices get the choice left open, and so must race as the trial has.
+    plan = changed(trial.plan, {"training.optimiser": "auto", "training.lr": "auto"})
+    for peer in panmesh.run(plan, data=sites, model=normalised, state=tmp_path):
         model = panmesh.load_model(peer.state, model=normalised)
         assert np.array_equal(model.scores(x), trial.models[peer.site].scores(x))
 
@@ -160,12 +164,9 @@ def test_a_table_keeps_its_settings_under_a_custom_model():
 
 
 def test_a_peer_tailors_only_what_the_user_has_left_open():
-    sizes = Sizes(weights=80_000_000, samples=800, batch=16, has_step=False)
+    sizes = Sizes(samples=800, batch=16, has_step=False)
     training = tailored(fleet_plan(), sizes).training
-    rate = 0.001 * (12 / 50) ** 0.5
-    assert (training.lr, training.steps, training.batch) == (pytest.approx(rate), 50, 16)
-    regression = fleet_plan(**{"task.kind": "regression"})
-    assert tailored(regression, sizes).training.lr == pytest.approx(rate / 3)
+    assert (training.tailor, training.steps, training.batch) == (("lr",), 50, 16)
     given = {"training.lr": 0.5, "training.steps": 3, "training.batch": 7}
     plan = changed(Plan(n=2, training=module_training(given)), given)
     training = tailored(plan, sizes).training

@@ -1,4 +1,4 @@
-"""The plans that release 0.8.0 wrote keep their digests and their training.
+"""The plans that release 0.8.0 wrote keep their digests, and what they fit.
 
 `2d1a9388-plans.json` has its texts, each with what that release made of it. Never write it again
 with later code.
@@ -14,7 +14,7 @@ import tomli_w
 from bootstrap.tickets.changed_plan import edited
 from bootstrap.tickets.first_plan import Wishes, plan_text
 from peer.errors import UserError
-from peer.learning.training.tailoring import Sizes, tailored, tensor_share
+from peer.learning.training.tailoring import Sizes, tailored
 from peer.migrate.plans import converted
 from peer.plan import Plan
 from simulations.scenarios.spec.scenario import load
@@ -22,13 +22,18 @@ from simulations.scenarios.spec.scenario import load
 pytestmark = pytest.mark.ci
 
 STORED = json.loads(Path(__file__).with_name("2d1a9388-plans.json").read_bytes())
-LARGE = Sizes(weights=5_000_000, samples=5000, batch=16, has_step=False)
+LARGE = Sizes(samples=5000, batch=16, has_step=False)
 
 
 def facts(plan):
     training = tailored(plan, LARGE).training
-    fitted = [training.lr, training.steps, training.batch, training.weight_decay, training.eps]
-    return [*fitted, plan.prior, tensor_share(plan, LARGE), plan.network.staleness]
+    return [training.steps, training.batch, training.eps, plan.prior, plan.network.staleness]
+
+
+def stored_facts(recorded):
+    """Return the `facts` of a record. A race replaces the formulas of its rate and decay."""
+    _lr, steps, batch, _decay, eps, prior, _share, staleness = recorded
+    return [steps, batch, eps, prior, staleness]
 
 
 @pytest.mark.parametrize("name", STORED)
@@ -40,13 +45,14 @@ def test_a_stored_plan_keeps_its_digest_and_its_training(name):
     for own in stored["text"], text, Plan.from_toml(text).to_toml():
         plan = Plan.from_toml(own)
         assert (plan.digest, plan.fingerprint) == (stored["digest"], stored["fingerprint"])
-        assert facts(plan) == pytest.approx(stored["in_use"])
-        assert facts(plan.founding) == pytest.approx(stored["founding"])
+        assert facts(plan) == stored_facts(stored["in_use"])
+        assert facts(plan.founding) == stored_facts(stored["founding"])
 
 
-def test_a_new_federation_has_the_plan_that_it_had():
+def test_a_new_federation_has_the_plan_that_it_had_but_for_the_optimiser():
     text = plan_text(Wishes("fleet", model="custom", rounds=30))
-    assert Plan.from_toml(text).digest == STORED["init"]["digest"]
+    with_adamw = edited(text, {"training.optimiser": "adamw"})
+    assert Plan.from_toml(with_adamw).digest == STORED["init"]["digest"]
 
 
 def test_the_operators_file_keeps_its_comments_and_then_takes_any_number():

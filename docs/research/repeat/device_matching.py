@@ -1,4 +1,4 @@
-"""Run only the rounds of `auto`, to see whom its matching keeps. It has no blend or pilot."""
+"""Run only the rounds of `auto`, to see whom its matching keeps. It has no blend."""
 
 from collections.abc import Sequence
 from pathlib import Path

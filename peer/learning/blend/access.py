@@ -5,29 +5,20 @@ from __future__ import annotations
 from collections.abc import Callable
 from itertools import accumulate
 from operator import attrgetter, methodcaller
-from typing import Any, Protocol, TypeVar, runtime_checkable
+from typing import TypeVar
 
 from peer.learning.blend.progress import CommonModels
 from peer.learning.blend.stage import BlendStage
 from peer.learning.blend.summary import ErrorSummary
 from peer.learning.blend.weighing.weights import Advice
 from peer.learning.ending.stage import FinalStage, with_verdict
-from peer.learning.learner import Learner, Vector, has_own_measure, has_own_step
+from peer.learning.learner import Learner, Proxy, Vector, has_own_measure, has_own_step
 from peer.learning.personal import PartlyPersonal
 from peer.metrics.verdict import Verdict
 from peer.plan import Plan
 from peer.plan.catalog import HEAD
 
 Item = TypeVar("Item")
-
-
-@runtime_checkable
-class Proxy(Protocol):
-    """A learner that stands for another one, which may be in another process."""
-
-    def at_learner(self, function: Callable[..., Item], *arguments: Any) -> Item:
-        """Return `function(learner, *arguments)` of that one."""
-        ...
 
 
 def blend_stage_in(learner: Learner) -> BlendStage | None:

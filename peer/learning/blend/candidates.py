@@ -9,6 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from peer.plan import Plan
+from peer.plan.catalog import CUSTOM
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -45,6 +46,11 @@ FEDERATED = "federated"
 NETWORK = "network"
 TUNED_HEAVILY = "tuned-heavily"
 MEAN = "mean"
+INITIAL = "initial"
+STOPPED_EARLY = "stopped-early"
+UNSPOILED = (INITIAL, STOPPED_EARLY)
+"""The networks from before a training could do harm: w_0, and the federated one of an early
+round."""
 
 CANDIDATES: dict[str, NetworkCandidate | EstimatorCandidate | SummedCandidate] = {
     FEDERATED: NetworkCandidate(is_default=True),
@@ -61,6 +67,8 @@ CANDIDATES: dict[str, NetworkCandidate | EstimatorCandidate | SummedCandidate] =
     "group-linear": SummedCandidate(of_group=True),
     "group-trees": SummedCandidate(of_group=True),
     "personal-group-trees": SummedCandidate(of_group=True),
+    INITIAL: NetworkCandidate(),
+    STOPPED_EARLY: NetworkCandidate(),
 }
 """By name, of up to 32 lower-case letters and hyphens. Names are stored and sent, so they never
 change. New entries go at the end, because summaries are compared by their `BASIC` candidates. The
@@ -74,11 +82,20 @@ OF_GROUPS = tuple(
 )
 
 
+def may_know_task(plan: Plan) -> bool:
+    """Tell whether w_0 is the user's, and not a random draw of a built-in model."""
+    return plan.model == CUSTOM or plan.start is not None
+
+
 def summarised(plan: Plan) -> list[str]:
     """Return the names that a summary of errors can have under a plan, in their order. A site's own
     models are blended before they meet the federation's, and `NETWORK` stands for that blend."""
     absent: tuple[str, ...] = ()
     if not plan.finds_groups:
         absent = OF_GROUPS if plan.has_sums else FROM_SUMS
+    if not may_know_task(plan):
+        absent += (INITIAL,)
+    if not plan.tailors_blend:
+        absent += (STOPPED_EARLY,)
     names = [name for name in CANDIDATES if name not in absent]
     return [name for name in names if name == NETWORK or not CANDIDATES[name].is_own]

@@ -19,7 +19,7 @@ from peer.data.dataset.partition import PeerData
 from peer.data.encoding.moments import moments_of
 from peer.errors import UserError
 from peer.learning.blend.blend import LEAST_PROBABLE
-from peer.learning.blend.candidates import CANDIDATES, MEAN, NETWORK
+from peer.learning.blend.candidates import CANDIDATES, INITIAL, MEAN, NETWORK
 from peer.learning.blend.constant import constant_answer
 from peer.learning.learner import UNTESTED, Scores, columns_of
 from peer.learning.training.scoring import Scorer, class_weights
@@ -206,8 +206,8 @@ def _score(scorer: Scorer, labels: Array, outputs: Array, rows: Any = slice(None
 
 def with_parts(verdict: Verdict, shares: Mapping[str, float]) -> Verdict:
     """Return the verdict with the weights of a blend, and with which of its parts are own ones."""
-    own = verdict.own_parts | {name for name in shares if CANDIDATES[name].is_own}
-    return verdict.model_copy(update={"parts": shares, "own_parts": own})
+    own = {name for name in shares if CANDIDATES[name].is_own or name == INITIAL}
+    return verdict.model_copy(update={"parts": shares, "own_parts": verdict.own_parts | own})
 
 
 def _units(data: PeerData) -> Array:

@@ -26,6 +26,13 @@ TRIAL = "trial"
 the method `local` does. So the trial one, which never sees the validation samples, is measured in
 its place."""
 _FINDINGS = f"{TRIAL}.findings/"
+_EARLY = "early/"
+
+
+def early_round(plan: Plan) -> int:
+    """Return the round whose federated network is a candidate, for the case that later ones
+    overfit. [choice] It ends the first sixth, and so has seen no validation sample."""
+    return -(-plan.rounds // 6)
 
 
 def plan_alone(plan: Plan) -> Plan:
@@ -45,7 +52,7 @@ def plan_of_track(plan: Plan, track: str) -> Plan:
 def without_own_networks(state: LocalState) -> LocalState:
     """Return a learner's local state without the tracks' networks, which it then trains anew,
     and without the model in use, which its next renewal then replaces."""
-    of_tracks = (f"{MAKING}{OWN}", f"{MAKING}{TRIAL}", f"{MAKING}curve", IN_USE)
+    of_tracks = (f"{MAKING}{OWN}", f"{MAKING}{TRIAL}", f"{MAKING}curve", MAKING + _EARLY, IN_USE)
     return {name: tensor for name, tensor in state.items() if not name.startswith(of_tracks)}
 
 
@@ -76,7 +83,8 @@ class Progress:
     is the site's among the groups, if the common models have looked for any. `findings` has what
     the trial network of a user's module has shown of overfitting. `in_use` has the tensors of
     `peer.learning.blend.in_use`. In a rolling plan, `weighed` has the candidates' residuals [m, k]
-    until the end of the round that has measured them."""
+    until the end of the round that has measured them. `early` is the federated network after
+    `early_round`, until round T ends."""
 
     networks: dict[str, Network] = field(default_factory=dict)
     rounds: dict[str, int] = field(default_factory=dict)
@@ -90,6 +98,7 @@ class Progress:
     findings: LocalState = field(default_factory=dict)
     in_use: LocalState = field(default_factory=dict)
     weighed: dict[str, Array] = field(default_factory=dict)
+    early: Network | None = None
 
     @property
     def has_ended(self) -> bool:
@@ -115,6 +124,8 @@ class Progress:
             making |= under(_FINDINGS, self.findings)
         if making and own is not None:
             making["encoding"] = as_tensor(own)
+        if self.early is not None:
+            making |= under(_EARLY, self.early.tensors(networks(None).learner.manifest))
         if self.summary is not None:
             making["summary.rows"] = self.summary.values[:1]
             making |= under("summary/", self.summary.by_candidate())
@@ -150,6 +161,8 @@ class Progress:
         }
         self.rounds = {name: int(making[f"{name}.rounds"].item()) for name in names}
         self.findings = within(_FINDINGS, making) if names else {}
+        early = within(_EARLY, making)
+        self.early = Network.of(early, networks(None).learner.manifest) if early else None
         rows = making.get("summary.rows")
         errors = within("summary/", making)
         self.summary = None if rows is None else ErrorSummary.joined(rows.item(), errors)

@@ -29,14 +29,14 @@ from peer.learning.blend import comparison
 from peer.learning.blend.alone.fall_back import FallBack
 from peer.learning.blend.alone.own_models import MakeLearner
 from peer.learning.blend.blend import LEAST_PROBABLE, PREFIX, Blend, Inputs, Part, encoding_of
-from peer.learning.blend.candidates import FEDERATED, NETWORK
+from peer.learning.blend.candidates import FEDERATED, INITIAL, NETWORK
 from peer.learning.blend.chance import with_chance
 from peer.learning.blend.in_use import FinalModel, ModelInUse
 from peer.learning.blend.networks import Networks
 from peer.learning.blend.one_body import with_one_body
-from peer.learning.blend.progress import OWN, TRIAL, Progress, plan_alone
+from peer.learning.blend.progress import OWN, TRIAL, Progress, early_round, plan_alone
 from peer.learning.blend.registry import candidates_of
-from peer.learning.blend.summary import LEAST_SHARED, ErrorSummary, summarise
+from peer.learning.blend.summary import ErrorSummary, summarise
 from peer.learning.blend.taking_turns import TakingTurns
 from peer.learning.blend.weighing import weights
 from peer.learning.blend.weighing.single import NetworkChoice, for_others
@@ -53,6 +53,7 @@ from peer.learning.training.tasks import CLASSIFICATION, REGRESSION, Task, outpu
 from peer.metrics.verdict import Verdict
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM
+from peer.plan.tables.common import LEAST_SHARED
 
 if TYPE_CHECKING:
     from peer.learning.training.sklearn_learner import EstimatorLearner
@@ -140,6 +141,8 @@ class BlendStage(FinalStage):
     def fit(self, model: Vector, t: int) -> Vector:
         """Return `model` [e] after the training of round t, and keep up what goes beside it."""
         self._turns.give_back()
+        if self._plan.tailors_blend and self.validates and t == early_round(self._plan) + 1:
+            self.progress.early = self._federated(kept(model)).finished().set_aside()
         if self.progress.must_weigh(self._plan, t) and not self._is_uncertain:
             self.candidates.next_round = t
             with self._outliving_step(t):
@@ -221,6 +224,7 @@ class BlendStage(FinalStage):
             verdict = comparison.with_parts(self._verdict(model), {**parts})
             progress.verdict = self._with_renewal_warnings(verdict)
         self._is_rolling = plan.rolls
+        progress.early = None
         if t >= plan.last:
             progress.networks = {}
             progress.rounds = {}
@@ -344,7 +348,9 @@ class BlendStage(FinalStage):
         return self.candidates.with_own_statistics(network) if self._plan.tailors_blend else network
 
     def _verdict(self, model: Vector) -> Verdict:
-        theirs = self.alone.tested()
+        theirs, kind = self.alone.tested(), self.alone.kind
+        if (brought := self.alone.better_initial(theirs)) is not None:
+            theirs, kind = brought, INITIAL
         ours = self._tested(model)
         verdict = comparison.compare(
             self._scorer,
@@ -352,8 +358,8 @@ class BlendStage(FinalStage):
             self._data,
             ours,
             theirs,
-            kind=self.alone.kind,
-            otherwise=self.alone.tested_otherwise(),
+            kind=kind,
+            otherwise=self.alone.tested_otherwise() if brought is None else (),
         )
         return with_chance(verdict, self._scorer, self._data, ours)
 

@@ -16,6 +16,7 @@ import numpy as np
 import numpy.typing as npt
 
 from peer.learning.learner import Vector
+from peer.plan.tables.common import LEAST_SHARED
 
 Matrix = npt.NDArray[np.float64]
 
@@ -35,8 +36,6 @@ _FOLDS_BY_SIZE = {
     )
 }
 """The models of the site's group follow them, if it has any. So the size tells the candidates."""
-LEAST_SHARED = 3
-"""[choice] Validation rows from which on a summary leaves the peer."""
 LARGEST = 1e24
 """Of a value of a summary. The sum of 100,000 such still fits into a message."""
 RADIUS = 3.0

@@ -13,6 +13,7 @@ from peer.base.contrast import Contrast
 from peer.base.logs import warn_once
 from peer.base.names import shown
 from peer.errors import EvaluationError, StepError, UserError
+from peer.learning.blend.candidates import INITIAL
 from peer.learning.blend.comparison import empty_verdict
 from peer.learning.ending.alone import last_round_alone
 from peer.learning.ending.network import Network, model_part
@@ -228,6 +229,9 @@ class Measured(Scored):
         if loader is None:
             return verdict
         lead = self.judge.lead(final, alone, loader)
+        if (brought := self._better_initial(alone, lead.theirs)) is not None:
+            lead, runner_up = self.judge.lead(final, brought, loader), None
+            verdict = verdict.model_copy(update={"alone_model": INITIAL})
         if lead.spread is None or not lead.size:
             self.check_arguments(self.judge.result(final, loader), final, loader)
         luck = 0.0
@@ -239,6 +243,18 @@ class Measured(Scored):
         return (
             verdict.model_copy(update={"flaw": "not-finite"}) if math.isnan(lead.size) else verdict
         )
+
+    def _better_initial(self, alone: Network, merit: float) -> Network | None:
+        """Return w_0 if it clearly beats the model `alone`, which has this test `merit`. Without a
+        validation loader nothing has compared the two, and a verdict would praise a loss."""
+        initial, loader = alone._replace(vector=self.initial()), self.loaders.test
+        try:
+            if self.can_choose or not self.judge.result(initial, loader).merit > merit:
+                return None
+            lead = self.judge.lead(initial, alone, loader)
+        except UserError:  # the user's code need not work with such weights
+            return None
+        return initial if lead.spread is None or lead.size > lead.spread.error else None
 
     def lead_over_chance(self, network: Network, untrained: Network) -> tuple[Lead, int | None]:
         """See `Scored`. It takes the test loader, or else the validation loader."""

@@ -5,11 +5,13 @@ from __future__ import annotations
 import copy
 import math
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from typing import Final
 
 import numpy as np
 
 from peer.base.files.shelf import kept
+from peer.errors import UserError
 from peer.learning.blend.blend import under, within
 from peer.learning.blend.candidates import TUNED_HEAVILY
 from peer.learning.ending.alone import TURN, smoothed, trained_alone, tuned
@@ -53,30 +55,28 @@ class BestRound:
 
     def __init__(self) -> None:
         self.network: Network | None = None
-        self._score = -math.inf
+        self.score = -math.inf
 
     def is_beaten_by(self, score: float) -> bool:
         """Tell whether a network of this score would be kept. Of equal ones the later is."""
-        return score >= self._score
+        return score >= self.score
 
     def offer(self, network: Network, score: float) -> None:
         """Keep a network if it is the best so far."""
         if self.is_beaten_by(score):
             self.network = Network(kept(network.vector), network.local)
-            self._score = score
+            self.score = score
 
     def tensors(self, manifest: Manifest) -> LocalState:
         """Return all of it as arrays by name."""
         if self.network is None:
             return {}
-        return under("network/", self.network.tensors(manifest)) | {
-            "merit": np.array([self._score])
-        }
+        return under("network/", self.network.tensors(manifest)) | {"merit": np.array([self.score])}
 
     def restore(self, tensors: LocalState, manifest: Manifest) -> None:
         """Take over `tensors`. Raises ValueError for those of another model."""
         self.network = Network.of(within("network/", tensors), manifest) if tensors else None
-        self._score = float(tensors["merit"].item()) if tensors else -math.inf
+        self.score = float(tensors["merit"].item()) if tensors else -math.inf
 
 
 class ModelAlone:
@@ -91,6 +91,7 @@ class ModelAlone:
         self._learner: Learner | None = None
         self._network: Network | None = None  # with the state of its optimiser
         self._rounds = 0
+        self._untrained: LocalState = {}  # what w_0 has beside its vector
         self._best = BestRound()
         self._second = BestRound()
 
@@ -102,6 +103,8 @@ class ModelAlone:
             assert self._network is not None
             if self._scored.can_choose:
                 self._offer(self._as_model(self._network))
+                if now == 1:
+                    self._offer_initial()
             if now == self._last:
                 self._learner = None
                 self._network = self._network.set_aside()
@@ -124,6 +127,8 @@ class ModelAlone:
                 stored = without_momentum(self._network.local)
                 restore(self._learner, local_state(self._learner) | stored)
         learner = self._learner
+        if self._network is None:
+            self._untrained = self._scored.model_part(local_state(learner))
         network = self._network or Network(learner.initial(), {})
         self._scored.rest()
         model, momentum = trained_alone(learner, network, [t], self._plan.founding)
@@ -145,8 +150,18 @@ class ModelAlone:
                 self._scored.rest()
                 del form  # or it would stay in memory while the next one is trained
 
+    def _offer_initial(self) -> None:
+        """Let w_0 be the best round so far, if it beats round 1. So no site ends below what it has
+        brought. The user's code need not work with a network that it has not trained."""
+        initial = Network(self._scored.initial(), self._untrained)
+        with suppress(UserError):
+            if (score := self._scored.score(initial)) > self._best.score:
+                self._keep(initial, score)
+
     def _offer(self, network: Network) -> None:
-        score = self._scored.score(network)
+        self._keep(network, self._scored.score(network))
+
+    def _keep(self, network: Network, score: float) -> None:
         if self._best.is_beaten_by(score):
             self._second = copy.copy(self._best)
             self._best.offer(network, score)

@@ -17,7 +17,7 @@ import numpy as np
 from peer.base.files.shelf import kept
 from peer.errors import UserError
 from peer.learning.blend.blend import under, within
-from peer.learning.blend.candidates import FEDERATED, NETWORK
+from peer.learning.blend.candidates import FEDERATED, INITIAL, NETWORK, STOPPED_EARLY
 from peer.learning.blend.taking_turns import with_federated_attributes
 from peer.learning.ending.alone import is_turn_alone, last_round_alone, trained_alone
 from peer.learning.ending.fall_back import is_far_behind
@@ -45,7 +45,6 @@ from peer.plan import Plan
 
 log = logging.getLogger(__name__)
 
-STOPPED_EARLY: Final = "stopped-early"
 CHOSEN: Final = "chosen"
 """In the state of a site that has chosen: 0 for the federated network, and 1 for another."""
 _FEDERATED_PART: Final = "federated/"
@@ -200,7 +199,8 @@ class SelectionStage(FinalStage):
         if self.whole.validates:  # or the test samples would choose among still more networks
             state = local_state(self.whole.whole)
             yield from tuned_forms(self._unused, federated, state, t, self._plan)
-        yield NETWORK, self.alone.network()
+        alone = self.alone.network()
+        yield INITIAL if np.array_equal(alone.vector, self.initial()) else NETWORK, alone
 
     def _is_harmed(self, federated: Network) -> bool:
         """Apply `peer.learning.ending.fall_back`."""

@@ -25,6 +25,7 @@ from peer.learning.training.tasks import (
     loss_units,
 )
 from peer.plan import Plan
+from peer.plan.fitted_keys import STEPS
 
 SQUARES = f"{STEP}adamw.squares"
 STEPS_TAKEN = f"{STEP}adamw.steps"
@@ -188,14 +189,16 @@ class AdamW:
         self._tensor_share = 0.0
         self._is_kept = plan.keeps_optimiser and flat.trained.numel() <= MOST_KEPT
 
-    def share_squares(self, tensors: Sequence[Tensor], share: float) -> None:
-        """Move each weight's mean squared gradient by a `share` of the way to its tensor's mean.
-        The `tensors` are views of `flat.velocity`.
+    def share_squares(self, tensors: Sequence[Tensor], steps: float) -> None:
+        """Damp a round of so many `steps`: move each weight's mean squared gradient towards its
+        tensor's mean. The `tensors` are views of `flat.velocity`.
 
         Plain AdamW moves a weight with a tiny but steady gradient as fast as any other. Such are
         the weights of the classes that a site lacks, so in a long round it would undo what the
-        other sites have learned.
+        other sites have learned. [choice] The share is 0 in the shortest round, which no weight
+        drifts far in, and approaches a half.
         """
+        share = (1 - STEPS[0] / max(STEPS[0], steps)) / 2
         self._tensors, self._tensor_share = tensors if share else (), share
 
     def go_on(self, state: LocalState) -> None:
@@ -244,4 +247,6 @@ class AdamW:
         w.addcdiv_(self._mean, g, value=-self._lr * second / first)
 
 
-OPTIMISERS: dict[str, type[Sgd | AdamW]] = {"sgd": Sgd, "adamw": AdamW}
+def optimiser_for(flat: Weights, plan: Plan, lr: float) -> Sgd | AdamW:
+    """Return a round of the plan's optimiser, as far as it needs no layout of the tensors."""
+    return (Sgd if plan.training.optimiser == "sgd" else AdamW)(flat, plan, lr)

@@ -70,7 +70,7 @@ class EstimatorLearner:
         self._start: Vector | None = None
 
     def _set_optimiser(self, plan: Plan) -> None:
-        self._adamw = plan.training.optimiser == "adamw"
+        self._adamw = plan.training.optimiser != "sgd"
         self._damping = damping(plan, self._train_x)
         if self._regression and self._kind == "sklearn-sgd":
             # It steps after every sample, so it takes normalised least mean squares.

@@ -1,8 +1,10 @@
-"""What a peer makes of the keys that are "auto", by its own module, loader and samples."""
+"""What a peer makes of the keys that are "auto", by its own loader and samples.
+
+The rate is not among them. The sites choose that together, in `peer.rounds.race`.
+"""
 
 from __future__ import annotations
 
-import math
 from typing import Any, Final, NamedTuple
 
 import numpy as np
@@ -15,45 +17,30 @@ from peer.plan import Plan
 from peer.plan.adjustment import OF_OPTIMISER, with_values
 from peer.plan.catalog import FLOWER
 from peer.plan.fitted_keys import STEPS
-from peer.plan.module_settings import share_of_small_site
 
-FULL_RATE_UP_TO: Final = 10_000
-"""[choice] Beyond so many trained weights, the learning rate falls with the third root of their
-number. The usual initial weights shrink nearly so when a network's layers are widened."""
-RATE_OF_REGRESSION: Final = 1 / 3
-"""[choice] The factor of a regression's rate. Its loss never flattens, as cross-entropy does."""
 _CHANCE: Final = 0.01
 """[choice] The level of the test of whether a peer's classes are spread evenly."""
 
 
 class Sizes(NamedTuple):
-    """A peer's trained `weights` and training `samples`, its loader's `batch`, and whether it
-    `has_step` of the user's."""
+    """A peer's training `samples`, its loader's `batch`, and whether it `has_step` of the
+    user's."""
 
-    weights: int
     samples: int
     batch: int
     has_step: bool
 
 
 def tailored(plan: Plan, sizes: Sizes) -> Plan:
-    """Return the plan by which a peer trains. It has nothing left to tailor."""
+    """Return the plan by which a peer trains. Only its rate may be left open."""
     if sizes.has_step:
         plan = for_own_step(plan)
     if not plan.training.tailor:
         return plan
     plan = _with_steps(with_loaders_batch(plan, sizes.batch), sizes)
-    training = plan.training
-    update: dict[str, Any] = {"tailor": ()}
-    if "lr" in training.tailor:
-        by_size = (FULL_RATE_UP_TO / max(FULL_RATE_UP_TO, sizes.weights)) ** (1 / 3)
-        by_task = RATE_OF_REGRESSION if plan.task.kind == "regression" else 1.0
-        # AdamW's steps are all about as long, so their noise grows with the root of their number.
-        by_steps = math.sqrt(_share_of_short_round(plan, sizes.samples))
-        update["lr"] = training.lr * by_size * by_task * by_steps
-    if "weight_decay" in training.tailor:
-        update["weight_decay"] = training.weight_decay * share_of_small_site(sizes.samples)
-    return plan.model_copy(update={"training": training.model_copy(update=update)})
+    left_open = tuple(key for key in plan.training.tailor if key == "lr")
+    training = plan.training.model_copy(update={"tailor": left_open})
+    return plan.model_copy(update={"training": training})
 
 
 def _with_steps(plan: Plan, sizes: Sizes) -> Plan:
@@ -66,24 +53,6 @@ def _with_steps(plan: Plan, sizes: Sizes) -> Plan:
     if sizes.has_step:  # it gets what its loader would give it
         update = {"steps": None, "epochs": 1}
     return plan.model_copy(update={"training": training.model_copy(update=update)})
-
-
-def _share_of_short_round(plan: Plan, samples: int) -> float:
-    """Return the steps that the default rate suits, as a share of at most 1 of a peer's round."""
-    training = plan.training
-    steps = training.steps or training.epochs * samples / training.batch
-    return STEPS[0] / max(STEPS[0], steps)
-
-
-def tensor_share(plan: Plan, sizes: Sizes) -> float:
-    """Return the `peer.learning.training.optimisation.AdamW.share_squares` of a peer. It is part of
-    fitting the rate, so a rate that is taken exactly has none.
-
-    [choice] It is 0 in the shortest round, which no weight drifts far in, and approaches a half.
-    """
-    if "lr" not in plan.training.tailor:
-        return 0.0
-    return (1 - _share_of_short_round(tailored(plan, sizes), sizes.samples)) / 2
 
 
 def for_own_step(plan: Plan) -> Plan:

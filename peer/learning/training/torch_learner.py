@@ -1,4 +1,4 @@
-"""Local training of one torch module by momentum SGD, by AdamW, or by a step of the user's.
+"""Local training of one torch module by momentum SGD, AdamW or Muon, or by a step of the user's.
 
 The module's parameters are views of one flat tensor, so a model enters and leaves in one copy and
 an optimiser step is a few operations, however many layers there are.
@@ -21,6 +21,7 @@ from torch.nn.parameter import is_lazy
 from peer.base.contrast import Contrast
 from peer.base.files.shelf import set_aside
 from peer.base.logs import warn_once
+from peer.base.recipe import DAMPED
 from peer.base.rng import GLOBAL_RNG, Purpose, integer_seed
 from peer.base.user_code import user_code_errors
 from peer.compute.device import find_device
@@ -50,18 +51,21 @@ from peer.learning.training.model_checks import (
     check_output,
     fewest_in_batch,
 )
-from peer.learning.training.optimisation import OPTIMISERS, AdamW, Loss, MlpGradient
+from peer.learning.training.muon import Muon, hidden_matrices, is_cheap
+from peer.learning.training.optimisation import AdamW, Loss, MlpGradient, Sgd, optimiser_for
 from peer.learning.training.own_module import caller_for, own_step_for, warn_of_privacy
 from peer.learning.training.own_step.beside_vector import BesideVector
 from peer.learning.training.own_step.step import OwnStep
 from peer.learning.training.prior import PRIOR, log_prior, loss_saved
 from peer.learning.training.privacy import PrivateSgd, Sampling
+from peer.learning.training.recipe import RECIPE, SiteRecipe, calibrated_brier
 from peer.learning.training.schedule import (
     damping_of,
     epoch_orders,
     judging,
     learning_rate,
     loss_sample,
+    samples_per_round,
     with_eps,
 )
 from peer.learning.training.scoring import Scorer, class_weights
@@ -70,15 +74,16 @@ from peer.learning.training.tailoring import (
     Sizes,
     needs_prior,
     tailored,
-    tensor_share,
     warn_of_idle_adjustments,
     with_loaders_batch,
     without_choices,
 )
 from peer.learning.training.tallied_tasks import task_of_labels
-from peer.learning.training.tasks import Task, loss_units, output_count, task_for
+from peer.learning.training.tasks import CLASSIFICATION, Task, loss_units, output_count, task_for
 from peer.plan import Plan
 from peer.plan.adjustment import with_values
+from peer.plan.catalog import HEAD
+from peer.plan.recipes import leaves_rate_open
 
 _CHUNK, _CHUNK_VALUES = 200, 1 << 22
 """Samples, and their values, of a forward pass when nothing is trained: they bound the memory of
@@ -104,9 +109,10 @@ class TorchLearner:
         budget: Budget | None = None,
         task: Task | None = None,
         step: Callable[..., object] | None = None,
+        recipe: SiteRecipe | None = None,
     ) -> None:
         """Where the plan asks for privacy, `budget` is what may still be spent: all if not given.
-        `task` is the plan's built-in one if not given.
+        `task` is the plan's built-in one if not given. A site's learners share their `recipe`.
 
         Raises UserError when `device` is not there or the module does not fit the data or the
         plan's privacy.
@@ -117,8 +123,8 @@ class TorchLearner:
         self._module = to_device(module, self._device, data.calling)
         self._calling = data.calling
         self._resting = [] if data.calling is None else resting_parts(module)
-        self._index = index
-        self._ties = data.ties
+        self.index, self.ties = index, data.ties
+        self.recipe = recipe or SiteRecipe()
         self._damping = damping_of(plan, data)
         self._founding_damping = damping_of(plan.founding, data) if plan.adjusted_keys else None
         self._at_once = module.at_once if isinstance(module, InParts) else None
@@ -154,7 +160,9 @@ class TorchLearner:
         self._draws = True  # whether training draws from torch's generator; known after a round
         self._written_out = MlpGradient.applies(self._module, self._loss, plan)
         self._bind(frozen_names(self._module, self._blank, self.caller, self._device))
-        self._tailor(plan, Sizes(self.manifest.trainable, self.samples, data.batch_size, has_step))
+        self._sizes = Sizes(self.samples, data.batch_size, has_step)
+        self._given_plan, self._plan = plan, self._tailored(plan)
+        warn_of_idle_adjustments(plan, self._sizes)
         self._feed = Feed(self._train, given, index, fewest=self._fewest, at_once=self._at_once)
         self._step = own_step_for(plan, self._module, step, self._resting) if has_step else None
         self._beside = BesideVector(self._module, self._step)
@@ -167,13 +175,6 @@ class TorchLearner:
             self._private = PrivateSgd(
                 self._module, plan, index, self.samples, self._loss, caller=self.caller
             )
-
-    def _tailor(self, plan: Plan, sizes: Sizes) -> None:
-        self._sizes = sizes
-        self._plan = self.plan_in_use(plan)
-        self._tensor_share = tensor_share(plan, sizes)
-        self._founding_tensor_share = tensor_share(plan.founding, sizes)
-        warn_of_idle_adjustments(plan, sizes)
 
     def _two_inputs(self, shape: tuple[int, ...]) -> Given:
         """Return inputs to try the module on: real ones for a user's module, and else zeros."""
@@ -262,21 +263,40 @@ class TorchLearner:
 
     def plan_in_use(self, plan: Plan) -> Plan:
         """Return a plan with the training that it means for this module and these data."""
+        return self.recipe.applied_to(self._tailored(plan))
+
+    def _tailored(self, plan: Plan) -> Plan:
         plan = tailored(with_eps(plan, self._calling), self._sizes)
         return without_choices(plan) if is_uncertain(self._calling) else plan
+
+    @property
+    def open_plan(self) -> Plan | None:
+        """The plan that leaves this learner's rate to a race; None if there is none to choose.
+        The model alone goes by the founding values, so they count after an adjustment, too."""
+        plans = () if self.has_own_step else (self._given_plan, self._given_plan.founding)
+        return next(filter(leaves_rate_open, plans), None)
+
+    def suits_muon(self) -> bool:
+        """Tell whether the module has hidden matrices, and Muon `is_cheap` for them."""
+        batch = self._plan.training.batch
+        return is_cheap(self._module, self._hidden_matrices(), self._blank, self.caller, batch)
+
+    def _hidden_matrices(self) -> list[str]:
+        if self.recipe.matrices is None:
+            self.recipe.matrices = hidden_matrices(self._module, self.groups()[HEAD])
+        return self.recipe.matrices
 
     def following(self, plan: Plan) -> Self:
         """Return a learner of the same module and data that trains by another plan's schedule.
         If that has the founding values, nothing of an adjustment remains."""
         other = copy.copy(self)
-        other._plan = self.plan_in_use(plan)
+        other._plan = self._tailored(plan)
         other._began = None
         if self._founding_damping is not None and not plan.adjusted_keys:
             other._damping = self._founding_damping
-            other._tensor_share = self._founding_tensor_share
             if other._plan.training.batch < self._fewest:  # only the edit has made it trainable
                 batch = {"training.batch": self._plan.training.batch}
-                other._plan = self.plan_in_use(with_values(plan, batch))
+                other._plan = self._tailored(with_values(plan, batch))
         return other
 
     def holding_out(self) -> Self:
@@ -298,14 +318,12 @@ class TorchLearner:
         if self._step is not None:
             with self.watching_base():
                 return self._fit_by_step(self._step, model, t)
-        lr = learning_rate(self._plan, t) * self._damping
+        plan = self.recipe.applied_to(self._plan)
+        matrices = self._hidden_matrices() if plan.training.optimiser == "muon" else []
         self._flat.load(model)
         in_training(self._module, self._resting)
-        optimiser = OPTIMISERS[self._plan.training.optimiser](self._flat, self._plan, lr)
-        optimiser.go_on(self._beside.optimiser)
-        if isinstance(optimiser, AdamW):
-            optimiser.share_squares(self._flat.gradients(), self._tensor_share)
         with self._seeded(t), self._flat.momentum():
+            optimiser = self._optimiser(plan, t, matrices)
             written_out = self._written_out and MlpGradient(self._module, self._loss, self._prior)
             for draw, rows in enumerate(self._batches(t), t * STEPS):
                 parts = self._feed.parts(rows, draw, is_private=self._private is not None)
@@ -320,6 +338,19 @@ class TorchLearner:
         del optimiser  # its memory is needed for the vector
         self._flat.check_frozen()
         return self._flat.vector()
+
+    def _optimiser(self, plan: Plan, t: int, matrices: list[str]) -> Sgd | AdamW:
+        lr = learning_rate(plan, t) * self._damping
+        optimiser: Sgd | AdamW
+        if plan.training.optimiser == "muon":
+            optimiser = Muon(self._flat, plan, lr, matrices)
+        else:
+            optimiser = optimiser_for(self._flat, plan, lr)
+        if isinstance(optimiser, AdamW) and plan.training.optimiser in DAMPED:
+            steps = samples_per_round(plan, self.samples) / min(plan.training.batch, self.samples)
+            optimiser.share_squares(self._flat.gradients(), steps)
+        optimiser.go_on(self._beside.optimiser)
+        return optimiser
 
     def watching_base(self) -> AbstractContextManager[None]:
         """Return a block after which UserError is raised if a user's step has changed a frozen
@@ -352,10 +383,11 @@ class TorchLearner:
         return trained
 
     def local_state(self) -> LocalState:
-        """Return the module's tensors that are no part of the vector, the personal prior, and the
-        optimisers and attributes of a step, by name. Training changes none of these arrays."""
+        """Return the module's tensors that are no part of the vector, the personal prior, the
+        recipe, and the optimisers and attributes of a step, by name. Training changes none of these
+        arrays."""
         prior = {} if self._prior is None else {PRIOR: as_array(self._prior).copy()}
-        return self._flat.local_state() | prior | self._beside.of_step
+        return self._flat.local_state() | prior | self.recipe.tensors() | self._beside.of_step
 
     def restore(self, state: LocalState) -> None:
         """Take over a `local_state`. Raises ValueError for that of another model."""
@@ -363,7 +395,8 @@ class TorchLearner:
             if prior.shape != (self._width,) or prior.dtype != np.float32:
                 raise ValueError(f"a prior of shape {prior.shape} for {self._width} classes")
             self._prior = torch.tensor(prior, device=self._device)
-        others = {name: value for name, value in state.items() if not name.startswith(PRIOR)}
+        self.recipe.restore(state)
+        others = {name: own for name, own in state.items() if not name.startswith((PRIOR, RECIPE))}
         self._beside.restore(self._flat, others)
         self._began = None
 
@@ -381,7 +414,7 @@ class TorchLearner:
 
         A loss that is not finite comes as infinity: such a model resembles nobody's.
         """
-        return self._losses(models, loss_sample(self._plan, self._index, t, self.samples))
+        return self._losses(models, loss_sample(self._plan, self.index, t, self.samples))
 
     def held_losses(self, models: list[Vector]) -> list[float]:
         """Return each model's mean loss on the samples held out; infinity as above."""
@@ -390,7 +423,7 @@ class TorchLearner:
         return self._losses(models, self._held())
 
     def _held(self) -> npt.NDArray[np.int64]:
-        held = judging(self._plan, self._index, self.samples, self._ties)
+        held = judging(self._plan, self.index, self.samples, self.ties)
         if not len(held):
             raise ValueError("no samples are held out")
         return held
@@ -399,7 +432,7 @@ class TorchLearner:
         """Compare two models [e] sample by sample; see `peer.learning.learner.contrast_of`."""
         if is_uncertain(self._calling):
             return Contrast(0.0, 0.0)
-        samples = self._held() if held else loss_sample(self._plan, self._index, t, self.samples)
+        samples = self._held() if held else loss_sample(self._plan, self.index, t, self.samples)
         x, y = self._feed.scored(samples)
         models = [model, rival, self._initial]
         losses = self._inference().judged(models, x, y, self._loss.of_samples)
@@ -421,6 +454,23 @@ class TorchLearner:
         else:
             losses = [inference.mean_loss(model, x, y) for model in models]
         return [loss if math.isfinite(loss) else math.inf for loss in losses]
+
+    @property
+    def classifies(self) -> bool:
+        """Whether each sample has one class as its label."""
+        return self._loss.task is CLASSIFICATION and self._train[1].ndim == 1
+
+    def validation_error(self, model: Vector, samples: npt.NDArray[np.int64]) -> float:
+        """Return the mean error of `model` [e] on some training or validation samples [m]: the
+        `calibrated_brier` if it `classifies`, and else the task's loss. It may not be finite."""
+        x, y = self._feed.scored(samples)
+        inference = self._inference()
+        if not self.classifies:
+            (sums,) = inference.judged([model], x, y, self._loss.summed)
+            return float(sum(sums) / inference.units(y))
+        (logits,) = inference.judged([model], x, y, lambda outputs, _: as_array(outputs))
+        weights = None if self._loss.weights is None else as_array(self._loss.weights)
+        return calibrated_brier(np.concatenate(logits), as_array(y), weights)
 
     def with_own_statistics(self, model: Vector, samples: npt.NDArray[np.int64]) -> Vector:
         """Return `model` [e] with BatchNorm's statistics of some training samples [m], if that
@@ -535,12 +585,12 @@ class TorchLearner:
             yield
             return
         if self._step is not None or self._feed.loader is not None:  # they may use any generator
-            with seeded(integer_seed(self._plan.seed, Purpose.DROPOUT, index=self._index, t=t)):
+            with seeded(integer_seed(self._plan.seed, Purpose.DROPOUT, index=self.index, t=t)):
                 yield
             return
         is_on_gpu = self._device.type != "cpu"
         with GLOBAL_RNG, torch_generators_kept():
-            seed_torch(integer_seed(self._plan.seed, Purpose.DROPOUT, index=self._index, t=t))
+            seed_torch(integer_seed(self._plan.seed, Purpose.DROPOUT, index=self.index, t=t))
             before = torch.get_rng_state()
             yield
             self._draws = is_on_gpu or not torch.equal(before, torch.get_rng_state())
@@ -564,7 +614,7 @@ class TorchLearner:
         training samples of the peers that this learner stands for. Raises UserError.
         """
         state, draws = self._flat.local_state(), self._draws
-        order = next(epoch_orders(self._plan, self._index, 1, self.samples, self._ties))
+        order = next(epoch_orders(self._plan, self.index, 1, self.samples, self.ties))
         with self._seeded(0):
             if self._step is None:
                 self._trial().run(order, others)

@@ -76,7 +76,7 @@ class MaskedMeans(Bystander):
 
     def skip_to(self, t: int) -> None:
         """Tell those who wait that this peer takes part in no mean before round t."""
-        self._stand_at(AddUp(t, Of.NETWORKS).number - 1, is_adding=False)
+        self._stand_at(AddUp(t, min(Of)).number - 1, is_adding=False)
 
     async def add_up(self, request: AddUp, part: Part) -> Mean | None:
         """Return the mean that this peer takes with the others, or None."""

@@ -11,6 +11,7 @@ from typing import Any, Final
 from peer.base.tasks import wait_at_most
 from peer.network.transport.strain import Strain
 from peer.network.wire.messages import (
+    AskRace,
     Await,
     AwaitAll,
     Collect,
@@ -108,6 +109,6 @@ class Activity:
 
 def is_work(request: Request[Any]) -> bool:
     """Tell whether a round or a fit waits for the answer to a request."""
-    if isinstance(request, Probe | Lookup | Pull | Consult | Collect | Await | AwaitAll):
+    if isinstance(request, Probe | Lookup | Pull | Consult | AskRace | Collect | Await | AwaitAll):
         return request.wait > 0
     return isinstance(request, Fetch)

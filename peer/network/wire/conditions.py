@@ -14,11 +14,12 @@ from pydantic import BaseModel, ConfigDict, Field
 from peer.base.code_probe import CodeProbe
 from peer.base.condition import Cause, Condition, Ending, HeldFit
 from peer.base.names import printable
+from peer.base.recipe import Chosen, Optimiser, Recipe
 from peer.metrics.groups import MOST_COLUMNS, Grouping, Place
 from peer.metrics.verdict import OMITTED_IF_NONE
 from peer.network.wire.fields import Index
 from peer.plan import Plan
-from peer.plan.tables.common import MODULE
+from peer.plan.tables.common import MAX_PEERS, MODULE
 
 MAX_NAMES: Final = 32
 MAX_MEMBERS: Final = 1024
@@ -113,6 +114,23 @@ def _with_short_names(grouping: Grouping) -> Grouping:
     return grouping.model_copy(update={"columns": tuple(columns)})
 
 
+class ToldChoice(_Told):
+    """A `Chosen` recipe."""
+
+    optimiser: Optimiser
+    lr: Annotated[float, Field(gt=0, allow_inf_nan=False)]
+    sites: Annotated[int, Field(ge=0, le=MAX_PEERS)]
+
+    @classmethod
+    def of(cls, chosen: Chosen) -> ToldChoice:
+        """Return a choice as it is told."""
+        return cls(**chosen.to_json())
+
+    def as_chosen(self) -> Chosen:
+        """Return the choice that was told."""
+        return Chosen(Recipe(self.optimiser, self.lr), self.sites)
+
+
 class ToldCondition(_Told):
     """A device's notices and fit, and its `ending` if these are its last words.
 
@@ -128,6 +146,7 @@ class ToldCondition(_Told):
     apart: Annotated[_Members | None, OMITTED_IF_NONE] = None
     is_copy: Annotated[bool | None, OMITTED_IF_NONE] = None
     code: Annotated[CodeProbe | None, OMITTED_IF_NONE] = None
+    training: Annotated[ToldChoice | None, OMITTED_IF_NONE] = None
 
     @classmethod
     def of(cls, condition: Condition, ending: Ending | None = None) -> ToldCondition:
@@ -152,6 +171,7 @@ class ToldCondition(_Told):
             module=condition.module,
             apart=condition.apart and condition.apart[:MAX_MEMBERS],
             code=condition.code,
+            training=condition.training and ToldChoice.of(condition.training),
         )
 
     def notice(self, cause: Cause) -> ToldNotice | None:
@@ -171,7 +191,7 @@ class ToldCondition(_Told):
         told: dict[str, object] = {"notices": notices, "fit": fit}
         if plan.hides_scores:
             # A site's code may hold figures of its data, such as the mean that it subtracts.
-            told |= {"apart": None, "code": None}
+            told |= {"apart": None, "code": None, "training": None}
             told["notices"] = tuple(own for own in notices if own.cause != Cause.KEPT_MODEL)
         return self.model_copy(update=told)
 

@@ -16,6 +16,7 @@ from peer.network.wire.messages import (
 )
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM, FLOWER
+from peer.plan.recipes import leaves_rate_open
 from peer.plan.safety import GROUPS_REVEAL
 
 MASKED = "masked-sum"
@@ -23,12 +24,13 @@ _NO_COLUMNS = "no column, class or statistic, since only your own code reads the
 _WIRE = {
     "presence": "enrol announce members known ping pong ping-request leave done await reached meet "
     "met sync shared refused probe lookup pull consult collect fetch fetch-start describe share "
-    "tell-condition check-condition held-condition await-all all-reached pull-arrays",
+    "tell-condition check-condition held-condition await-all all-reached pull-arrays ask-race",
     "columns": "description guess",
     "progress": "observed conclusion",
     "model": "model parcel arrays",
     "sketch": "sketches entries",
     "errors": "summary report",
+    "training": "race-result",
 }
 _KINDS = {message: kind for kind, messages in _WIRE.items() for message in messages.split()}
 _TOPICS = {
@@ -110,6 +112,11 @@ def contents_of(plan: Plan, *, is_opaque: bool = False) -> dict[str, Content]:
         if plan.traits.is_central or (plan.blends and not plan.has_noise):
             errors = "" if plan.has_noise else ", and the errors of its models on some of them"
             found["errors"] = Content(f"its number of rows{errors}", to)
+    if leaves_rate_open(plan) and not (plan.has_noise or plan.traits.is_alone or is_opaque):
+        of_race = "which optimiser and rate the sites have chosen"
+        if not plan.by_sums:
+            of_race = f"its validation error with each of a few optimisers and rates, and {of_race}"
+        found["training"] = Content(of_race, members)
     return found
 
 

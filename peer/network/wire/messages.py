@@ -19,6 +19,7 @@ from pydantic import ConfigDict, Field
 
 from peer.metrics.difference import Overall
 from peer.metrics.verdict import OMITTED_IF_NONE, Verdict
+from peer.network.wire.conditions import ToldChoice
 from peer.network.wire.fields import (
     CHUNK,
     MAX_DESCRIPTION,
@@ -267,6 +268,28 @@ class Consult(Request[Summary]):
     kind: Literal["consult"] = "consult"
     round: Round
     staleness: Annotated[int, Field(ge=0, le=1000)] | None
+    wait: Annotated[float, Field(ge=0, le=60)]
+
+
+class RaceResult(Reply):
+    """Reply to `AskRace`: by recipe, the sender's `errors` on so many validation `samples`, if it
+    gives any; and what it has `chosen`, if it has and may tell."""
+
+    kind: Literal["race-result"] = "race-result"
+    errors: Annotated[
+        dict[Annotated[str, Field(max_length=32)], Annotated[float, Field(ge=0, le=1)]],
+        Field(max_length=16),
+    ] = Field(default_factory=dict)
+    samples: Annotated[int, Field(ge=0, le=2**40)] = 0
+    chosen: Annotated[ToldChoice | None, OMITTED_IF_NONE] = None
+
+
+class AskRace(Request[RaceResult]):
+    """Send your errors in a `heat` of `peer.rounds.race`, or without one your choice. Wait up to
+    `wait` seconds for that, and then refuse. With no time to wait, say what you have."""
+
+    kind: Literal["ask-race"] = "ask-race"
+    heat: Annotated[int, Field(ge=0, le=1)] | None
     wait: Annotated[float, Field(ge=0, le=60)]
 
 

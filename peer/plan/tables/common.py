@@ -16,6 +16,8 @@ class PlanTable(BaseModel):
 MAX_PEERS = 100_000
 LEAST_MEMBERS = 3
 """Of a masked sum. Of two members, each could subtract its own values from it."""
+LEAST_SHARED = 3
+"""[choice] Validation rows from which on their errors leave a site."""
 MANY_MEMBERS = 6
 """[choice] Among fewer, two sums of one figure, such as of a mean and of its square, may let a
 member solve for the others' figures. So the second of such sums takes only rough values."""

@@ -23,13 +23,17 @@ LEAST_IN_ROUND: Final = 10
 
 
 class TrainingPlan(PlanTable):
-    """Local training: momentum SGD or AdamW, a fresh optimiser every round.
+    """Local training: momentum SGD, AdamW or Muon, a fresh optimiser every round.
 
-    A number is used as it stands. With "auto" in its place, each peer fits the key to its torch
-    module and samples, and "auto from 0.005" also gives the value to start from.
+    A number is used as it stands. With "auto" in its place, panmesh finds the value for a torch
+    module, and "auto from 0.005" also gives the value to start from.
     """
 
-    optimiser: Literal["sgd", "adamw"] = Field(default="sgd", description="the optimiser")
+    optimiser: Literal["sgd", "adamw", "damped-adamw", "muon", "auto"] = Field(
+        default="sgd",
+        description='the optimiser; "auto": damped AdamW or Muon, whichever wins the race for the '
+        "rate, and AdamW if the rate is a number",
+    )
     steps: int | None = Field(
         default=None,
         ge=1,
@@ -49,16 +53,16 @@ class TrainingPlan(PlanTable):
     lr: float = Field(
         default=0.05,
         gt=0,
-        description='learning rate of round 1; "auto": 0.02 (with SGD 0.003), and less for over '
-        "10,000 weights, for over 12 steps and for a regression",
+        description='learning rate of round 1; "auto": the sites choose it by a race on their '
+        "validation samples",
     )
     lr_decay: float = Field(default=0.99, gt=0, le=1, description="factor on lr after each round")
     cosine: bool = Field(
         default=False, description="let lr fall along a cosine until each usable model"
     )
-    tailor: tuple[Literal["lr", "steps", "batch", "prior", "weight_decay"], ...] = Field(
+    tailor: tuple[Literal["lr", "steps", "batch", "prior"], ...] = Field(
         default=(),
-        max_length=5,
+        max_length=4,
         description='another way to write "auto from": the keys that each peer fits, starting from '
         'their values; if not given, those that are "auto"',
     )
@@ -70,11 +74,7 @@ class TrainingPlan(PlanTable):
         description="AdamW's eps; if not given, 1e-8 for your own module on arrays or loaders "
         "that it takes as they are, and otherwise 0.001",
     )
-    weight_decay: float = Field(
-        default=0.0,
-        ge=0,
-        description='L2 penalty; "auto": 0.15 (with SGD 0.01), and less for over 384 samples',
-    )
+    weight_decay: float = Field(default=0.0, ge=0, description="L2 penalty")
     statistics: Literal["average", "local"] = Field(
         default="average",
         description="whether BatchNorm's running statistics are averaged like weights, or stay "

@@ -40,6 +40,7 @@ from peer.rounds.live.context import LiveRounds, PeerContext
 from peer.rounds.live.lateness import Stage, in_the_rounds
 from peer.rounds.live.model_notices import note_renewal, note_step
 from peer.rounds.live.parcels import Expected, Offer, Parcels
+from peer.rounds.live.race import LiveRace
 from peer.rounds.live.snapshots import PATIENCE, RESTING_PATIENCE
 from peer.rounds.permutation import Permutation
 from peer.rounds.result import Result
@@ -105,12 +106,14 @@ class Coordinated(LiveRounds):
         self._diverged_in = 0
         self._has_just_renewed = False
         self._accepted = self._lost = False
+        self._race = LiveRace(context, self._in_worker)
         self._pause = QUICK
         self._rng = generator(plan.seed, Purpose.TOPOLOGY, index=self.index)
 
     def serve(self) -> None:
         """Answer the coordinator from now on."""
         self._transport.router.add(Fetch, self._answer_fetch)
+        self._race.serve()
 
     def _answer_fetch(self, request: Fetch) -> Response:
         if self._coordinator_peer not in (None, request.sender):
@@ -144,6 +147,7 @@ class Coordinated(LiveRounds):
     async def _try(self, task: Task) -> None:
         try:
             with self._transport.activity.working():
+                await self._race.run(self.learner, self.service, task.round)
                 await self._do(task)
         except ProtocolError as error:
             await self._blame(error)
@@ -170,6 +174,7 @@ class Coordinated(LiveRounds):
         self._recorder.resume(checkpoint)
         self.service.resume(checkpoint.t)
         self._model = checkpoint.exported
+        self._race.resume(self.learner)
         note_renewal(self.state.condition, self.learner)
         self._advance(checkpoint.t, None)
         if checkpoint.t < self.plan.last:

@@ -42,6 +42,7 @@ from peer.rounds.live.lateness import Stage, in_the_rounds
 from peer.rounds.live.model_notices import note_renewal, note_step
 from peer.rounds.live.pace import Pace
 from peer.rounds.live.pulls import Received
+from peer.rounds.live.race import LiveRace
 from peer.rounds.live.snapshots import Snapshot, SnapshotStore
 from peer.rounds.local_work import LocalWork
 from peer.rounds.result import Result
@@ -95,6 +96,7 @@ class GossipRounds(LiveRounds):
         self._laggards = Laggards(
             context, self._lateness, self.exchange.barrier, self.pace.is_hurried
         )
+        self._race = LiveRace(context, self._in_worker)
         self._notes: dict[str, Any] = {}
 
     @property
@@ -109,6 +111,7 @@ class GossipRounds(LiveRounds):
     def serve(self) -> None:
         """Answer the other peers from now on."""
         self.exchange.serve(self.pace.asked_for)
+        self._race.serve()
 
     def restore(self, checkpoint: Checkpoint) -> None:
         """Take up a checkpoint before the run. Raises StateError for one that is of no use."""
@@ -118,6 +121,7 @@ class GossipRounds(LiveRounds):
             self._work.restore(with_model_in_use(checkpoint, self.plan, self.state.path))
         except ValueError as error:
             raise StateError(f"the checkpoint in {self.state.path} is of no use: {error}") from None
+        self._race.resume(self.learner)
         self._show_tests()
         note_renewal(self.state.condition, self.learner)
         if self.plan.rounds <= checkpoint.t < self.plan.last:
@@ -194,6 +198,7 @@ class GossipRounds(LiveRounds):
             return finished + 1
         await self._gather_quorum(restarted=restarted)
         self.state.condition.clear(Cause.AWAITS_START)
+        await self._race.run(self.learner, self.service, finished + 1)
         return await self._keep_up(finished + 1)
 
     def _living(self) -> list[Status]:

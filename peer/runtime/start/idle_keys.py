@@ -79,7 +79,7 @@ def idle_keys(plan: Plan, code: OwnCode = "none") -> dict[str, str]:
         of_optimiser.remove("training.cosine")
     # A blend tunes its candidates in longer rounds.
     has_one_step = training.steps == 1 and "steps" not in training.tailor and not plan.blends
-    beyond_rounding = "beyond rounding " if training.optimiser == "adamw" else ""
+    beyond_rounding = "beyond rounding " if training.optimiser != "sgd" else ""
     has_gate = plan.gated or traits.gate is not None or traits.validates
     may_have_sums = plan.has_sums or plan.by_sums or traits.is_alone or plan.privacy.enabled
     # Each row has whether a cause holds, its words, and the keys that it makes idle.
@@ -113,7 +113,7 @@ def idle_keys(plan: Plan, code: OwnCode = "none") -> dict[str, str]:
             ["training.momentum"],
         ),
         (training.steps is not None, "beside training.steps", ["training.epochs"]),
-        (training.optimiser != "adamw", 'without optimiser = "adamw"', ["training.eps"]),
+        (training.optimiser == "sgd", 'with optimiser = "sgd"', ["training.eps"]),
         (plan.merge is None, "without matching.merge", ["matching.merge_rounds"]),
         (
             partition.kind == "sites",

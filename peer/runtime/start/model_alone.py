@@ -24,6 +24,7 @@ from peer.plan.methods import ALONE
 from peer.rounds import rules
 from peer.rounds.blending import BLENDING
 from peer.rounds.live.hang_watch import HangWatch
+from peer.rounds.live.race import race_alone
 from peer.runtime.module.new_code import with_fitting
 from peer.runtime.module.probes import ProbeMaker, can_be_probed
 from peer.storage import made_alone
@@ -130,9 +131,9 @@ class ModelAlone:
         if (t and t != self._round) or condition.is_moving:
             self._round = t
             self._idle_looks = 0
-        # A fit is usually over soon, but on a slow link it takes many minutes.
-        is_fitting = Cause.FITTING in condition.notices
-        return self._is_offline or self._idle_looks >= (4 * LOOKS if is_fitting else LOOKS)
+        # A fit or a race is usually over soon, but a slow link or device takes many minutes.
+        is_busy = Cause.FITTING in condition.notices or Cause.RACING in condition.notices
+        return self._is_offline or self._idle_looks >= (4 * LOOKS if is_busy else LOOKS)
 
     async def stand_in(self, tensors: LocalState | None) -> None:
         """Make a model of the last offer at once, from those of the `tensors` that fit, to stand in
@@ -158,6 +159,7 @@ class ModelAlone:
         carried = with_fitting(learner, learner.initial(), tensors or {}, even_all=True)
         model = learner.initial() if carried is None else carried
         is_large = is_set_aside(learner.initial())
+        await race_alone(learner, watch.run)
         for t in range(1, plan.rounds + 1):
             fit = partial(learner.fit, t=t)
             trained = await watch.run(rules.train, fit, model, model, plan, learner.manifest)

@@ -23,8 +23,7 @@ from peer.joining.agreement.protocol import Agreement, Check
 from peer.joining.errands import fetch_start
 from peer.joining.joining import Joining
 from peer.joining.task_guess import awaits_task, decided_task, guess_task, tell_guess, with_task
-from peer.learning.blend.access import Proxy
-from peer.learning.learner import Learner
+from peer.learning.learner import Learner, Proxy
 from peer.learning.personal import PartlyPersonal, with_personal
 from peer.learning.training.budget import Budget, SharedBudget
 from peer.learning.trial import try_learner

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from peer.base.files.formats import RUN
+from peer.base.recipe import TRAINING, Chosen, most_common
 from peer.metrics.app_text import app_summary
 from peer.metrics.headline import headline_of
 from peer.metrics.rows import MetricRow, TopologyRow, clusters_found, is_untrained
@@ -78,6 +79,7 @@ class RunTally:
         loss = _mean(_present(row.loss for row in honest))
         judged = (self._judged.get(row.index, row) for row in honest)
         verdicts = [verdict_in(plan, row, self._judged_choices.get(row.index)) for row in judged]
+        common = most_common(filter(None, (Chosen.in_json(row.notes) for row in honest)))
         return {
             "method": plan.method,
             "dataset": plan.data,
@@ -110,6 +112,7 @@ class RunTally:
             "diverged_rounds": self._diverged.total(),
             "diverged_peers": sum(count > 0 for count in self._diverged.values()),
             "untrained_peers": sum(self._untrained.values()),
+            **({TRAINING: common[0].to_json()} if common else {}),
             "wall_s": round(wall_s, 3),
             "version": panmesh_version(),
             **RUN.fields,

@@ -10,7 +10,8 @@ import numpy as np
 from peer.base.user_code import user_code_errors
 from peer.data.dataset.dataset import Array, Dataset
 from peer.learning.blend.alone.own_models import OwnModels
-from peer.learning.blend.candidates import CANDIDATES, MEAN, NETWORK
+from peer.learning.blend.blend import Blend
+from peer.learning.blend.candidates import CANDIDATES, INITIAL, MEAN, NETWORK
 from peer.learning.blend.progress import OWN
 from peer.learning.training.tasks import CLASSIFICATION, Task, unscaled
 from peer.plan import Plan
@@ -44,24 +45,28 @@ def alone(
     if NETWORK in own.shares:
         own.train(plan.last + plan.training.fine_tune, OWN)
     trainings = [own.tested(), *own.tested_otherwise()] if plan.tailored else []
+    network, kind = own.network(OWN), own.kind
+    if trainings and (brought := own.better_initial(trainings[0])) is not None:  # as in the verdict
+        network, kind, trainings = own.networks(None).initial(), INITIAL, [brought]
     if plan.task.kind == CUSTOM or dataset.is_tallied:  # such scores cannot be blended
         networks = own.networks(None)
-        outputs = [networks.outputs(own.network(OWN), x) for x in (own.tests().shared, others)]
+        outputs = [networks.outputs(network, x) for x in (own.tests().shared, others)]
         with user_code_errors("the task's scores failed"):
             scores = task.scores(
                 np.concatenate(outputs if len(others) else outputs[:1]), dataset.target
             )
-        return {BEST: Scored(scores, outputs[0], trainings, own.kind)}
+        return {BEST: Scored(scores, outputs[0], trainings, kind)}
     found = {}
     constant = own.better_constant(trainings[0]) if trainings else None
-    kinds = {f"local-{kind}": {kind: 1.0} for kind in OWN_ESTIMATORS if kind in own.estimators}
+    kinds = {f"local-{name}": {name: 1.0} for name in OWN_ESTIMATORS if name in own.estimators}
     for name, shares in (kinds | {BEST: own.shares}).items():
-        blend = own.blend(shares)
+        is_brought = name == BEST and kind == INITIAL
+        blend = Blend({INITIAL: 1.0}, {INITIAL: network}) if is_brought else own.blend(shares)
         scores = np.concatenate([own.scores(blend, x) for x in (own.tests(), own.behind(others))])
         if name == BEST and constant is not None:  # as in the verdict
             scores[:] = task.scores(constant[None]) if task is CLASSIFICATION else constant
         if dataset.target is not None:
             scores = unscaled(scores[:, 0], dataset.target)
         found[name] = Scored(scores)
-    kind = own.kind if constant is None else MEAN
+    kind = kind if constant is None else MEAN
     return found | {BEST: found[BEST]._replace(trainings=trainings, kind=kind)}

@@ -34,8 +34,8 @@ from simulations.experiments.sites.measured.results import MeasuredResults
 from simulations.experiments.sites.measured.trial import MeasuredTrial
 from simulations.experiments.sites.outputs import OutputResults
 from simulations.experiments.sites.page import write_report
-from simulations.experiments.sites.pilots import chosen_settings, with_settings
 from simulations.experiments.sites.planning import plan_sites, read_sites, with_public_ranges
+from simulations.experiments.sites.race import chosen_by_sites
 from simulations.experiments.sites.results import Results
 from simulations.experiments.sites.samples import SiteData
 from simulations.experiments.sites.trials import BaseTrial, WorkersFor
@@ -137,9 +137,10 @@ class Experiment:
             self.lines = replace(self.lines, methods=_possible_methods(trial))
             trial = replace(trial, lines=self._lines_of(self.seeds[0]))
         audience.introduce(self._checked_results(trial, data).introduction)
-        settings = chosen_settings(trial, workers(trial)) if isinstance(trial, Trial) else {}
-        self.lines = replace(self.lines, common=with_settings(self.lines.common, settings))
-        trial = replace(trial, lines=self._lines_of(self.seeds[0]), settings=settings)
+        if (training := chosen_by_sites(trial, workers)) is not None:
+            common = changed(self.lines.common, training.recipe.keys)
+            self.lines = replace(self.lines, common=common)
+            trial = replace(trial, lines=self._lines_of(self.seeds[0]), training=training)
         results = self._checked_results(trial, data)
         reused = [] if folder is None else folder.begin(self._runs_like(trial))
         self._write_plan(trial, data)

@@ -65,8 +65,10 @@ class Findings:
         results, method = self.results, self.plan.method
         rival = BEST if BEST in results.metrics else ALONE
         seed = f" and seed {self.plan.seed}" if len(results.chosen) > 1 else ""
+        of_run = result_in(results.first.folder(method))
         return replace(
-            result_in(results.first.folder(method)),
+            of_run,
+            training=results.first.training or of_run.training,
             headline=results.headline,
             score=results.first_mean(method),
             alone=None if method == ALONE else results.first_mean(rival),
@@ -114,14 +116,7 @@ class Findings:
                 continue  # the table has that remedy
             plan = self.results.first.plan_of(method)
             advice += remedy_lines(plan, table.verdicts, is_trial=True)
-        return advice + self._chosen_settings + self._network_costs
-
-    @property
-    def _chosen_settings(self) -> list[str]:
-        """A sentence on what pilots have chosen, if anything."""
-        settings = self.results.first.settings
-        keys = " and ".join(f"{key} = {value:g}" for key, value in settings.items())
-        return [f"The validation samples of all sites chose {keys}."] if settings else []
+        return advice + self._network_costs
 
     @cached_property
     def _network_costs(self) -> list[str]:

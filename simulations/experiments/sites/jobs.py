@@ -35,6 +35,7 @@ from simulations.experiments.sites.baselines import BEST as BEST  # noqa: PLC041
 from simulations.experiments.sites.baselines import Scored
 from simulations.experiments.sites.store import stored_in
 from simulations.experiments.sites.trials import BaseTrial, Progress, WorkersFor
+from simulations.populations.race import choose_alone
 from simulations.running.maker import PopulationMaker
 from simulations.running.workers import MOST_WORKERS, Workers
 
@@ -95,7 +96,7 @@ class Trial(BaseTrial):
 
     @property
     def suits_workers(self) -> bool:
-        """Whether other processes can do the jobs."""
+        """See `BaseTrial`."""
         inputs = (self.dataset.train_x, self.dataset.test_x)
         return self.can_travel and not any(map(_is_frozen_by_pickle, inputs))
 
@@ -221,6 +222,7 @@ def _scored(trial: Trial, method: str, index: int, model: LearnedModel) -> Score
 def _own_models(trial: Trial, index: int, store: Store | None) -> OwnModels:
     with reusing(store):
         learner, _ = trial.prepare(trial.lines.of_alone, index)
+    choose_alone(learner)
     finishing = blend_stage_in(learner)
     assert finishing is not None
     return finishing.alone

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import re
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Collection, Iterator, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Callable, Collection, Iterator
+from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
 from typing import ClassVar
 
+from peer.base.recipe import Chosen
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Array, Dataset
 from peer.export.learned import model_of_tensors
@@ -48,7 +49,7 @@ class BaseTrial(ABC):
         reused: the lines whose finished runs are in `out` already.
         exports: whether every site's model is written by name.
         pooled: the name of the best model of all sites' rows; empty if there is none.
-        settings: the dotted keys that pilots have chosen, which the lines have already.
+        training: the recipe that the sites have chosen, which the lines have already.
     """
 
     learners_judge: ClassVar[bool] = False
@@ -59,7 +60,7 @@ class BaseTrial(ABC):
     reused: Collection[str] = ()
     exports: bool = False
     pooled: str = ""
-    settings: Mapping[str, float] = field(default_factory=dict)
+    training: Chosen | None = None
 
     @cached_property
     def plan(self) -> Plan:
@@ -104,6 +105,18 @@ class BaseTrial(ABC):
     @abstractmethod
     def has_measure(self) -> bool:
         """Whether anything scores the models."""
+
+    @property
+    def is_trained_by_panmesh(self) -> bool:
+        """Whether panmesh reads the samples, and no step of the user's trains on them."""
+        if self.dataset is None or self.compute.sources.texts.step is not None:
+            return False
+        return self.dataset.calling is None or not self.dataset.calling.has_step
+
+    @property
+    def suits_workers(self) -> bool:
+        """Whether other processes can do jobs with the sites' samples."""
+        return False
 
     def trains_on_tests(self) -> bool:
         """Tell whether a site has given no other loader than the one that tests."""

@@ -19,6 +19,8 @@ from peer.learning.training.tailoring import samples_of_round
 from peer.metrics.rows import MetricRow, Seconds, TopologyRow, precision_and_recall
 from peer.plan import Plan
 from peer.storage.checkpoint import PeerState
+from simulations.populations.race import hold_race, notes_of_recipe
+from simulations.populations.sums import among
 from simulations.scenarios.script_runner import ScriptRunner
 from simulations.scenarios.spec.scenario import Scenario
 from simulations.scenarios.virtual.consensus import Consensus
@@ -143,6 +145,8 @@ class VirtualFederation(ABC, Generic[Peer]):
 
     def run(self) -> Iterator[tuple[MetricRow, TopologyRow]]:
         """Yield the rows of every round that a peer finishes, in the order of their ends."""
+        founders = set(range(self.plan.n)) - self.scenario.absent
+        hold_race(self.plan, among(self.learning.learners), founders)
         for peer in self.peers:
             self._save(peer)
         self._script.begin()
@@ -276,6 +280,7 @@ class VirtualFederation(ABC, Generic[Peer]):
         known = clusters[index] if self.plan.knows_clusters else None
         place = {"t": t, "index": index, "cluster": known}
         told = {"attack": peer.attack} if peer.attack is not None else {}
+        told |= notes_of_recipe(self.plan, t, among(self.learning.learners), index)
         metric = MetricRow(
             **place,
             **precision_and_recall(self.plan.method, bag, neighbours, index, clusters),

@@ -41,7 +41,7 @@ def test_a_module_trains_in_a_fleet_as_in_its_trial(tmp_path, capsys, method):
     assert "column" not in capsys.readouterr().out
 
     def settings(plan):
-        training = tailored(plan, Sizes(8, 60, 16, has_step=False)).training
+        training = tailored(plan, Sizes(60, 16, has_step=False)).training
         how = (plan.method, plan.prior, plan.final, plan.tailored, plan.matching.weighting)
         return training.model_dump(exclude={"prior"}), how
 

@@ -16,6 +16,7 @@ from peer.cli.main import app
 from peer.errors import NewerFormatError, StateError, UserError
 from peer.network.wire.contents import contents_of, kind_of
 from peer.network.wire.messages import KINDS
+from peer.plan import Plan
 from tests.support.summed import summed_plan
 
 
@@ -80,7 +81,7 @@ def test_a_message_that_did_not_leave_is_taken_back_and_a_forbidden_one_stays(tm
 
 
 def test_every_message_of_a_peer_has_a_kind_in_plain_words():
-    explained = {*contents_of(summed_plan())}
+    explained = {*contents_of(summed_plan()), *contents_of(Plan(n=3, training={"lr": "auto"}))}
     ours = [own for own in KINDS.values() if own.__module__.startswith("peer.")]
     unexplained = {kind_of(own.model_construct()) for own in ours} - explained
     of_nodes_and_observers = "enrolled assignment shown-plan show-plan show-devices observe"

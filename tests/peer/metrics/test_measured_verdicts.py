@@ -112,5 +112,5 @@ def test_a_warning_of_the_training_says_nothing_of_constant_answers(kind, words)
 
 
 def test_the_chosen_network_has_words():
-    assert "in its best round" in text_of([measured(-1, 0.5, parts={"stopped-early": 1.0})])
+    assert "in an earlier round" in text_of([measured(-1, 0.5, parts={"stopped-early": 1.0})])
     assert "mean of the weights" in text_of([measured(-1, 0.5, parts={"tuned-mean": 1.0})])

@@ -30,6 +30,7 @@ HARMLESS = {
     Cause.BYTES_SPENT,
     Cause.AWAITS_THREE,
     Cause.AWAITS_CONTRIBUTORS,
+    Cause.RACING,
     Cause.FITTING,
     Cause.LAGS,
     Cause.AWAITS_PEERS,

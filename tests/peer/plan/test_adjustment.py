@@ -81,8 +81,7 @@ def test_founding_must_be_a_table():
 
 
 @pytest.mark.parametrize(
-    ("key", "value", "told"),
-    [("weight_decay", 0.15, "auto"), ("lr", 0.02, "auto"), ("epochs", 2, "none")],
+    ("key", "value", "told"), [("steps", 12, "auto"), ("lr", 0.02, "auto"), ("epochs", 2, "none")]
 )
 def test_the_usual_number_is_an_edit_like_any_other(key, value, told):
     plan = Plan(n=4, training=module_training({}))
@@ -117,8 +116,8 @@ def test_a_device_says_which_edits_do_not_apply_to_it(caplog):
     plan = Plan(n=4, training={"steps": 20, "tailor": ["lr", "steps"]})
     new = adjusted(with_edits(plan, {"training.lr": 0.5, "training.steps": "auto from 5"}), plan)
     with caplog.at_level(logging.WARNING):
-        warn_of_idle_adjustments(new, Sizes(50_000, 4000, 1, has_step=False))
+        warn_of_idle_adjustments(new, Sizes(4000, 1, has_step=False))
         assert "each device fits it; write a number" in caplog.text
         assert "training.lr" not in caplog.text
-        warn_of_idle_adjustments(new, Sizes(50_000, 4000, 1, has_step=True))
+        warn_of_idle_adjustments(new, Sizes(4000, 1, has_step=True))
         assert "training.lr does not apply" in caplog.text

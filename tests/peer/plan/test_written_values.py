@@ -15,7 +15,7 @@ from peer.learning.learner import innermost
 from peer.learning.outer_momentum import with_momentum_alone
 from peer.learning.training.tailoring import Sizes, tailored
 from peer.plan import Plan
-from peer.plan.fitted_keys import FITTABLE, FOR_ADAMW, FOR_SGD
+from peer.plan.fitted_keys import FITTABLE, FOR_SGD
 from peer.plan.module_settings import module_training
 from peer.plan.safety import EFFECTS
 from simulations.running.run import changed
@@ -24,7 +24,7 @@ from tests.own_code.test_tailored import learner_of, plain, site
 pytestmark = [pytest.mark.ci, pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")]
 
 FIRST = edited(plan_text(Wishes("fleet", model="custom", rounds=30)), {"n": 4})
-LARGE = Sizes(weights=5_000_000, samples=5000, batch=16, has_step=False)
+LARGE = Sizes(samples=5000, batch=16, has_step=False)
 """A site at which each fitted key gets another value than it starts from."""
 KEYS = [key for key in EFFECTS if key != "training.tailor"]
 
@@ -64,7 +64,7 @@ def test_a_learner_trains_by_the_numbers_and_fits_the_rest():
         plan = Plan.from_toml(edited(FIRST, {f"training.{key}": value}))
         training = innermost(learner_of(plan, 0, data, plain)).plan_in_use(plan).training
         assert getattr(training, key) == value
-        assert key == "weight_decay" or training.weight_decay < FOR_ADAMW["weight_decay"]
+        assert key == "steps" or training.steps > numbers["steps"]
 
 
 @pytest.mark.parametrize("epochs", [1, 2, 3])
@@ -79,7 +79,7 @@ def test_panmesh_writes_no_number_that_it_does_not_use():
     for text in FIRST, plan.to_toml():
         training = dotted({"training": tomllib.loads(text)["training"]})
         fitted = {key for key, value in training.items() if value == "auto"}
-        assert fitted == {f"training.{key}" for key in FITTABLE}
+        assert fitted == {f"training.{key}" for key in (*FITTABLE, "optimiser")}
         for key in training.keys() - fitted:
             assert attrgetter(key)(in_use) == training[key]
 
@@ -95,10 +95,10 @@ def test_a_fitted_and_an_exact_value_are_different_plans():
     "training",
     [
         {"lr": "auto from 0.005", "steps": "auto from 20", "prior": "auto from true"},
-        {"weight_decay": "auto"},
+        {"optimiser": "auto", "lr": "auto"},
         {"lr": 0.01, "steps": 5, "tailor": ["steps", "lr"]},
         {"optimiser": "adamw", "weight_decay": 0.15, "tailor": ["steps"]},
-        {"optimiser": "adamw", "weight_decay": "auto", "tailor": ["batch", "lr"]},
+        {"optimiser": "adamw", "weight_decay": 0.15, "tailor": ["batch", "lr"]},
     ],
 )
 def test_every_way_to_ask_for_fitting_is_read_back(training):
@@ -110,7 +110,7 @@ def test_auto_starts_from_the_given_value_or_from_that_of_the_optimiser():
     def rate(**training):
         return tailored(Plan(n=4, training={"steps": 12, **training}), LARGE).training.lr
 
-    assert rate(lr="auto from 0.01") == rate(lr=0.01, tailor=["lr"]) < 0.01
+    assert rate(lr="auto from 0.01") == rate(lr=0.01, tailor=["lr"]) == 0.01
     assert rate(lr="auto", optimiser="adamw") == rate(lr="auto from 0.02")
     assert rate(lr="auto") == rate(lr="auto from 0.003")
 
@@ -127,7 +127,7 @@ def test_another_word_is_refused_by_its_key(value):
         Plan.from_toml(edited(FIRST, {"training.lr": value}))
 
 
-@pytest.mark.parametrize("key", ["lr", "steps", "batch", "prior", "weight_decay"])
+@pytest.mark.parametrize("key", ["lr", "steps", "batch", "prior"])
 def test_a_mistyped_word_is_told_the_right_ones(key):
     with pytest.raises(UserError, match=rf'training\.{key}: give a value, "auto", or "auto from"'):
         Plan.from_toml(f'[training]\n{key} = "atuo"')

@@ -29,8 +29,9 @@ from peer.learning.blend.blend import (
     within,
 )
 from peer.learning.blend.bounds import Bounds, bounds_of
-from peer.learning.blend.candidates import CANDIDATES, NETWORK
+from peer.learning.blend.candidates import CANDIDATES, NETWORK, may_know_task
 from peer.learning.blend.comparison import better_constant, row_errors
+from peer.learning.blend.constant import constant_answer
 from peer.learning.blend.networks import Networks
 from peer.learning.blend.progress import OWN, TRIAL, Progress, plan_alone, plan_of_track
 from peer.learning.blend.tuning import tuned_heavily, with_own_statistics
@@ -475,6 +476,21 @@ class OwnModels:
     def better_constant(self, outputs: Array) -> Array | None:
         """See `peer.learning.blend.comparison.better_constant`."""
         return better_constant(self._scorer, self._data, outputs)
+
+    def better_initial(self, outputs: Array) -> Array | None:
+        """Return the outputs [m, k] of w_0 on the test rows, if it knows the task and errs less
+        than the model alone, which has these `outputs`. A site that trains must beat what it has
+        brought, or the verdict would praise a loss."""
+        data, scorer = self._data, self._scorer
+        if not (may_know_task(self._plan) and len(data.test_y)) or is_uncertain(data.calling):
+            return None
+        brought = self._shared.outputs(self._shared.initial(), data.test_x)
+        errors = row_errors(scorer, data, brought)
+        if (constant := constant_answer(scorer, data)) is not None:
+            of_constant = row_errors(scorer, data, np.tile(constant, (len(errors), 1)))
+            if not overfitting.is_clearly_worse(of_constant, errors, is_softened=True):
+                return None
+        return brought if errors.sum() < row_errors(scorer, data, outputs).sum() else None
 
     @cached_property
     def shares(self) -> dict[str, float]:

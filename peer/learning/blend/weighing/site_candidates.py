@@ -17,15 +17,18 @@ from peer.learning.blend.bounds import Bounds
 from peer.learning.blend.candidates import (
     CANDIDATES,
     FEDERATED,
+    INITIAL,
     NETWORK,
+    STOPPED_EARLY,
     TUNED_HEAVILY,
+    UNSPOILED,
     NetworkCandidate,
     summarised,
 )
 from peer.learning.blend.margins import Margins, blended
 from peer.learning.blend.networks import Networks
 from peer.learning.blend.progress import Progress, plan_of_track
-from peer.learning.blend.summary import LEAST_SHARED, ErrorSummary
+from peer.learning.blend.summary import ErrorSummary
 from peer.learning.blend.tuning import tuned, tuned_by_step, tuned_heavily, with_own_statistics
 from peer.learning.blend.weighing import weights
 from peer.learning.ending.network import Network
@@ -34,6 +37,7 @@ from peer.learning.training.schedule import Indices
 from peer.learning.training.scoring import Scorer
 from peer.learning.training.tasks import REGRESSION
 from peer.plan import Plan
+from peer.plan.tables.common import LEAST_SHARED
 
 Made = Callable[[str], Blend]
 """Returns the candidate of a name, which has learned from all training rows."""
@@ -113,6 +117,10 @@ class SiteCandidates:
         entry = CANDIDATES[name]
         if not isinstance(entry, NetworkCandidate):
             return self.alone.blend({name: 1.0}, track)
+        if name in UNSPOILED:
+            # A site that has missed the early round still measures as many candidates.
+            early = self.progress.early if name == STOPPED_EARLY else None
+            return Blend({name: 1.0}, {name: early or self._networks.initial()})
         plan = plan_of_track(self._plan, track)
         if entry.tuning == 1 and has_own_step(self._networks.learner):
             federated = tuned_by_step(self._networks, federated, plan, self.next_round)
@@ -165,7 +173,8 @@ class SiteCandidates:
     ) -> dict[str, float]:
         """Return the positive weights of some candidates, by their errors in the site's summary."""
         # The summary may be a stored one, of other candidates than the site makes now.
-        names = [name for name in names if name in own.names]
+        needless = self._needless(own, advice)
+        names = [name for name in names if name in own.names and name not in needless]
         own = own.only(names)
         pooled = advice.pooled
         if pooled is not None and self._plan.has_sums:
@@ -191,12 +200,25 @@ class SiteCandidates:
 
     def allowed(self, made: Made, advice: weights.Advice, own: ErrorSummary) -> list[str]:
         """Return the candidates of the site's `own` summary that may get weight."""
+        needless = self._needless(own, advice)
+        names = [name for name in own.names if name not in needless]
         if advice.own_only or self._is_spoiled(made(FEDERATED), own):
-            return [name for name in own.names if name in (NETWORK, weights.SUMS)]
+            return [name for name in names if name in (NETWORK, weights.SUMS, INITIAL)]
         if own.rows < LEAST_SHARED:
             # The others' own models have had more rows: their errors tell nothing of this peer's.
-            return [name for name in own.names if name != NETWORK]
-        return [*own.names]
+            return [name for name in names if name != NETWORK]
+        return names
+
+    def _needless(self, own: ErrorSummary, advice: weights.Advice) -> set[str]:
+        """Return those of the `UNSPOILED` networks that get no weight. One of them is wanted only
+        where it errs less than every candidate that has had the whole training."""
+        names = [name for name in own.names if name in CANDIDATES or name == weights.SUMS]
+        if self.progress.early is None and STOPPED_EARLY in names:
+            names.remove(STOPPED_EARLY)
+        if not own.rows or not set(UNSPOILED).intersection(names):
+            return set(UNSPOILED)
+        best = weights.best_of(own.only(names), advice.pooled, range(len(names)))
+        return set(UNSPOILED) - {names[best]}
 
     def _is_spoiled(self, federated: Blend, summary: ErrorSummary) -> bool:
         """Tell whether the federated model has become far worse on the validation rows, although it

@@ -12,7 +12,8 @@ from typing import NamedTuple
 import numpy as np
 
 from peer.learning.blend.candidates import CANDIDATES, FROM_SUMS, NETWORK, OF_GROUPS
-from peer.learning.blend.summary import LEAST_SHARED, ErrorSummary, Matrix
+from peer.learning.blend.summary import ErrorSummary, Matrix
+from peer.plan.tables.common import LEAST_SHARED
 
 BORROWED = 300
 """[choice] The pooled summary counts as so many rows of one's own, if it is of as many."""

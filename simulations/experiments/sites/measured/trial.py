@@ -21,6 +21,7 @@ from peer.plan.methods import ALONE
 from simulations.experiments.sites.trials import BaseTrial, Progress, WorkersFor
 from simulations.populations.central import CentralPopulation
 from simulations.populations.lockstep import Population
+from simulations.populations.race import choose_alone
 from simulations.populations.reference import ReferencePopulation
 from simulations.running.maker import PopulationMaker
 from simulations.running.plans import simulated
@@ -111,6 +112,7 @@ def _baseline(trial: MeasuredTrial, index: int) -> Baseline:
     """Return the model alone that a device would compare with."""
     plan = trial.plan
     choosing = trial.choosing(index)
+    choose_alone(choosing)
     measured = choosing.whole
     assert isinstance(measured, Measured)
     choosing.alone.train(plan.rounds + plan.training.fine_tune)

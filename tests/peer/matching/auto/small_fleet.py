@@ -56,7 +56,7 @@ class TinyLearner:
     def __init__(self, plan, index, x, y, measure=np.asarray):
         self.classifies = plan.task.kind == "classification"
         self.manifest = manifest_of(CLASSES if self.classifies else 1)
-        self.plan = tailored(plan, Sizes(self.manifest.size, len(y), 32, has_step=False))
+        self.plan = tailored(plan, Sizes(len(y), 32, has_step=False))
         self.index, self.x, self.y, self.measure = index, x, y, measure
         self.samples = len(y)
         self.validation = np.arange(len(y) - plan.validation(len(y)), len(y))

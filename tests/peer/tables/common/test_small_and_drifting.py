@@ -5,8 +5,9 @@ import pytest
 
 from peer.data.dataset.partition import PeerData
 from peer.learning.blend.estimator import scores_of
-from peer.learning.blend.summary import LEAST_SHARED, ON_FOLDS, ErrorSummary, summarise
+from peer.learning.blend.summary import ON_FOLDS, ErrorSummary, summarise
 from peer.learning.blend.weighing.weights import fold_weights
+from peer.plan.tables.common import LEAST_SHARED
 from peer.tables.common.site.short_series import towards_plain_mean
 from peer.tables.models.estimators import fit_forest, fit_linear
 from tests.support.summed import summed_plan

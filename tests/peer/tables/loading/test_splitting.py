@@ -297,6 +297,6 @@ def test_the_engine_has_the_ties_of_a_device():
     with Engine(PLAN, data=spec, workers=0) as engine:
         for index in range(2):
             ties = deal(dataset, PLAN, index, own=False).ties
-            found = engine.at_learner(index, lambda learner: learner.whole._ties)
+            found = engine.at_learner(index, lambda learner: learner.whole.ties)
             assert found.in_time == ties.in_time == bool(index)
             assert np.array_equal(found.unit, ties.unit)
