@@ -51,11 +51,11 @@ def choose(learner: Learner, chosen: Chosen) -> None:
     _at_trainer(learner, partial(_choose, chosen))
 
 
-def error_of(learner: Learner, recipe: Recipe, rounds: int) -> float:
+def error_of(learner: Learner, recipe: Recipe, rounds: range) -> float:
     """Return the error, from 0 to `WORST`, of an entrant that has validation samples, when it
     trains w_0 alone by a recipe. Raises UserError if the user's code fails.
 
-    [choice] It is the mean over the first `rounds`, so both the start and the trend count.
+    It is the mean of the errors after each of some `rounds`.
     """
     return cast("float", _at_trainer(learner, partial(_error, recipe, rounds)))
 
@@ -90,7 +90,7 @@ def _validation(trainer: TorchLearner) -> Indices:
     return rows[-MOST_SAMPLES:]
 
 
-def _error(recipe: Recipe, rounds: int, trainer: TorchLearner) -> float:
+def _error(recipe: Recipe, rounds: range, trainer: TorchLearner) -> float:
     if recipe.optimiser == "muon" and not _may_try_muon(trainer):
         return WORST
     plan, rows = with_recipe(_trial_plan(trainer), recipe), _validation(trainer)
@@ -98,9 +98,10 @@ def _error(recipe: Recipe, rounds: int, trainer: TorchLearner) -> float:
     model, errors = trainer.initial(), []
     try:
         contender.restore(without_step(before))
-        for t in range(1, rounds + 1):
+        for t in range(1, rounds.stop):
             model = tuned(contender, model, [t], plan)
-            errors.append(contender.validation_error(model, rows))
+            if t in rounds:
+                errors.append(contender.validation_error(model, rows))
     finally:
         trainer.restore(before)
     # A Brier score means the same at every site, but a loss has the scale of the site's labels.

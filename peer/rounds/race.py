@@ -27,18 +27,19 @@ JURORS: Final = 12
 _MOST_ROUNDS: Final = 4
 _ROUNDS_FOR_ONE: Final = 8
 """[choice] The final has one round for every eight of the plan's, and four at most."""
-_TOLERANCE: Final = 0.002
-"""[choice] A lower rate must lead the first heat by more than this, about 1 % of a Brier score.
-Where one round teaches nothing, chance would otherwise choose a rate that never learns."""
+_TOLERANCE: Final = 0.001
+"""[choice] A lead of so little, about 0.6 % of a Brier score, counts as none. In the first heat the
+higher rate then goes on, or chance would choose a rate that never learns. In the end AdamW then
+wins, since Muon takes longer."""
 
 
 class Heat(NamedTuple):
-    """Train w_0 by each of the `recipes` for so many `rounds`. Answer: the summed `Errors`; None
-    if nobody has any."""
+    """Train w_0 by each of the `recipes` until the last of the `rounds`, and score it after each of
+    them. Answer: the summed `Errors`; None if nobody has any."""
 
     of: Of
     recipes: tuple[Recipe, ...]
-    rounds: int
+    rounds: range
 
 
 class Errors(NamedTuple):
@@ -52,12 +53,11 @@ class Errors(NamedTuple):
 
 def race(plan: Plan) -> Generator[Heat, Errors | None, Chosen]:
     """Yield the heats of a plan that leaves the rate open, and return what they have chosen."""
-    rounds = min(math.ceil(plan.rounds / _ROUNDS_FOR_ONE), _MOST_ROUNDS)
-    of_optimisers = ladders(plan)
-    has_final = rounds > 1
+    of_optimisers, rounds = ladders(plan), _rounds_of_final(plan)
+    has_final = len(rounds) > 1
     # The lowest rate of a ladder meets its neighbour in the final.
     entries = [(ladder[:-1] or ladder) if has_final else ladder for ladder in of_optimisers]
-    heat = Heat(Of.FIRST_HEAT, tuple(recipe for entry in entries for recipe in entry), 1)
+    heat = Heat(Of.FIRST_HEAT, tuple(recipe for entry in entries for recipe in entry), range(1, 2))
     if (errors := (yield heat)) is None:
         return Chosen(without_evidence(plan), 0)
     error_of = dict(zip(heat.recipes, errors.values, strict=True))
@@ -67,7 +67,24 @@ def race(plan: Plan) -> Generator[Heat, Errors | None, Chosen]:
         finalists += ladder[place : place + 1 + has_final]
     if has_final and (of_final := (yield Heat(Of.FINAL_HEAT, tuple(finalists), rounds))):
         errors, error_of = of_final, dict(zip(finalists, of_final.values, strict=True))
-    return Chosen(min(finalists, key=lambda recipe: error_of.get(recipe, WORST)), errors.sites)
+    winner = min(finalists, key=lambda one: error_of.get(one, WORST) + _handicap(one))
+    return Chosen(winner, errors.sites)
+
+
+def _rounds_of_final(plan: Plan) -> range:
+    """Return the rounds by whose errors the final is judged.
+
+    [choice] A classifier soon learns a site's few samples by heart, which says nothing of the
+    federation, so its first rounds count. A regression suffers from a high rate only once its quick
+    gains are made, so as many rounds after those count.
+    """
+    count = min(math.ceil(plan.rounds / _ROUNDS_FOR_ONE), _MOST_ROUNDS)
+    before = count if plan.task.kind == "regression" else 0
+    return range(before + 1, before + count + 1)
+
+
+def _handicap(recipe: Recipe) -> float:
+    return _TOLERANCE if recipe.optimiser == "muon" else 0.0
 
 
 def _place_of_leader(errors: Sequence[float]) -> int:

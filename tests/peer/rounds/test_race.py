@@ -19,7 +19,7 @@ def raced(error_of, rounds=30, training=OPEN):
     steps = race.race(Plan(n=4, rounds=rounds, training=training))
     step, trained = resume(steps), 0
     while isinstance(step, Heat):
-        trained += step.rounds * len(step.recipes)
+        trained += step.rounds[-1] * len(step.recipes)
         step = resume(steps, Errors(tuple(map(error_of, step.recipes)), 100, 4))
     return step, trained
 
@@ -40,8 +40,16 @@ def test_every_recipe_can_win_within_23_rounds(rounds):
 def test_chance_in_a_first_round_that_teaches_nothing_chooses_no_slow_rate():
     for seed in range(20):
         rng = np.random.default_rng(seed)
-        chosen, _ = raced(lambda _, rng=rng: 0.73 + rng.uniform(0, 0.001))
+        chosen, _ = raced(lambda _, rng=rng: 0.73 + rng.uniform(0, 0.0009))
         assert chosen.recipe.lr >= 0.005
+
+
+def test_muon_must_lead_by_more_than_a_trifle():
+    def winner(lead):
+        chosen, _ = raced(lambda recipe: 0.7 - lead * (recipe.optimiser == "muon"))
+        return chosen.recipe.optimiser
+
+    assert [winner(0.0005), winner(0.002)] == ["damped-adamw", "muon"]
 
 
 def test_where_all_recipes_diverge_a_low_rate_is_taken():

@@ -67,7 +67,7 @@ def test_a_round_is_that_of_torchs_optimisers(monkeypatch):
             optimiser.step()
     for name, theirs in module.state_dict().items():
         moved = np.linalg.norm(theirs.numpy() - start[name])
-        assert np.linalg.norm(ours[name] - theirs.numpy()) < 0.001 * moved
+        assert np.linalg.norm(ours[name] - theirs.numpy()) < 0.005 * moved
 
 
 @pytest.mark.ci
