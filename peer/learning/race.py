@@ -119,3 +119,9 @@ def _bounded(error: float, scale: float) -> float:
     if not (math.isfinite(error) and math.isfinite(scale)):
         return WORST
     return WORST * (0.5 + math.atan2(error, scale) / math.pi)
+
+
+def unbounded(value: float) -> float:
+    """Return the error that a `value` of `error_of` stands for: a Brier score, or a loss as a share
+    of that of w_0."""
+    return math.tan((value / WORST - 0.5) * math.pi)

@@ -9,14 +9,14 @@ A plan that names the winner gives the same run, since the rounds begin with w_0
 from __future__ import annotations
 
 import math
-from collections.abc import Generator, Iterable, Sequence
+from collections.abc import Generator, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 import numpy as np
 
 from peer.base.recipe import Chosen, Recipe
 from peer.base.rng import Purpose, generator
-from peer.learning.race import WORST
+from peer.learning.race import WORST, unbounded
 from peer.plan import Plan
 from peer.plan.recipes import ladders, without_evidence
 from peer.plan.tables.common import LEAST_MEMBERS
@@ -27,10 +27,12 @@ JURORS: Final = 12
 _MOST_ROUNDS: Final = 4
 _ROUNDS_FOR_ONE: Final = 8
 """[choice] The final has one round for every eight of the plan's, and four at most."""
-_TOLERANCE: Final = 0.001
-"""[choice] A lead of so little, about 0.6 % of a Brier score, counts as none. In the first heat the
-higher rate then goes on, or chance would choose a rate that never learns. In the end AdamW then
-wins, since Muon takes longer."""
+_TIE: Final = 0.006
+"""[choice] Errors that differ by this share are a tie. The higher rate then wins, or chance would
+choose one that never learns, and AdamW wins, since Muon takes longer."""
+_TIE_OF_REGRESSION: Final = 0.03
+"""[choice] The same in the final of a regression, where the lower rate wins. Its loss never
+flattens, so the outer momentum of the rounds turns a rate that just suits into a harmful one."""
 
 
 class Heat(NamedTuple):
@@ -61,13 +63,16 @@ def race(plan: Plan) -> Generator[Heat, Errors | None, Chosen]:
     if (errors := (yield heat)) is None:
         return Chosen(without_evidence(plan), 0)
     error_of = dict(zip(heat.recipes, errors.values, strict=True))
-    finalists: list[Recipe] = []
+    pairs = []
     for ladder, entry in zip(of_optimisers, entries, strict=True):
-        place = _place_of_leader([error_of[recipe] for recipe in entry])
-        finalists += ladder[place : place + 1 + has_final]
-    if has_final and (of_final := (yield Heat(Of.FINAL_HEAT, tuple(finalists), rounds))):
+        place = ladder.index(_leader(entry, error_of, _TIE))
+        pairs.append(ladder[place : place + 1 + has_final])
+    is_regression = plan.task.kind == "regression"
+    order = -1 if is_regression else 1
+    finalists = tuple(recipe for pair in pairs for recipe in pair[::order])
+    if has_final and (of_final := (yield Heat(Of.FINAL_HEAT, finalists, rounds))):
         errors, error_of = of_final, dict(zip(finalists, of_final.values, strict=True))
-    winner = min(finalists, key=lambda one: error_of.get(one, WORST) + _handicap(one))
+    winner = _leader(finalists, error_of, _TIE_OF_REGRESSION if is_regression else _TIE)
     return Chosen(winner, errors.sites)
 
 
@@ -83,15 +88,13 @@ def _rounds_of_final(plan: Plan) -> range:
     return range(before + 1, before + count + 1)
 
 
-def _handicap(recipe: Recipe) -> float:
-    return _TOLERANCE if recipe.optimiser == "muon" else 0.0
-
-
-def _place_of_leader(errors: Sequence[float]) -> int:
-    """Return the first place whose error is about the least; the last one if all have diverged."""
-    if (least := min(errors)) >= WORST:
-        return len(errors) - 1
-    return next(place for place, error in enumerate(errors) if error <= least + _TOLERANCE)
+def _leader(recipes: Sequence[Recipe], error_of: Mapping[Recipe, float], tie: float) -> Recipe:
+    """Return the first of some recipes that ties with the best; the lowest rate if all diverged."""
+    errors = {one: unbounded(error_of[one]) for one in recipes if error_of.get(one, WORST) < WORST}
+    if not errors:
+        return min(recipes, key=lambda recipe: recipe.lr)
+    least = min(errors.values())
+    return next(recipe for recipe, error in errors.items() if error <= least + tie * abs(least))
 
 
 def chooses_alone(plan: Plan) -> bool:

@@ -30,7 +30,7 @@ def test_every_recipe_can_win_within_23_rounds(rounds):
 
         def error_of(recipe, best=best):
             distance = abs(np.log(recipe.lr / best.lr)) + (recipe.optimiser != best.optimiser)
-            return 0.5 + distance / 20
+            return 0.6 + distance / 40
 
         chosen, trained = raced(error_of, rounds)
         assert chosen == Chosen(best, 4)
