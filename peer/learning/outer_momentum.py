@@ -7,10 +7,11 @@ A momentum that the plan states always stays.
 
 from __future__ import annotations
 
+from peer.base.recipe import DAMPED
 from peer.learning.learner import has_own_step
 from peer.plan import Plan
 from peer.plan.methods import AUTO
-from peer.plan.recipes import is_of_race, leaves_rate_open
+from peer.plan.recipes import leaves_rate_open
 
 
 def with_momentum_of(plan: Plan, learner: object) -> Plan:
@@ -22,11 +23,11 @@ def with_momentum_of(plan: Plan, learner: object) -> Plan:
 def with_momentum_alone(plan: Plan, learner: object) -> Plan:
     """Return a plan whose `outer_momentum` is that of this learner's model alone.
 
-    [choice] A rate of the race needs none, since it was chosen by training alone. Any other may be
-    timid, so the model alone gets the help that the federation has, which would otherwise count as
-    a gain.
+    [choice] A rate of the race needs none, since it was chosen by training alone. A plan that has
+    it written is known by its damped optimiser. Any other rate may be timid, so the model alone
+    gets the help that the federation has, which would otherwise count as a gain.
     """
-    is_fitted = leaves_rate_open(plan) or (plan.tailored and is_of_race(plan))
+    is_fitted = leaves_rate_open(plan) or plan.training.optimiser in DAMPED
     return _without_default(plan) if is_fitted else with_momentum_of(plan, learner)
 
 

@@ -45,11 +45,6 @@ def without_evidence(plan: Plan) -> Recipe:
     return Recipe(_optimiser_of(plan), min(plan.training.lr, _TORCH_RATE))
 
 
-def is_of_race(plan: Plan) -> bool:
-    """Tell whether a plan's optimiser and rate are a recipe that a race can choose."""
-    return plan.training.lr in _RATES[_optimiser_of(plan)]
-
-
 def with_recipe(plan: Plan, recipe: Recipe) -> Plan:
     """Return a plan that trains by a recipe, and so leaves the rate open no longer."""
     others = tuple(key for key in plan.training.tailor if key != "lr")

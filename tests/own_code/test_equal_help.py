@@ -36,6 +36,7 @@ CODES = {"module": {}, "step": {"step": step}, "both": {"step": step, "evaluate"
 @pytest.mark.parametrize("code", CODES)
 def test_the_model_alone_is_what_the_rounds_make_of_a_site_that_meets_nobody(code):
     keys = {"network": {"quantisation": 0.0}, "matching": {"outer_momentum": 0.5}}
+    keys["training"] = module_training({"training.lr": 0.02})
     plan = plan_for(2, rounds=9, task={}, **keys)
     sources = Sources(site(0), network, **CODES[code])
     in_rounds, alone, by_itself = (

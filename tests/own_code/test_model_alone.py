@@ -40,6 +40,9 @@ def module_for(task):
 
 
 def learner_at(site, task="classification", rounds=12, **keys):
+    """Return a site's learner, with a rate that is high enough to overfit."""
+    keys |= {"training.optimiser": "damped-adamw"}
+    keys |= {"training.lr": 0.02 / (3 if task == "regression" else 1)}
     plan = fleet_plan(n=2, rounds=rounds, **{"task.kind": task, "final.verdict": True}, **keys)
     return learner_of(plan, 0, site, module_for(task))
 

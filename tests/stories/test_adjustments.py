@@ -70,13 +70,13 @@ async def test_running_absent_and_new_devices_follow_each_edit(tmp_path, tickets
 async def test_a_tailored_module_trains_by_the_new_values(tmp_path):
     async with World(tmp_path, model="custom", keys={"pace": 30, "renew": 2}) as world:
         rates = []
-        sgd = torch_learner.OPTIMISERS["sgd"]
+        optimiser_for = torch_learner.optimiser_for
 
         def watched(flat, plan, lr):
-            rates.append(lr)
-            return sgd(flat, plan, lr)
+            rates.append((plan.training.optimiser, lr))
+            return optimiser_for(flat, plan, lr)
 
-        world.patch.setitem(torch_learner.OPTIMISERS, "sgd", watched)
+        world.patch.setattr(torch_learner, "optimiser_for", watched)
         sites = world.join("a", "b", form="npz")
         await world.until(lambda: all(site.has_model for site in sites))
         keys = {"lr": 0.017, "lr_decay": 1.0, "cosine": False, "optimiser": "sgd", "fine_tune": 1}
@@ -84,7 +84,7 @@ async def test_a_tailored_module_trains_by_the_new_values(tmp_path):
         await edit(world, keys)
         await learn_by(world, keys, sites)
         await world.wait(70)
-        assert 0.017 in rates
+        assert ("sgd", 0.017) in rates
 
 
 @simulated

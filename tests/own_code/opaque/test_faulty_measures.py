@@ -147,4 +147,5 @@ def test_a_direction_against_a_known_name_gets_a_note():
 def test_an_opaque_device_sends_no_sums_over_rows():
     plan = plan_for(3, final={"sums": True})
     assert MASKED in contents_of(plan)
-    assert contents_of(plan, is_opaque=True).keys() == contents_of(plan).keys() - {MASKED, "total"}
+    unsent = {MASKED, "total", "training"}
+    assert contents_of(plan, is_opaque=True).keys() == contents_of(plan).keys() - unsent

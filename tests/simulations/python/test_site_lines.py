@@ -15,6 +15,7 @@ from torch.utils.data import DataLoader, TensorDataset
 from bootstrap.tickets.first_plan import Wishes, plan_text
 from panmesh import Plan, run, simulate_sites
 from peer.errors import PanmeshWarning, UserError
+from peer.learning.blend.alone.own_models import OwnModels
 from simulations.reports.collection import read_collection
 from simulations.running import run_tasks
 from simulations.running.run import changed
@@ -140,7 +141,9 @@ def test_all_runs_train_alike_and_as_a_new_fleet_does(tmp_path):
     assert {group.name for group in groups} == of_all_methods("module").keys() - {"best-alone"}
     assert not any(group.labels for group in groups)
     fleets = [Plan.from_toml(plan_text(Wishes("a", model="custom", method=m))) for m in METHODS]
-    assert len({plan.training for plan in runs + fleets}) == 1
+    (training,) = {plan.training for plan in runs}
+    chosen = {"training.optimiser": training.optimiser, "training.lr": training.lr}
+    assert {changed(plan, chosen).training for plan in fleets} == {training}
     assert {plan.matching.weighting for plan in runs + fleets} == {"samples"}
     assert [plan.method for plan in fleets if plan.blends and plan.prior] == ["auto", *ENDED]
 
@@ -198,7 +201,7 @@ def test_the_remedy_of_a_blend_works_with_privacy():
 
 
 @pytest.mark.usefixtures("small_forests")
-def test_a_gain_over_a_weak_model_alone_is_doubted():
+def test_a_gain_over_a_weak_model_alone_is_doubted(monkeypatch):
     """The module knows the task and learns nothing, and a site's own trees have few samples."""
     draws = torch.Generator().manual_seed(0)
     knowing = nn.Linear(20, 2)
@@ -207,6 +210,10 @@ def test_a_gain_over_a_weak_model_alone_is_doubted():
     labels = {name: knowing(x).argmax(1) for name, x in inputs.items()}
     sites = {n: (x[:30], labels[n][:30], x[30:], labels[n][30:]) for n, x in inputs.items()}
     plan = {"training.lr": 1e-9, "final.blend": False}
+    result = simulate_sites(sites, model=knowing, methods="cfl", rounds=1, plan=plan)
+    assert result.verdict["outcome"] != "gain"
+    assert {verdict["alone_model"] for verdict in result.verdicts.values()} == {"initial"}
+    monkeypatch.setattr(OwnModels, "better_initial", lambda *_: None)
     result = simulate_sites(sites, model=knowing, methods="cfl", rounds=1, plan=plan)
     assert "But cfl does not beat local" in repr(result)
 
