@@ -71,7 +71,7 @@ _NO_INTERVAL_OF_APP = (
 )
 _CHOSEN_BY_APP = "the app's evaluation data, so its score and the verdict are optimistic"
 _PARTS = {
-    "initial": "the network as it was brought",
+    "initial": "network before any training here",
     "stopped-early": "federated as it was in an earlier round",
     "tuned-mean": "mean of the weights before and after local training",
     "tuned-lightly": "federated with a little local training",

@@ -12,6 +12,7 @@ from peer.errors import UserError
 from peer.learning.training.tailoring import Sizes, tailored
 from peer.observing.findings import findings
 from peer.observing.presence import Presence, Sighting
+from simulations.running.run import changed
 from tests.support.simulator import tables
 from tests.support.simulator.seams import simulate
 from tests.support.simulator.world import World
@@ -45,7 +46,10 @@ def test_a_module_trains_in_a_fleet_as_in_its_trial(tmp_path, capsys, method):
         how = (plan.method, plan.prior, plan.final, plan.tailored, plan.matching.weighting)
         return training.model_dump(exclude={"prior"}), how
 
-    assert settings(fleet) == settings(trial)
+    # The trial's plan names the winner of its race. The fleet has its own race before it.
+    assert fleet.training.optimiser == "auto"
+    winner = {"training.optimiser": trial.training.optimiser, "training.lr": trial.training.lr}
+    assert settings(changed(fleet, winner)) == settings(trial)
 
 
 def test_more_and_other_devices_than_a_trial_had_learn_on_by_its_plan(tmp_path):
