@@ -11,6 +11,9 @@ from torch import nn
 
 import panmesh
 from bootstrap.cli.tickets import init
+from peer.learning.blend.candidates import FEDERATED, INITIAL
+from peer.learning.blend.summary import summarise
+from peer.learning.blend.weighing.weights import Brought, with_initial
 from peer.learning.race import entrant_of
 from peer.plan import Plan
 from peer.plan.tables.data import TablePlan
@@ -91,6 +94,11 @@ def test_the_choice_is_shown_and_a_fleet_takes_it_over(tmp_path):
 @pytest.mark.parametrize("given", [{"training.lr": 1.234}, {"training.optimiser": "sgd"}])
 def test_what_the_user_gives_is_not_raced(given):
     assert chosen(trial_of(loaders(line, train=200), **given)) is None
+
+
+def test_an_unknown_optimiser_is_refused():
+    with pytest.raises(panmesh.UserError, match="optimiser"):
+        panmesh.simulate_sites(loaders(line), model=Touchy, plan={"training.optimiser": "adam"})
 
 
 def test_a_users_step_is_not_raced():
@@ -206,6 +214,49 @@ def test_a_pretrained_network_gets_a_gentle_rate():
     sites = loaders(lambda count: clouds(count, spread=3.0), 40)
     trial = trial_of(sites, lambda: copy.deepcopy(network), **{"training.steps": 12})
     assert chosen(trial).recipe.lr <= 0.005
+
+
+@pytest.mark.parametrize(("samples", "seed"), [(8, 0), (40, 1), (80, 2), (80, 3)])
+def test_a_network_that_knows_its_task_is_not_given_up_by_chance(samples, seed):
+    """Its few errors seldom fall among the validation samples, where surer networks then win."""
+    torch.manual_seed(seed)
+    network = nn.Sequential(nn.Flatten(), nn.Linear(16, 32), nn.ReLU(), nn.Linear(32, 3))
+    directions = torch.randn(16, 3)
+
+    def loader(count):
+        x = torch.randn(count, 2, 8)
+        labelled = torch.utils.data.TensorDataset(x, (x.flatten(1) @ directions).argmax(1))
+        return torch.utils.data.DataLoader(labelled, 16)
+
+    def brier(module, test):
+        x, y = test.dataset.tensors
+        return (module(x).softmax(1) - nn.functional.one_hot(y, 3)).square().sum(1).mean().item()
+
+    overfit(network, [loader(3000).dataset.tensors] * 10, 1)
+    sites = {name: (loader(samples), loader(1000)) for name in "abc"}
+    result = panmesh.simulate_sites(
+        sites, model=lambda: copy.deepcopy(network), methods="auto", rounds=12
+    )
+    losses = []
+    for name, (_, test) in sites.items():
+        model = result.models[name]
+        assert brier(model.network(), test) < brier(network, test) + 0.01
+        losses.append(brier(model.module(), test) - brier(network, test))
+    assert np.mean(losses) < 0.01
+
+
+def test_a_random_network_that_beats_a_constant_by_a_hair_keeps_no_weight():
+    labels = np.random.default_rng(0).integers(2, size=40)
+    # The training is right in only three samples of five, so few samples cannot prove its gain.
+    is_right = np.arange(40) % 5 < 3
+    trained = np.where(is_right, 0.4, 0.6)[:, None] * np.eye(2)[labels].dot([[1, -1], [-1, 1]])
+    own = summarise({FEDERATED: trained, INITIAL: 0.499 * np.sign(trained)})
+
+    def share_with(skill):
+        shares = with_initial({FEDERATED: 1.0}, own, None, Brought(skill, classifies=True))
+        return shares.get(INITIAL, 0.0)
+
+    assert share_with(0.004) == 0 < share_with(0.5)
 
 
 def overfit(module, batches, t):

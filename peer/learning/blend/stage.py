@@ -40,7 +40,7 @@ from peer.learning.blend.summary import ErrorSummary, summarise
 from peer.learning.blend.taking_turns import TakingTurns
 from peer.learning.blend.weighing import weights
 from peer.learning.blend.weighing.single import NetworkChoice, for_others
-from peer.learning.blend.weighing.site_candidates import Made
+from peer.learning.blend.weighing.site_candidates import Made, keeps_initial
 from peer.learning.ending.fall_back import WITHOUT_VALIDATION
 from peer.learning.ending.network import Network
 from peer.learning.ending.renewals import Standing, standing_in
@@ -254,7 +254,7 @@ class BlendStage(FinalStage):
         if self._choice is None:
             name, network = _heaviest_network(blend) or (None, federated)
         else:
-            name = self._best_network(made, advice) if self.validates else default
+            name = self._best_network(made, advice, shares) if self.validates else default
             network = self._network(name, made, t)
             blend = with_one_body(blend, network, self.alone)
             single = self._choice.record(name, network, blend, shares)
@@ -305,8 +305,10 @@ class BlendStage(FinalStage):
         self.progress.blend = self.progress.verdict = None
         self._turns.give_back()
 
-    def _best_network(self, made: Made, advice: weights.Advice) -> str:
+    def _best_network(self, made: Made, advice: weights.Advice, shares: Mapping[str, float]) -> str:
         """Return the name of the single network that the validation rows choose."""
+        if keeps_initial(shares):
+            return INITIAL
         assert self._choice is not None and self.progress.summary is not None
         allowed = self.candidates.allowed(made, advice, self.progress.summary)
         return self._choice.best(allowed, advice.pooled)

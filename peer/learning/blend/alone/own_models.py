@@ -477,6 +477,23 @@ class OwnModels:
         """See `peer.learning.blend.comparison.better_constant`."""
         return better_constant(self._scorer, self._data, outputs)
 
+    def initial_skill(self) -> float:
+        """Return the share of a constant answer's error on training samples that w_0 saves; 0
+        unless w_0 is the user's, and that share is beyond chance."""
+        data, scorer = self._data, self._scorer
+        if not (may_know_task(self._plan) and len(data.train_y)) or is_uncertain(data.calling):
+            return 0.0
+        if (constant := constant_answer(scorer, data)) is None:
+            return 0.0
+        rows = np.arange(0, len(data.train_y), -(-len(data.train_y) // MOST_SAMPLES))
+        judged = replace(data, test_y=data.train_y[rows])
+        brought = self._shared.outputs(self._shared.initial(), data.train_x[rows])
+        errors = row_errors(scorer, judged, brought)
+        of_constant = row_errors(scorer, judged, np.tile(constant, (len(rows), 1)))
+        if not overfitting.is_clearly_worse(of_constant, errors, is_softened=False):
+            return 0.0
+        return float(1 - errors.sum() / of_constant.sum())
+
     def better_initial(self, outputs: Array) -> Array | None:
         """Return the outputs [m, k] of w_0 on the test rows, if it knows the task and errs less
         than the model alone, which has these `outputs`. A site that trains must beat what it has

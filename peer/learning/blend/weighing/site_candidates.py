@@ -35,12 +35,17 @@ from peer.learning.ending.network import Network
 from peer.learning.learner import has_own_step
 from peer.learning.training.schedule import Indices
 from peer.learning.training.scoring import Scorer
-from peer.learning.training.tasks import REGRESSION
+from peer.learning.training.tasks import CLASSIFICATION, REGRESSION
 from peer.plan import Plan
 from peer.plan.tables.common import LEAST_SHARED
 
 Made = Callable[[str], Blend]
 """Returns the candidate of a name, which has learned from all training rows."""
+
+
+def keeps_initial(shares: Mapping[str, float]) -> bool:
+    """Tell whether the initial network is the single one that stands for these `shares`."""
+    return shares.get(INITIAL, 0.0) > 0.5
 
 
 class SiteCandidates:
@@ -172,6 +177,19 @@ class SiteCandidates:
         self, names: Sequence[str], own: ErrorSummary, made: Made, advice: weights.Advice
     ) -> dict[str, float]:
         """Return the positive weights of some candidates, by their errors in the site's summary."""
+        shares = self._least_in_error(names, own, made, advice)
+        rivals = own.only([name for name in names if name in own.names])
+        if INITIAL not in rivals.names or not (skill := self.alone.initial_skill()):
+            return shares
+        brought = weights.Brought(skill, classifies=self._task is CLASSIFICATION)
+        guarded = weights.with_initial(shares, rivals, advice.pooled, brought)
+        if self._skips_blend:
+            return {INITIAL: 1.0} if keeps_initial(guarded) else shares
+        return guarded
+
+    def _least_in_error(
+        self, names: Sequence[str], own: ErrorSummary, made: Made, advice: weights.Advice
+    ) -> dict[str, float]:
         # The summary may be a stored one, of other candidates than the site makes now.
         needless = self._needless(own, advice)
         names = [name for name in names if name in own.names and name not in needless]

@@ -6,12 +6,14 @@ The weights a minimise the squared error a' G a on the validation rows, where G 
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping, Sequence
+from statistics import NormalDist
 from typing import NamedTuple
 
 import numpy as np
 
-from peer.learning.blend.candidates import CANDIDATES, FROM_SUMS, NETWORK, OF_GROUPS
+from peer.learning.blend.candidates import CANDIDATES, FROM_SUMS, INITIAL, NETWORK, OF_GROUPS
 from peer.learning.blend.summary import ErrorSummary, Matrix
 from peer.plan.tables.common import LEAST_SHARED
 
@@ -57,6 +59,14 @@ class Advice(NamedTuple):
 
     pooled: ErrorSummary | None = None
     own_only: bool = False
+
+
+class Brought(NamedTuple):
+    """An initial network: its `skill`, the share of a constant answer's error that it saves, and
+    whether it `classifies`."""
+
+    skill: float
+    classifies: bool
 
 
 def is_far_worse(error: float, other: float) -> bool:
@@ -203,6 +213,49 @@ def best_of(own: ErrorSummary, pooled: ErrorSummary | None, allowed: Sequence[in
     borrowed = _evidence(own, pooled).diagonal()
     alone, advised = (min(allowed, key=found.__getitem__) for found in (errors, borrowed))
     return alone if is_far_worse(errors[advised], errors[alone]) else advised
+
+
+def with_initial(
+    shares: Mapping[str, float], own: ErrorSummary, pooled: ErrorSummary | None, brought: Brought
+) -> dict[str, float]:
+    """Return the `shares` of some candidates, beside an initial network that knows the task.
+
+    The best of several trained candidates often beats it by chance on few samples. So they bear the
+    burden of proof: its share is at least the p-value of their gain.
+    """
+    trained = {name: share for name, share in shares.items() if name != INITIAL}
+    if not trained:
+        return {**shares}
+    total = sum(trained.values())
+    trained = {name: share / total for name, share in trained.items()}
+    summaries = [own]
+    if pooled is not None and pooled.basic == own.basic and INITIAL in pooled.names:
+        summaries.append(ErrorSummary.of(own.names, pooled.rows, _completed(pooled, own)))
+    doubt = min(_doubt(summary, trained, brought) for summary in summaries)
+    if doubt > 1 - LEAST_WEIGHT:
+        return {INITIAL: 1.0}
+    if doubt < max(LEAST_WEIGHT, shares.get(INITIAL, 0.0)):
+        return {**shares}
+    return {name: (1 - doubt) * share for name, share in trained.items()} | {INITIAL: doubt}
+
+
+def _doubt(summary: ErrorSummary, shares: Mapping[str, float], brought: Brought) -> float:
+    """Return the p-value of the gain of a mean of candidates over w_0, with Šidák's correction for
+    the number of candidates. It is 1 without a gain, and 0 if the training has gained more than w_0
+    has brought: a random network often beats a constant by a hair.
+
+    Where two answers differ by d, the difference of their squared errors has a variance of 4 |d|^2
+    times that of the label along d. For classes, the latter is at most a half.
+    """
+    g = summary.with_mean("trained", shares).only([INITIAL, "trained"]).products
+    gain, distance = g[0, 0] - g[1, 1], g[0, 0] - 2 * g[0, 1] + g[1, 1]
+    if not (gain > 0 and distance > 0 and summary.rows):
+        return 1.0
+    if gain * (1 - brought.skill) > brought.skill * g[0, 0]:
+        return 0.0
+    variance = 4 * distance * (0.5 if brought.classifies else g[1, 1])
+    z = gain * math.sqrt(summary.rows / variance) if variance > 0 else math.inf
+    return 1 - NormalDist().cdf(z) ** (len(summary.names) - 1)
 
 
 def _evidence(own: ErrorSummary, pooled: ErrorSummary | None, rows: int = BORROWED) -> Matrix:
