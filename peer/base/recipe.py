@@ -39,7 +39,7 @@ class Chosen(NamedTuple):
 
     def __str__(self) -> str:
         if not self.sites:
-            return f"{self.recipe}, since too few validation samples could choose"
+            return f"{self.recipe}, since there are too few validation samples to choose by"
         who = "one site" if self.sites == 1 else f"{self.sites} sites"
         return f"{self.recipe}, chosen by the validation samples of {who}"
 

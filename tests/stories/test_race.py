@@ -10,6 +10,7 @@ from peer.network.wire.conditions import ToldChoice
 from peer.network.wire.messages import RaceResult
 from peer.rounds.live.race import LiveRace
 from peer.storage.generations import model_directory
+from tests.stories.test_adjustments import edit, learn_by
 from tests.stories.test_disk_writes import join_with_signals
 from tests.support.simulator.seams import simulated
 from tests.support.simulator.status import peer_status
@@ -48,6 +49,21 @@ async def test_founders_choose_together_and_later_starts_do_not_race(tmp_path, k
         assert f"The training is {chosen}" in " ".join(peer_status(first.state).text.split())
         is_told = "The training is" in (await world.status()).text
         assert is_told == ("share" not in keys)
+
+
+@pytest.mark.parametrize("method", ["auto", "cfl"])
+@simulated
+async def test_an_edit_that_rules_out_the_winner_begins_another_race(tmp_path, method):
+    async with World(tmp_path, model="custom", keys={"method": method, "pace": 30}) as world:
+        sites = join(world, "a", "b")
+        await world.until(lambda: all(site.round >= 2 for site in sites))
+        other = "adamw" if choice_of(sites[0]).recipe.optimiser == "muon" else "muon"
+        keys = {"training.optimiser": other}
+        await edit(world, keys)
+        await learn_by(world, keys, sites)
+        (chosen,) = set(map(choice_of, sites))
+        assert chosen.recipe.optimiser == other
+        assert max(len(site.logged(RACING)) for site in sites) == 2
 
 
 @simulated

@@ -53,8 +53,8 @@ class TrainingPlan(PlanTable):
     lr: float = Field(
         default=0.05,
         gt=0,
-        description='learning rate of round 1; "auto": the sites choose it by a race on their '
-        "validation samples",
+        description='learning rate that the schedule starts from; "auto": the sites choose it by a '
+        "race on their validation samples",
     )
     lr_decay: float = Field(default=0.99, gt=0, le=1, description="factor on lr after each round")
     cosine: bool = Field(

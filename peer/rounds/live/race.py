@@ -71,7 +71,8 @@ class LiveRace:
         self._chosen: Chosen | None = None
         entrant = site.entrant_of(context.learner)
         self._is_over = entrant is None
-        self._ladders = [] if entrant is None else ladders(entrant.plan)
+        of_optimisers = [] if entrant is None else ladders(entrant.plan)
+        self._allowed = {recipe for ladder in of_optimisers for recipe in ladder}
         self._given: dict[int | None, tuple[Heat, Errors | None]] = {}
         self._moved = asyncio.Event()
         self._overdue: set[int] = set()
@@ -81,8 +82,10 @@ class LiveRace:
         self._context.transport.router.add(AskRace, self._answer)
 
     def resume(self, learner: Learner) -> None:
-        """Take up the recipe that a learner has from its checkpoint, if any."""
-        if (entrant := site.entrant_of(learner)) is not None and entrant.chosen is not None:
+        """Take up the recipe that a learner has from its checkpoint, unless an edit of the plan
+        has ruled it out."""
+        entrant = site.entrant_of(learner)
+        if entrant is not None and entrant.chosen and entrant.chosen.recipe in self._allowed:
             self._settle(entrant.chosen)
 
     async def run(self, learner: Learner, service: Service, t: int) -> None:
@@ -179,9 +182,8 @@ class LiveRace:
 
     def _choices_in(self, results: dict[int, RaceResult]) -> list[Chosen]:
         """Return what some peers have chosen, as far as this one's plan allows it."""
-        allowed = {recipe for ladder in self._ladders for recipe in ladder}
         choices = (result.chosen.as_chosen() for result in results.values() if result.chosen)
-        return [chosen for chosen in choices if chosen.recipe in allowed and chosen.sites]
+        return [chosen for chosen in choices if chosen.recipe in self._allowed and chosen.sites]
 
     def _agreed(self, results: dict[int, RaceResult], *, least: int) -> Chosen | None:
         """Return the recipe that most of some peers have chosen, if they are at `least` so many."""

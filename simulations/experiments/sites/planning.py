@@ -135,6 +135,7 @@ def _keys_of_sites(names: Sequence[str]) -> dict[str, Any]:
 
 
 def _with_module_training(plan: Plan, changes: Mapping[str, Any]) -> Plan:
+    changed(plan, {"training.optimiser": changes.get("training.optimiser")})  # refuses a wrong one
     training = TrainingPlan.model_validate(module_training(changes))
     weighting = module_weighting(changes, by_sums=plan.by_sums)
     return changed(

@@ -34,7 +34,10 @@ _BASELINES = {
 }
 _OF_NETWORKS = {
     AUTO: "averages a site's network with those that help it, and then adapts it to the site",
-    BEST: 'is "alone": the same network trained by each site, or a constant if that does better',
+    BEST: (
+        'is "alone": the same network trained by each site, or else the initial network or a '
+        "constant, if that does better"
+    ),
 }
 """What differs where a site has no other model than its network."""
 _WITHOUT_MEASURE = {
