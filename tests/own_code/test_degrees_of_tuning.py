@@ -5,7 +5,7 @@ import pytest
 import torch
 from torch import nn
 
-from peer.learning.blend.candidates import FEDERATED, TUNED_HEAVILY
+from peer.learning.blend.candidates import FEDERATED, STOPPED_EARLY, TUNED_HEAVILY
 from peer.learning.build import prepare
 from peer.plan import Plan
 from peer.plan.module_settings import module_training
@@ -44,14 +44,15 @@ def mean_weights(seed, inputs, samples, difference):
     for _ in range(plan.rounds):
         peers.step(evaluate=False)
     parts = [own.verdict.parts for own in peers.learners]
-    return {n: np.mean([own.get(n, 0) for own in parts]) for n in (FEDERATED, TUNED_HEAVILY)}
+    names = (FEDERATED, STOPPED_EARLY, TUNED_HEAVILY)
+    return {name: np.mean([own.get(name, 0) for own in parts]) for name in names}
 
 
 @pytest.mark.parametrize("seed", range(3))
 def test_heavy_tuning_gets_little_weight_where_it_only_learns_noise(seed):
     weights = mean_weights(seed, inputs=20, samples=25, difference=0)
     assert weights[TUNED_HEAVILY] < 0.15
-    assert weights[FEDERATED] > 0.4
+    assert weights[FEDERATED] + weights[STOPPED_EARLY] > 0.4  # neither is tuned
 
 
 @pytest.mark.parametrize("seed", range(3))
