@@ -172,7 +172,8 @@ def test_huge_statistics_of_batchnorm_cost_the_others_at_most_a_point(code):
 @pytest.mark.parametrize("fault", FAULTS)
 @pytest.mark.parametrize("code", CODES)
 def test_the_others_lose_at_most_a_point(code, fault, request):
-    if fault in ("shuffled labels", "large and noisy") and code in ("evaluate", "both"):
+    is_shuffled = fault == "shuffled labels" and code in ("evaluate", "both")
+    if is_shuffled or (fault, code) == ("large and noisy", "both"):
         reason = "an accuracy on 24 samples does not show what one round with this site costs"
         request.applymarker(pytest.mark.xfail(reason=reason, raises=AssertionError, strict=True))
     assert points_lost(code, fault) <= MOST_LOST
