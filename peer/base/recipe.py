@@ -9,7 +9,7 @@ from typing import Any, Final, Literal, NamedTuple
 Optimiser = Literal["sgd", "adamw", "damped-adamw", "muon"]
 """Their order is a format, since a checkpoint has an optimiser's place."""
 DAMPED: Final = ("damped-adamw", "muon")
-"""Those that keep a long round from drifting, for which they need the layout of the tensors."""
+"""The optimisers that damp a long round, by `AdamW.share_squares`. They need torch's tensors."""
 
 TRAINING: Final = "training"
 """The key of `Chosen.to_json` in the notes of a row, and in a summary."""

@@ -23,12 +23,13 @@ def best_result(collection: Collection) -> RunResult:
     headline = seeds[0].headline
     alone = [result_in(run.folder).score for run in best.alone] or [own.alone for own in seeds]
     has_baseline = None not in alone and not best.runs[0].plan.traits.is_alone
+    is_trained_alike = len({seed.training for seed in seeds}) == 1
     return replace(
         seeds[0],
         score=headline.mean(own.score for own in seeds),
         alone=headline.mean(alone) if has_baseline else None,
         groups=seeds[0].groups if len({own.groups for own in seeds}) == 1 else 0,
-        training=seeds[0].training if len({own.training for own in seeds}) == 1 else None,
+        training=seeds[0].training if is_trained_alike else None,
         setting=setting,
         is_finished=not collection.unfinished,
     )

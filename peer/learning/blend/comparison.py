@@ -206,8 +206,9 @@ def _score(scorer: Scorer, labels: Array, outputs: Array, rows: Any = slice(None
 
 def with_parts(verdict: Verdict, shares: Mapping[str, float]) -> Verdict:
     """Return the verdict with the weights of a blend, and with which of its parts are own ones."""
-    own = {name for name in shares if CANDIDATES[name].is_own or name == INITIAL}
-    return verdict.model_copy(update={"parts": shares, "own_parts": verdict.own_parts | own})
+    made_alone = {name for name in shares if CANDIDATES[name].is_own or name == INITIAL}
+    own_parts = verdict.own_parts | made_alone
+    return verdict.model_copy(update={"parts": shares, "own_parts": own_parts})
 
 
 def _units(data: PeerData) -> Array:

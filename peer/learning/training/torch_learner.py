@@ -396,7 +396,8 @@ class TorchLearner:
                 raise ValueError(f"a prior of shape {prior.shape} for {self._width} classes")
             self._prior = torch.tensor(prior, device=self._device)
         self.recipe.restore(state)
-        others = {name: own for name, own in state.items() if not name.startswith((PRIOR, RECIPE))}
+        restored = (PRIOR, RECIPE)
+        others = {name: tensor for name, tensor in state.items() if not name.startswith(restored)}
         self._beside.restore(self._flat, others)
         self._began = None
 

@@ -155,20 +155,21 @@ class LiveRace:
         while isinstance(step, Heat):
             began = time.monotonic()
             is_juror = is_alone or self._context.index in self._jury()
-            errors = own = await _own_errors(learner, step, self._in_worker) if is_juror else None
+            own_errors = await _own_errors(learner, step, self._in_worker) if is_juror else None
+            errors = own_errors
             if self._plan.by_sums and not is_alone:
-                mean = await service.add_up(AddUp(t, step.of), race.part_of(step, own))
+                mean = await service.add_up(AddUp(t, step.of), race.part_of(step, own_errors))
                 errors = race.errors_in(mean)
             elif not is_alone:
-                self._given[step.of] = step, own
+                self._given[step.of] = step, own_errors
                 self._wake()
                 results = await self._of_jurors(step.of, began)
                 if (chosen := self._agreed(results, least=2)) is not None:
                     return chosen
-                errors = self._summed(step, own, results)
+                errors = self._summed(step, own_errors, results)
             if errors is None:
                 is_alone = True
-                errors = own or await _own_errors(learner, step, self._in_worker)
+                errors = own_errors or await _own_errors(learner, step, self._in_worker)
             step = resume(steps, errors)
         return await self._confirmed(step)
 

@@ -6,6 +6,7 @@ it is one candidate of the federated blend, which can thus fall back on it.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import cache, cached_property, partial
@@ -480,16 +481,15 @@ class OwnModels:
     def initial_skill(self) -> float:
         """Return the share of a constant answer's error on training samples that w_0 saves; 0
         unless w_0 is the user's, and that share is beyond chance."""
-        data, scorer = self._data, self._scorer
-        if not (may_know_task(self._plan) and len(data.train_y)) or is_uncertain(data.calling):
+        data = self._data
+        if not (self._can_judge_initial and len(data.train_y)):
             return 0.0
-        if (constant := constant_answer(scorer, data)) is None:
-            return 0.0
-        rows = np.arange(0, len(data.train_y), -(-len(data.train_y) // MOST_SAMPLES))
+        rows = np.arange(0, len(data.train_y), math.ceil(len(data.train_y) / MOST_SAMPLES))
         judged = replace(data, test_y=data.train_y[rows])
+        if (of_constant := self._errors_of_constant(judged)) is None:
+            return 0.0
         brought = self._shared.outputs(self._shared.initial(), data.train_x[rows])
-        errors = row_errors(scorer, judged, brought)
-        of_constant = row_errors(scorer, judged, np.tile(constant, (len(rows), 1)))
+        errors = row_errors(self._scorer, judged, brought)
         if not overfitting.is_clearly_worse(of_constant, errors, is_softened=False):
             return 0.0
         return float(1 - errors.sum() / of_constant.sum())
@@ -499,15 +499,26 @@ class OwnModels:
         than the model alone, which has these `outputs`. A site that trains must beat what it has
         brought, or the verdict would praise a loss."""
         data, scorer = self._data, self._scorer
-        if not (may_know_task(self._plan) and len(data.test_y)) or is_uncertain(data.calling):
+        if not (self._can_judge_initial and len(data.test_y)):
             return None
         brought = self._shared.outputs(self._shared.initial(), data.test_x)
         errors = row_errors(scorer, data, brought)
-        if (constant := constant_answer(scorer, data)) is not None:
-            of_constant = row_errors(scorer, data, np.tile(constant, (len(errors), 1)))
-            if not overfitting.is_clearly_worse(of_constant, errors, is_softened=True):
-                return None
-        return brought if errors.sum() < row_errors(scorer, data, outputs).sum() else None
+        of_constant = self._errors_of_constant(data)
+        knows_task = of_constant is None or overfitting.is_clearly_worse(
+            of_constant, errors, is_softened=True
+        )
+        is_better = knows_task and errors.sum() < row_errors(scorer, data, outputs).sum()
+        return brought if is_better else None
+
+    @property
+    def _can_judge_initial(self) -> bool:
+        return may_know_task(self._plan) and not is_uncertain(self._data.calling)
+
+    def _errors_of_constant(self, judged: PeerData) -> Array | None:
+        """Return the constant answer's errors [m] on the test rows of `judged`, if there is one."""
+        if (constant := constant_answer(self._scorer, self._data)) is None:
+            return None
+        return row_errors(self._scorer, judged, np.tile(constant, (len(judged.test_y), 1)))
 
     @cached_property
     def shares(self) -> dict[str, float]:

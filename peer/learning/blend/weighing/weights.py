@@ -220,8 +220,8 @@ def with_initial(
 ) -> dict[str, float]:
     """Return the `shares` of some candidates, beside an initial network that knows the task.
 
-    The best of several trained candidates often beats it by chance on few samples. So they bear the
-    burden of proof: its share is at least the p-value of their gain.
+    [choice] The best of several trained candidates often beats it by chance on few samples. So they
+    bear the burden of proof: its share is at least the p-value of their gain.
     """
     trained = {name: share for name, share in shares.items() if name != INITIAL}
     if not trained:
