@@ -123,6 +123,12 @@ class ClusteredServer:
         # [choice] this round's updates are not lost: each half starts with those of its own.
         for child, half in zip(self.tree.split(v, t, halves), halves, strict=True):
             self.tree.nodes[child].update = node.update + self._pooled(half, weights)
+            # The paper's thresholds follow a cluster's own updates. [choice] Under `contrast` a
+            # half inherits the largest norm: it begins near a stationary point, where its mean
+            # update is seldom as large as one of the first rounds.
+            if self.settings.rule == "paper":
+                own_mean = fedavg.aggregate(_nothing(half), half, weights)
+                self.tree.nodes[child].largest = _norm(own_mean[: self.tree.trainable])
         return attempt
 
     def _pooled(self, updates: Mapping[int, Vector], weights: Mapping[int, float] | None) -> Vector:
@@ -134,8 +140,6 @@ class ClusteredServer:
         node, members = self.tree.nodes[v], tuple(updates)
         trained = [update[: self.tree.trainable] for update in updates.values()]
         mean_norm, max_norm = _norm(mean[: self.tree.trainable]), max(map(_norm, trained))
-        # [choice] children inherit the largest norm: they begin near a stationary point, where
-        # their own mean update never is as large as one of the first rounds.
         node.largest = max(node.largest, mean_norm)
         eps1, eps2 = split.thresholds(self.settings, node.largest, max_norm)
         evidence: SplitEvidence | None = None

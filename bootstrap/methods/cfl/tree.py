@@ -50,7 +50,8 @@ class Node:
     Attributes:
         update: u_v [e]; of a leaf that of the last round, of any other node its stationary one.
         t: the last round before the node came to be; 0 for the root.
-        largest: the largest norm of a mean update seen, here or before the splits above.
+        largest: the largest norm of a mean update seen here, and under the rule `contrast` also
+            before the splits above.
         parent, edge: what the node came from; None for the root.
         children: None for a leaf.
         proposals: the last cuts that were found and await confirmation, in order.

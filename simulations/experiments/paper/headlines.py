@@ -19,7 +19,7 @@ _PANM_ON_CIFAR = replace(PANM_SETUP, data=("cifar10",))
 _CFL_ON_CIFAR = replace(
     CFL_SETUP, data=("cifar10",), values={**CFL_SETUP.values, "partition.clusters": (4,)}
 )
-_DEFAULT_CFL = {"cfl.rule": "contrast", "cfl.eps2": 0.1}
+_DEFAULT_CFL = {"cfl": {"rule": "contrast"}}  # the whole table, without the plan's thresholds
 _DEFAULT_PANM = {"matching.naem": "guarded", "matching.fade": 0.1}
 
 
@@ -43,7 +43,7 @@ HEADLINES: dict[str, PaperTable] = {
         ),
         [_far_above("from about 20 % to nearly 60 %", "cfl paper", "fedavg", points=30)],
         baseline=False,
-        optional=("cfl.eps2",),
+        optional=("cfl",),
         setup=_CFL_ON_CIFAR,
         plan="cfl-cifar",
     ),

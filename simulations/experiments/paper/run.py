@@ -106,7 +106,8 @@ def _study(
 ) -> Study:
     forced = dict(parse_single(text) for text in overrides)
     own, variants = table.settings(full), table.variants
-    if forced.keys() & table.optional:
+    forced_tables = {key.partition(".")[0] for key in forced}
+    if (forced.keys() | forced_tables).intersection(table.optional):
         variants = [v for v in variants if v.changes.keys().isdisjoint(table.optional)]
     for key in forced:
         varied = len({setting.changes.get(key) for setting in own}) > 1

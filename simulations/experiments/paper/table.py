@@ -58,7 +58,8 @@ class PaperClaim:
 class PaperTable:
     """A table or figure of the paper: its runs, and what the paper reads from them.
 
-    `optional`: keys that a user may set for all runs; variants that set any are then left out.
+    `optional`: keys, or tables of keys, that a user may set for all runs; variants that set any are
+    then left out.
     `setup`: what the runs are compared with to find departures; None if no paper has the table.
     `plan`: the name of the shipped plan that the runs start from, in place of `paper_plan`.
     `with_paper_rules`: further `changes`, which the paper's own rules need.

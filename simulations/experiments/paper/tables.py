@@ -129,7 +129,7 @@ def _one_key(label: str, key: str, small: Sequence[Any], full: Sequence[Any]) ->
 
 
 _TOWARDS_STATIONARITY: Mapping[str, Any] = {
-    "rounds": 70,
+    "rounds": 100,
     "partition.train_per_peer": 600,
     "training.epochs": 3,
     "training.batch": 100,

@@ -197,6 +197,23 @@ def test_the_papers_rule_splits_at_once_with_a_gamma_that_is_true() -> None:
     assert split.evidence.gate
 
 
+@pytest.mark.parametrize(("rule", "largest"), [("paper", 5.0), ("contrast", 100.0)])
+def test_only_under_the_papers_rule_a_half_has_its_own_largest_norm(
+    rule: str, largest: float
+) -> None:
+    cfl = server(8, rule=rule, gamma=0.0, eps2=0.01, patience=1)
+    cfl.tree.nodes[0].largest = 100.0
+    (split,) = cfl.step(1, {i: padded(3, 4 * (-1) ** i) for i in range(8)})
+    assert split.children is not None
+    for attempt in cfl.step(2, dict.fromkeys(range(8), padded(1))):
+        assert attempt.largest == largest
+        assert attempt.eps1 == (0.5 if rule == "paper" else 60.0)
+
+
+def padded(*values: float) -> np.ndarray:
+    return np.pad(np.array(values, dtype=np.float32), (0, MANIFEST.size - len(values)))
+
+
 def test_the_papers_rule_with_an_estimated_gamma() -> None:
     for clusters, noise in ((2, 0.1), (1, 1.0)):
         peers = Peers(clusters, 10, noise)
@@ -208,7 +225,7 @@ def test_the_papers_rule_with_an_estimated_gamma() -> None:
 def test_the_papers_rule_peels_with_a_gamma_that_is_too_small() -> None:
     """What the default rule is for: the noise is above the signal, and gamma = 0 not true."""
     peers = Peers(1, 20, noise=1.0)
-    cfl = server(20, rule="paper", gamma=0.0, eps2=0.05)
+    cfl = server(20, rule="paper", gamma=0.0, scale="absolute", eps1=0.85, eps2=0.43)
     assert len(run(cfl, peers, range(1, 60))) > 3
 
 
