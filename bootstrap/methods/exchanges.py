@@ -178,7 +178,9 @@ class ClusterRounds:
 
     def __init__(self, plan: Plan, tree: ParameterTree, version: int = 0) -> None:
         clusters = [plan.cluster_of(i) for i in range(plan.places)]
-        self.server = ClusteredServer(plan.cfl, tree, clusters, defence=plan.defence)
+        self.server = ClusteredServer(
+            plan.cfl, tree, clusters, defence=plan.defence, rounds=plan.rounds
+        )
         self.version, self.draw = version, 0
         self.rounded = RoundedModels(plan, tree.trainable)
 

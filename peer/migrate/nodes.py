@@ -25,6 +25,14 @@ def encoding(fields: Fields) -> Fields:
     return fields | {"stage": "no-encoding"} if fields.get("stage") == "as-before" else fields
 
 
+def with_postponement(fields: Fields) -> Fields:
+    """Return the JSON of a parameter tree with the keys that the nodes of version 1 lack."""
+    nodes = fields.get("nodes")
+    if not isinstance(nodes, list) or not all(isinstance(node, dict) for node in nodes):
+        return fields  # the reader calls it damaged
+    return fields | {"nodes": [{"postponed": None, "last_mean": None} | node for node in nodes]}
+
+
 def _coordinator(fields: Fields, plan: Any) -> Fields:
     """Return the JSON of a coordinator in today's format. The next report tells the model."""
     if fields.get("plan") not in first_digests(plan):

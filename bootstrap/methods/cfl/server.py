@@ -19,10 +19,12 @@ import numpy as np
 from bootstrap.methods import fedavg
 from bootstrap.methods.cfl import split
 from bootstrap.methods.cfl.split import Members, SplitEvidence
-from bootstrap.methods.cfl.tree import ParameterTree
+from bootstrap.methods.cfl.tree import ROOT, Halves, ParameterTree
 from peer.learning.learner import Vector
 from peer.plan import CflPlan, DefencePlan
 from peer.plan.tables.protection import UNDEFENDED
+
+_STILL_LEARNS = "the common model still learns"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -74,16 +76,19 @@ class ClusteredServer:
         true_clusters: Sequence[int] | None = None,
         *,
         defence: DefencePlan = UNDEFENDED,
+        rounds: int = 0,
     ) -> None:
         """Go on from `tree`. `true_clusters`, by peer, serve the diagnostics alone.
 
         `defence` replaces the mean update of a cluster. With one, members whose updates resemble
-        nobody's have no vote in a cut: their noise would be the best half.
+        nobody's have no vote in a cut: their noise would be the best half. `rounds` are those until
+        the first usable model; without them, no split waits for the common model to learn.
         """
         self.settings = settings
         self.tree = tree
         self._true_clusters = true_clusters
         self._defence = defence
+        self._deadline = split.deadline(settings, rounds)
 
     def step(
         self, t: int, updates: Mapping[int, Vector], weights: Mapping[int, float] | None = None
@@ -139,25 +144,50 @@ class ClusteredServer:
         """Return what is to be said of splitting cluster v, and remember what was found."""
         node, members = self.tree.nodes[v], tuple(updates)
         trained = [update[: self.tree.trainable] for update in updates.values()]
-        mean_norm, max_norm = _norm(mean[: self.tree.trainable]), max(map(_norm, trained))
+        trained_mean = mean[: self.tree.trainable]
+        mean_norm, max_norm = _norm(trained_mean), max(map(_norm, trained))
         node.largest = max(node.largest, mean_norm)
         eps1, eps2 = split.thresholds(self.settings, node.largest, max_norm)
+        may_wait = v == ROOT and t <= self._deadline
+        waits = may_wait and split.still_learns(node, trained_mean, trained)
+        node.last_mean = trained_mean if may_wait else None
         evidence: SplitEvidence | None = None
-        why_not = split.why_not_examine(members, mean_norm, max_norm, eps1, eps2)
-        if why_not is None:
-            evidence = split.best_cut(
-                self.settings, members, trained, self._true_clusters, defended=self._defence.enabled
-            )
-            why_not = split.why_not_split(self.settings, evidence)
-        sound = evidence.halves if evidence and not why_not else None
-        agreeing = split.confirm(node, sound, self.settings)
-        if sound and self.settings.rule == "contrast" and agreeing < self.settings.patience:
-            why_not = "the cut awaits confirmation"
+        why_not: str | None = _STILL_LEARNS
+        agreeing = self.settings.patience
+        if node.postponed is None:
+            why_not = split.why_not_examine(members, mean_norm, max_norm, eps1, eps2)
+            if why_not is None:
+                evidence = self._cut(members, trained)
+                faded = self.tree.nodes[ROOT].postponed is not None
+                why_not = split.why_not_split(self.settings, evidence, faded=faded)
+            sound = evidence.halves if evidence and not why_not else None
+            agreeing = split.confirm(node, sound, self.settings)
+            if sound and self.settings.rule == "contrast" and agreeing < self.settings.patience:
+                why_not = "the cut awaits confirmation"
+            elif sound and waits:
+                node.postponed = frozenset(sound[0]), frozenset(sound[1])
+                node.proposals = []
+                why_not = _STILL_LEARNS
+        elif not waits:
+            # [choice] the cut is not judged again: its contrast fades as the model learns.
+            if any(half.isdisjoint(members) for half in node.postponed):
+                agreeing, why_not = 0, "a half of the postponed cut is absent"
+                node.postponed = None
+            else:
+                evidence, why_not = self._cut(members, trained, node.postponed), None
         count = len(self.tree.nodes)
         return Attempt(
             t=t, node=v, members=members, mean_norm=mean_norm, max_norm=max_norm,
             largest=node.largest, eps1=eps1, eps2=eps2, evidence=evidence, agreeing=agreeing,
             children=None if why_not else (count, count + 1), why_not=why_not,
+        )  # fmt: skip
+
+    def _cut(
+        self, members: Members, trained: Sequence[Vector], given: Halves | None = None
+    ) -> SplitEvidence:
+        return split.best_cut(
+            self.settings, members, trained, self._true_clusters,
+            defended=self._defence.enabled, given=given,
         )  # fmt: skip
 
 

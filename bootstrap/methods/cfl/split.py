@@ -3,6 +3,7 @@
 1. `why_not_examine`: the mean update must be below eps1, and some member's update above eps2.
 2. `best_cut`: the `bipartition` that minimises alpha_cross_max, the largest cosine across it.
 3. `why_not_split` judges that cut by one of two rules, and `confirm` counts the rounds that agree.
+4. By default the first split is postponed while the common model `still_learns`, to a `deadline`.
 
 `paper` is the papers' gate: gamma_max < sqrt((1 - alpha_cross_max) / 2). Its guarantee assumes that
 gamma_max bounds every member's relative error. With too small a bound it splits a cluster of one
@@ -27,6 +28,8 @@ import numpy as np
 
 from bootstrap.methods.cfl import separation_theorem
 from bootstrap.methods.cfl.bipartition import (
+    Cut,
+    Matrix,
     bipartition,
     contrast,
     cosines,
@@ -35,11 +38,19 @@ from bootstrap.methods.cfl.bipartition import (
     outliers,
     separation_gap,
 )
-from bootstrap.methods.cfl.tree import Node
+from bootstrap.methods.cfl.tree import Halves, Node
 from peer.learning.learner import Vector
 from peer.plan import CflPlan
 
 Members = tuple[int, ...]
+
+SLOWED = 0.6
+"""[choice] The share of its largest norm below which `contrast` takes a mean update for small."""
+LEAST_ROUNDS_LEFT = 40
+"""[choice] Rounds that a postponed split leaves to the clusters: a whole run of default length."""
+AGREEMENT = math.sqrt(1 / 2)
+"""[choice] The cosine at which the nearest other update explains half of a member's. Below it, most
+of an update fits the member's own samples."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -75,7 +86,7 @@ def thresholds(settings: CflPlan, largest: float, max_norm: float) -> tuple[floa
     eps1 is at least 0.4 of the largest member's norm: updates of opposite clusters cancel from the
     first round, so that their mean has no large norm to fall from.
     """
-    defaults = (0.1, 0.3) if settings.rule == "paper" else (0.6, 0.1)
+    defaults = (0.1, 0.3) if settings.rule == "paper" else (SLOWED, 0.1)
     eps1 = defaults[0] if settings.eps1 is None else settings.eps1
     eps2 = defaults[1] if settings.eps2 is None else settings.eps2
     scale = largest if settings.scale == "relative" else 1.0
@@ -103,18 +114,27 @@ def best_cut(
     true_clusters: Sequence[int] | None,
     *,
     defended: bool,
+    given: Halves | None = None,
 ) -> SplitEvidence:
     """Return the optimal cut of `members` and what their `updates`, each [e], say of it.
 
-    `true_clusters`, by peer, serve the separation gap alone.
+    `true_clusters`, by peer, serve the separation gap alone. `given` halves, each with one of the
+    members at least, replace the optimal cut; a member of neither joins the one that it resembles.
     """
     alpha = cosines(gram(updates))
     # [choice] in a defended cluster outliers have no vote: the papers' optimal cut would part
     # one of them from all others, round after round.
-    astray = outliers(alpha, len(updates[0])) if defended else []
+    if given is None:
+        astray = outliers(alpha, len(updates[0])) if defended else []
+    else:
+        voters = given[0] | given[1]
+        astray = [place for place, peer in enumerate(members) if peer not in voters]
     heard = [place for place in range(len(members)) if place not in astray]
     among = alpha[np.ix_(heard, heard)]
-    cut = bipartition(among)
+    if given is None:
+        cut = bipartition(among)
+    else:
+        cut = _cut_into(given, [members[place] for place in heard], among)
     found = contrast(among, cut)
     gamma_max = settings.gamma
     if gamma_max is None:
@@ -135,8 +155,18 @@ def best_cut(
     )  # fmt: skip
 
 
-def why_not_split(settings: CflPlan, evidence: SplitEvidence) -> str | None:
-    """Return why the plan's rule does not hold a cut for sound; None when it does."""
+def _cut_into(halves: Halves, peers: Sequence[int], alpha: Matrix) -> Cut:
+    """Return the cut of `peers`, whose cosines are `alpha`, that `halves` make."""
+    first = tuple(place for place, peer in enumerate(peers) if peer in halves[0])
+    second = tuple(place for place, peer in enumerate(peers) if peer in halves[1])
+    return Cut(first, second, float(alpha[np.ix_(first, second)].max()))
+
+
+def why_not_split(settings: CflPlan, evidence: SplitEvidence, *, faded: bool = False) -> str | None:
+    """Return why the plan's rule does not hold a cut for sound; None when it does.
+
+    `faded`: the cluster comes from a postponed split, so its model has long been trained.
+    """
     if settings.rule == "paper":
         return None if evidence.gate else "the gate is shut: gamma_max is too large for this cut"
     sizes = [len(half) for half in evidence.halves]
@@ -156,6 +186,9 @@ def why_not_split(settings: CflPlan, evidence: SplitEvidence) -> str | None:
     ]
     if min(strength) < settings.contrast / 4:
         return "a half is hardly more alike inside than across"
+    # [choice] waiting makes contrasts smaller, but no less certain, and must not cost a split.
+    if faded and min(evidence.p) < settings.level_both:
+        return None
     coherent = (
         own >= settings.contrast and p < settings.level
         for own, p in zip(strength, evidence.p, strict=True)
@@ -183,3 +216,37 @@ def confirm(node: Node, halves: tuple[Members, Members] | None, settings: CflPla
     proposals = [*node.proposals, cut]
     node.proposals = proposals[max(0, len(proposals) + 1 - settings.patience) :]
     return agreeing
+
+
+def deadline(settings: CflPlan, rounds: int) -> int:
+    """Return the last round in which the first split may be postponed; 0 for none.
+
+    `rounds` are those until the first usable model. [choice] The clusters keep a quarter of them at
+    least, for a model can drift on for ever. A plan that gives eps1 has said itself when to split.
+    """
+    if settings.rule == "paper" or settings.eps1 is not None:
+        return 0
+    return max(0, rounds - max(LEAST_ROUNDS_LEFT, rounds // 4))
+
+
+def still_learns(node: Node, mean: Vector, updates: Sequence[Vector]) -> bool:
+    """Tell whether a cluster gains by staying whole, by its members' `updates` and their `mean`,
+    each [trainable].
+
+    [choice] The cosines can show the clusters long before one model has learned the features that
+    all of them need, and a half has only its own samples to learn these from.
+    """
+    # Around a stationary point, successive updates undo each other.
+    if node.last_mean is None or gram([node.last_mean, mean])[0, 1] <= 0:
+        return False
+    products = gram(updates)
+    # A falling rate must leave the halves the strength to part: some member still moves half as far
+    # as the model did at its fastest.
+    if math.sqrt(products.diagonal().max()) < node.largest / 2:
+        return False
+    if np.linalg.norm(mean) >= SLOWED * node.largest:
+        return True
+    # Members that agree with their like are short of rounds, and not of samples.
+    alpha = cosines(products)
+    np.fill_diagonal(alpha, -1)
+    return bool(np.median(alpha.max(axis=1)) < AGREEMENT)

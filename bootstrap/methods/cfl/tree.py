@@ -55,6 +55,8 @@ class Node:
         parent, edge: what the node came from; None for the root.
         children: None for a leaf.
         proposals: the last cuts that were found and await confirmation, in order.
+        postponed: a confirmed cut that waits for the model to learn, or did so before the split.
+        last_mean: the last mean update [trainable], as long as a cut may be postponed.
     """
 
     update: Vector
@@ -64,6 +66,8 @@ class Node:
     edge: Edge | None = None
     children: tuple[int, int] | None = None
     proposals: list[Halves] = field(default_factory=list)
+    postponed: Halves | None = None
+    last_mean: Vector | None = None
 
 
 @dataclass
@@ -103,7 +107,7 @@ class ParameterTree:
         if any(not half or any(self.places.get(i) != v for i in half) for half in halves):
             raise ValueError(f"the halves are not of members of node {v}")
         first, second = (self._grow(v, t, half) for half in halves)
-        node.children, node.proposals = (first, second), []
+        node.children, node.proposals, node.last_mean = (first, second), [], None
         return first, second
 
     def _grow(self, v: int, t: int, half: Mapping[int, Vector]) -> int:

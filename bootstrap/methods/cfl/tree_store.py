@@ -7,15 +7,16 @@ crash too, the directory holds the whole tree of one round.
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, ClassVar
 
 from pydantic import BaseModel, ConfigDict, Field
 
-from bootstrap.methods.cfl.tree import Edge, Node, ParameterTree
+from bootstrap.methods.cfl.tree import Edge, Halves, Node, ParameterTree
 from bootstrap.methods.tensor_store import TensorDigest, TensorFiles
 from peer.base.files import formats
 from peer.base.files.checksummed import Checksummed
 from peer.errors import StateError
+from peer.migrate.nodes import with_postponement
 from peer.plan.tables.common import MAX_PEERS
 
 TREE = "tree"
@@ -27,6 +28,7 @@ MAX_INDEX = 256 * 2**20
 _Peer = Annotated[int, Field(ge=0, lt=MAX_PEERS)]
 _Place = Annotated[int, Field(ge=0, lt=2 * MAX_PEERS)]
 _Count = Annotated[int, Field(ge=0)]
+_Halves = tuple[tuple[_Peer, ...], tuple[_Peer, ...]]
 _Norm = Annotated[float, Field(ge=0, allow_inf_nan=False)]
 
 
@@ -47,8 +49,10 @@ class NodeRecord(_Record):
     parent: _Place | None
     edge: _EdgeRecord | None
     children: tuple[_Place, _Place] | None
-    proposals: tuple[tuple[tuple[_Peer, ...], tuple[_Peer, ...]], ...]
+    proposals: tuple[_Halves, ...]
+    postponed: _Halves | None
     update: TensorDigest
+    last_mean: TensorDigest | None
 
 
 class TreeRecord(Checksummed):
@@ -62,6 +66,8 @@ class TreeRecord(Checksummed):
     trainable: _Count
     places: dict[_Peer, _Place]
     nodes: tuple[NodeRecord, ...] = Field(min_length=1)
+
+    converted: ClassVar = staticmethod(with_postponement)
 
 
 class TreeStore:
@@ -89,6 +95,7 @@ class TreeStore:
             self._tensors.keep(
                 {node.update for node in record.nodes}
                 | {node.edge.updates for node in record.nodes if node.edge}
+                | {node.last_mean for node in record.nodes if node.last_mean}
             )
         except OSError as error:
             raise StateError(f"cannot write the tree {self.directory}: {error.strerror}") from None
@@ -123,10 +130,10 @@ class TreeStore:
             parent=node.parent,
             edge=edge,
             children=node.children,
-            proposals=tuple(
-                (tuple(sorted(first)), tuple(sorted(second))) for first, second in node.proposals
-            ),
+            proposals=tuple(map(_listed, node.proposals)),
+            postponed=None if node.postponed is None else _listed(node.postponed),
             update=self._tensors.write(node.update),
+            last_mean=None if node.last_mean is None else self._tensors.write(node.last_mean),
         )
 
     def _read_node(self, record: NodeRecord, size: int, trainable: int) -> Node:
@@ -134,6 +141,9 @@ class TreeStore:
         if record.edge is not None:
             shape = (len(record.edge.members), trainable)
             edge = Edge(record.edge.members, self._tensors.read(record.edge.updates, shape))
+        last_mean = None
+        if record.last_mean is not None:
+            last_mean = self._tensors.read(record.last_mean, (trainable,))
         return Node(
             update=self._tensors.read(record.update, (size,)),
             t=record.t,
@@ -141,8 +151,18 @@ class TreeStore:
             parent=record.parent,
             edge=edge,
             children=record.children,
-            proposals=[(frozenset(first), frozenset(second)) for first, second in record.proposals],
+            proposals=[*map(_as_sets, record.proposals)],
+            postponed=None if record.postponed is None else _as_sets(record.postponed),
+            last_mean=last_mean,
         )
+
+
+def _listed(halves: Halves) -> _Halves:
+    return tuple(sorted(halves[0])), tuple(sorted(halves[1]))
+
+
+def _as_sets(halves: _Halves) -> Halves:
+    return frozenset(halves[0]), frozenset(halves[1])
 
 
 def read_index(path: Path) -> TreeRecord:
