@@ -12,7 +12,13 @@ from peer.plan.tables.common import MAX_PEERS, PlanTable
 class MatchingPlan(PlanTable):
     """How a peer finds similar peers and averages with them. The defaults suit most uses."""
 
-    l: int = Field(default=6, ge=1, le=MAX_PEERS, description="peers to compare with")  # noqa: E741
+    l: int = Field(  # noqa: E741
+        default=6,
+        ge=1,
+        le=MAX_PEERS,
+        description="peers to compare with; PANM's first stage draws them from outside the last "
+        "neighbours",
+    )
     k: int = Field(default=3, ge=1, le=MAX_PEERS, description="peers to average with in a round")
     t1: int | None = Field(
         default=None,
@@ -130,8 +136,9 @@ class CflPlan(PlanTable):
     eps1: float | None = Field(
         default=None,
         gt=0,
-        description="a split needs a mean update below this; if not given, 0.6 (contrast) or 0.1 "
-        "(paper) of the largest seen",
+        description="a split needs a mean update below this; if not given, 0.1 of the largest seen "
+        "(paper), or 0.6 of it but at least 0.4 of the largest member's update, and the first "
+        "split may wait for the common model to learn (contrast)",
     )
     eps2: float | None = Field(
         default=None,
@@ -141,7 +148,8 @@ class CflPlan(PlanTable):
     )
     scale: Literal["relative", "absolute"] = Field(
         default="relative",
-        description="whether eps1 and eps2 are shares of the largest mean update seen",
+        description="whether eps1 and eps2 are shares of the largest mean update seen in the "
+        "cluster (paper), or in it and those that it came from (contrast)",
     )
     gamma: float | None = Field(
         default=None,

@@ -150,7 +150,8 @@ def _of_setup(plans: Sequence[Plan], setup: PaperSetup, compute: ComputeOptions)
 
 
 def _open_points(plans: Sequence[Plan]) -> Iterator[str]:
-    """Yield what panmesh decides for the plans' methods where the papers give no rule."""
+    """Yield what panmesh decides for the plans' methods where the papers give no rule, or where
+    a rule of ours brings further departures with it."""
     if any(plan.method == "pens" and _has_stage_two(plan) for plan in plans):
         yield (
             "pens keeps the peers that it chose in more than k / l of their meetings; its authors "
@@ -158,11 +159,24 @@ def _open_points(plans: Sequence[Plan]) -> Iterator[str]:
         )
     if any(plan.method == "ifca" and plan.central.redraws for plan in plans):
         yield "ifca redraws its initial models until each suits some peer best (central.redraws)."
+    if any(plan.method in PANM for plan in plans):
+        yield (
+            "NSMC draws its candidates from outside the last neighbours; the paper names no such "
+            "exclusion."
+        )
     splitting = [plan.cfl for plan in plans if plan.method == "cfl"]
     if splitting:
+        yield "The halves of a split begin with their own updates; the paper leaves that open."
+    by_contrast = [cfl for cfl in splitting if cfl.rule == "contrast"]
+    if any(cfl.scale == "relative" for cfl in by_contrast):
         yield (
-            "The halves of a split inherit the largest norm, and begin with their own updates; the "
-            "paper leaves both open."
+            "Under contrast, the halves of a split inherit the largest norm; the paper takes each "
+            "cluster's own (cfl.rule)."
+        )
+    if any(cfl.eps1 is None for cfl in by_contrast):
+        yield (
+            "Under contrast, eps1 is at least 0.4 of the largest member's norm, and the first "
+            "split may wait for the common model to learn; the paper has neither (cfl.eps1)."
         )
     if any(cfl.rule == "paper" and cfl.gamma is None for cfl in splitting):
         yield "cfl estimates gamma from the cosines; the paper takes it as given (cfl.gamma)."

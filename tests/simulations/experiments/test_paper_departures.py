@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from peer.plan import Plan
+from peer.plan import CflPlan, Plan
 from peer.storage.run_directory import read_plan
 from simulations.cli.main import app
 from simulations.experiments.paper.departures import (
@@ -74,6 +74,22 @@ def test_size_data_and_open_points_remain() -> None:
     assert "estimates gamma" in remaining("cfl")
     assert "estimates gamma" not in remaining("cfl", "cfl.gamma=0.5")
     assert "neither paper" in remaining("rivals")
+
+
+def test_the_default_rule_has_none_of_the_thresholds_of_the_papers_plan() -> None:
+    _, by_paper, by_default = plans_of("cfl-cifar")
+    assert (by_paper.cfl.rule, by_default.cfl) == ("paper", CflPlan())
+    _, by_paper = plans_of("cfl-cifar", "cfl.eps1=0.1")
+    assert (by_paper.cfl.rule, by_paper.cfl.eps1) == ("paper", 0.1)
+
+
+def test_the_draw_of_nsmc_and_the_thresholds_of_contrast_are_named() -> None:
+    assert "outside the last neighbours" in remaining("iv")
+    assert "outside the last neighbours" not in remaining("cfl")
+    for departure in ("inherit the largest norm", "at least 0.4 of the largest member's norm"):
+        assert departure in remaining("cfl", "cfl.rule=contrast")
+        assert departure not in remaining("cfl")
+    assert "at least 0.4" not in remaining("cfl", "cfl.rule=contrast", "cfl.eps1=0.6")
 
 
 @pytest.mark.parametrize("rules", [False, True])
