@@ -166,6 +166,8 @@ class Condition:
     """The name of the device's own module, as a plan's key `module` would have it."""
     apart: tuple[int, ...] | None = None
     """The members that the device has left after a test of its gain; None if it makes no tests."""
+    differ: str | None = None
+    """What seems to set the other groups apart: "labels", "inputs" or "both"; if that is known."""
     code: CodeProbe | None = None
     """What that module computes of a made-up input with made-up weights."""
     training: Chosen | None = None

@@ -59,6 +59,8 @@ class Purpose(IntEnum):
     BANDWIDTH = 34
     UPLOAD = 35
     DOWNLOAD = 36
+    CONFEREES = 37
+    NAMED = 38
     ALGORITHM = 40
     ALGORITHM_START = 41
     ALGORITHM_SEND = 42

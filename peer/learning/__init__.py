@@ -15,8 +15,8 @@ A user's module takes this way from `run(data=loaders, model=Net)` to a round of
    `training/own_step/step.py` runs the user's code instead, on what `Feed.for_step` gives it.
 5. Before round 1, `race` in `peer/rounds/race.py` chooses the optimiser and its rate, by what
    `error_of` in `race.py` measures at each site.
-6. Under `auto` in a tailored plan, `GatedPanm` in `peer/matching/auto/gated_panm.py` chooses whom
-   to average with, and `Harm` in `peer/matching/auto/harm.py` has its tests.
+6. Under `auto`, `GatedPanm` in `peer/matching/auto/gated_panm.py` chooses whom to average with.
+   `profile_of` in `insight.py` tells it what the site's classes look like.
 
 With `run(train=, evaluate=)`, the way to a verdict passes through no probing code:
 

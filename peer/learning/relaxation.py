@@ -31,6 +31,6 @@ def relaxation(plan: Plan, t: int, learner: Learner) -> float:
     weighs = t == plan.validated_until + 1
     is_stable = 0 < plan.outer_momentum_in(t) <= MOST_MOMENTUM
     is_due = is_stable and not weighs and t < plan.rounds
-    if not (is_due and plan.groups_by_gain) or has_own_step(learner):
+    if not (is_due and plan.tailors_rounds) or has_own_step(learner):
         return 0.0
     return RELAXATION * share_of_small_site(learner.samples)

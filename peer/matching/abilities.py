@@ -14,6 +14,8 @@ import numpy.typing as npt
 
 from peer.base.blocks import Sliced
 from peer.base.contrast import Contrast
+from peer.base.profile import Profile
+from peer.matching.accounts import Account
 from peer.matching.base import Matcher, PulledModels, Vector
 from peer.plan import Plan
 
@@ -34,7 +36,8 @@ class Networks:
     `head` is where a vector has its last layer, if that is known. Losses that `read_statistics`
     depend on the values behind the weights, whereas panmesh's own measure takes these anew.
     `fixed_losses` of a model are the same in every call of a round. `initial` is w_0 [e], and
-    `samples` are the numbers of training samples by peer.
+    `samples` are the numbers of training samples by peer. The models of the peers that have a
+    renaming are renamed already; `as_sent` is the mean of some peers' models before that.
     """
 
     values: Callable[[int], Sliced]
@@ -46,6 +49,7 @@ class Networks:
     fixed_losses: bool = False
     initial: Vector | None = None
     samples: Mapping[int, int] = field(default_factory=dict)
+    as_sent: Callable[[Sequence[int]], Vector] | None = None
 
     def __call__(self, j: int) -> Vector:
         """Return the model [e] of peer j."""
@@ -56,6 +60,23 @@ class Networks:
     def of(pulled: PulledModels) -> Networks:
         """Return the networks that were pulled, of which the round may have told nothing more."""
         return pulled.model if isinstance(pulled.model, Networks) else Networks(pulled.model)
+
+
+class Descriptions(Protocol):
+    """What a round can tell a `GroupingMatcher` of its own site. Each answer costs some work."""
+
+    def profile(self) -> Profile | None:
+        """Return the site's profile; None if panmesh cannot see its classes, or they are small."""
+        ...
+
+    def update(self) -> npt.NDArray[np.float16] | None:
+        """Return the values of the round's update that an account has; None if they are zeros."""
+        ...
+
+    def classes(self) -> int:
+        """Return the number of classes if the head has a row for each, 1 for other classifiers,
+        and 0 if the learner is not known to classify."""
+        ...
 
 
 class GroupingMatcher(Matcher, Protocol):
@@ -70,6 +91,34 @@ class GroupingMatcher(Matcher, Protocol):
     @property
     def damping(self) -> Mapping[int, float]:
         """Factors below 1 for the weights that some of the chosen networks have in the mean."""
+        ...
+
+    @property
+    def renamings(self) -> Mapping[int, Mapping[int, int]]:
+        """By peer, the labels that it gives to some of this site's classes. The round puts the rows
+        of these peers' heads into this site's order."""
+        ...
+
+    @property
+    def heads(self) -> frozenset[int]:
+        """The peers whose heads count: the bag, and those with a renaming that do no harm."""
+        ...
+
+    @property
+    def differ(self) -> str | None:
+        """What seems to set the other groups apart: "labels", "inputs" or "both"; if known."""
+        ...
+
+    def conferees(self, t: int, known: Sequence[int], rng: np.random.Generator) -> list[int]:
+        """Return the known peers whose accounts round t hears."""
+        ...
+
+    def account(self, t: int, site: Descriptions) -> Account:
+        """Return what the peer tells the others, once it has trained in round t."""
+        ...
+
+    def confer(self, t: int, accounts: Mapping[int, Account]) -> None:
+        """Take in the others' accounts of round t, between `account` and `settle`."""
         ...
 
     def search_next(self) -> None:

@@ -59,7 +59,7 @@ class MatcherSettings:
         periods: where rounds go on after T, those that end with a usable model.
         by_sums: whether only masked sums leave a peer, so that it can choose nobody.
         guards_naem: whether NAEM has the guards that the paper lacks (`peer.matching.panm.naem`).
-        by_gain: whether `auto` is `peer.matching.auto.gated_panm`.
+        by_gain: whether the plan's method leaves peers only where a test shows that this pays.
         classifies: whether losses are in nats. Only users' own methods read it.
         graphs: a scenario's whole graph in each round; None outside a scenario.
     """

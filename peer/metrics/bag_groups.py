@@ -6,7 +6,8 @@ escape markup. Imports neither torch nor numpy.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 from itertools import combinations, product
@@ -14,27 +15,37 @@ from statistics import median_low
 from typing import Any, NamedTuple
 
 from peer.metrics.bag_division import divide
+from peer.metrics.difference_text import change
 from peer.metrics.formatting import peer_names
 from peer.metrics.groups import MOST_SITES
+from peer.metrics.verdict import Verdict
+from peer.metrics.verdict_figures import federation_verdict
 from peer.plan import Plan
 
 _LAG = 2
 """[choice] The rounds by which a running device may be behind the others."""
 _FIRST_SEARCH = 2
-"""The round by which tailored `auto` has surely tested for groups."""
+"""The round by which `auto` has surely tested for groups."""
 _BLIND = frozenset({"fedavg", "ditto", "dpsgd", "epidemic"})
 """Beside the baselines, these methods choose partners without looking at them."""
+_DIFFERENCES = {
+    "labels": "Their labels seem to differ: the same inputs get other labels.",
+    "inputs": "Their inputs seem to differ: no renaming of labels explains the groups.",
+    "both": "Some seem to differ in their labels, and some in their inputs.",
+}
 
 
 class LastBag(NamedTuple):
     """The `members` of a `site`'s bag after round `t`, and those that it has set `apart` by a test,
-    if it tells them. A site that `is_away` does not take part in the rounds now."""
+    if it tells them. A site that `is_away` does not take part in the rounds now.
+    It may tell what seems to `differ` between the groups."""
 
     site: int
     t: int
     members: tuple[int, ...]
     apart: tuple[int, ...] | None = None
     is_away: bool = False
+    differ: str | None = None
 
     def rejects(self, other: LastBag) -> bool:
         """Tell whether the site has looked at another one, and does not keep it.
@@ -57,10 +68,14 @@ class BagGroups:
     """Whether it has tested that they pay."""
     groups: tuple[tuple[int, ...], ...]
     """The sites of each group; a site in no group has a list of its own."""
+    differ: str | None = None
+    """What seems to set the groups apart: `labels`, `inputs` or `both`; null if that is unknown."""
+    gains: tuple[str | None, ...] = ()
+    """For each group that pays, the verdict of its sites in words; null where it has none."""
 
     def to_json(self) -> dict[str, Any]:
         """Return `learn_together` of `status --json`. Sites are indices."""
-        return {"method": self.method, "by_gain": self.by_gain, "groups": [*map(list, self.groups)]}
+        return vars(self) | {"groups": [*map(list, self.groups)], "gains": [*self.gains]}
 
     @property
     def answer(self) -> str:
@@ -88,7 +103,14 @@ class BagGroups:
         for number, group in enumerate(together, start=1):
             said.append(f"Group {number}: {peer_names(plan, group, most)}.")
         if alone := [group[0] for group in self.groups if len(group) == 1]:
-            said.append(f"In no group: {peer_names(plan, alone, most)}.")
+            heading = "Like no other site" if self.by_gain else "In no group"
+            said.append(f"{heading}: {peer_names(plan, alone, most)}.")
+        if self.differ is not None:
+            said.append(_DIFFERENCES[self.differ])
+        gain_of = dict(zip(self.groups, self.gains, strict=False))
+        numbered = enumerate(map(gain_of.get, together), start=1)
+        if gains := [f"group {number} is {gain}" for number, gain in numbered if gain]:
+            said.append(f"Against training alone, {', '.join(gains)}.")
         return said
 
 
@@ -102,9 +124,11 @@ def shows_bag_groups(plan: Plan) -> bool:
     return (plan.tailored or plan.model == "custom") and not plan.table.labels
 
 
-def groups_of_bags(plan: Plan, bags: Iterable[LastBag]) -> BagGroups | None:
+def groups_of_bags(
+    plan: Plan, bags: Iterable[LastBag], verdicts: Mapping[int, Verdict] | None = None
+) -> BagGroups | None:
     """Return the groups; None if the method forms none, until two sites have a usable model, or
-    while nobody has looked whether two of the groups belong together."""
+    while nobody has looked whether two of the groups belong together. `verdicts` are by site."""
     first = max(plan.rounds, _FIRST_SEARCH) if plan.groups_by_gain else plan.rounds
     settled = sorted(bag for bag in bags if bag.t >= first)
     if not settled or not forms_groups(plan):
@@ -114,7 +138,25 @@ def groups_of_bags(plan: Plan, bags: Iterable[LastBag]) -> BagGroups | None:
     groups = _divided(tuple(bag for bag in settled if bag.t >= oldest))
     if sum(map(len, groups)) < 2:
         return None
-    return BagGroups(plan.method, plan.groups_by_gain, groups)
+    if len(groups) == 1 or not plan.groups_by_gain:
+        return BagGroups(plan.method, plan.groups_by_gain, groups)
+    told = Counter(bag.differ for bag in settled if bag.differ in _DIFFERENCES)
+    differ = told.most_common(1)[0][0] if told else None
+    of_site = verdicts or {}
+    gains = tuple(_gain([of_site[i] for i in group if i in of_site]) for group in groups)
+    return BagGroups(plan.method, plan.groups_by_gain, groups, differ, gains)
+
+
+def _gain(verdicts: Sequence[Verdict]) -> str | None:
+    """Return how a group's sites together do against training alone, such as "12 % better"."""
+    figures = federation_verdict(verdicts)
+    if figures is None or figures["difference"] is None:
+        return None
+    if figures["outcome"] not in ("gain", "loss"):
+        return "not clearly better or worse"
+    if figures["measure"] == "evaluate":
+        return "better" if figures["outcome"] == "gain" else "worse"
+    return change(figures)
 
 
 @lru_cache(maxsize=4)  # a page asks at every redraw

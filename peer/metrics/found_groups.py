@@ -78,4 +78,4 @@ def has_planted_groups(plan: Plan) -> bool:
 
 def partners_may_be_chance(plan: Plan) -> bool:
     """Tell whether nothing vouches for the bags: neither true clusters nor a test of their gain."""
-    return not (has_planted_groups(plan) or plan.groups_by_gain)
+    return not (has_planted_groups(plan) or plan.tailors_rounds)

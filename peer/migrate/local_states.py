@@ -23,6 +23,13 @@ _COIN: Final = 0.5
 _FINDINGS: Final = "making/trial.findings/"
 _ALONE: Final = "making/alone/"
 _CHOSEN: Final = "making/chosen"
+_NO_CONFERENCE: Final = {
+    "groups": [],
+    "findings": [],
+    "differences": [],
+    "compared_classes": False,
+    "needs_updates": True,
+}
 
 
 def regression_to_8(state: Tensors) -> Tensors:
@@ -51,12 +58,14 @@ def to_16(state: Tensors) -> Tensors:
 
 
 def matcher_to_16(state: dict[str, Any]) -> dict[str, Any]:
-    """The two matchers of `auto` left out their newer lists, and one wrote a key without a use."""
-    if state.keys() >= {"bag", "apart", "donors", "loss", "unsettled"}:
-        used = {key: value for key, value in state.items() if key != "loss"}
-        return {"nearest": [], "refused": []} | used
+    """`auto` left out its newer lists, and wrote a key without a use. For tables and built-in
+    models it had a second matcher, whose peers that were `left` must now pass a test."""
     if state.keys() >= {"bag", "tried", "searches", "sweeps", "alone"}:
-        return {"left": []} | state
+        state = {"bag": state["bag"], "apart": state.get("left", []), "donors": []}
+        state["unsettled"] = True
+    if state.keys() >= {"bag", "apart", "donors", "unsettled"}:
+        used = {key: value for key, value in state.items() if key != "loss"}
+        return {"nearest": [], "refused": [], "conference": _NO_CONFERENCE} | used
     return state
 
 

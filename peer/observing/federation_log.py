@@ -309,15 +309,16 @@ class FederationLog:
         for index in self.members:
             seen = self.sighting(index)
             apart = None if seen.condition is None else seen.condition.apart
+            differ = None if seen.condition is None else seen.condition.differ
             is_away = not seen.takes_part and seen.presence is not Presence.UNKNOWN
             # The bag of a verdict is the one that the bootstrap node stores.
             if seen.verdict is not None and seen.verdict.partners is not None:
-                bags.append(
-                    LastBag(index, seen.verdict_round, seen.verdict.partners, apart, is_away)
-                )
+                t, members = seen.verdict_round, seen.verdict.partners
+                bags.append(LastBag(index, t, members, apart, is_away, differ))
             elif (partners := self.partners_of(index)) is not None:
-                bags.append(LastBag(index, seen.round, partners, apart, is_away))
-        return groups_of_bags(self.plan, bags)
+                bags.append(LastBag(index, seen.round, partners, apart, is_away, differ))
+        verdicts = {told.index: told.verdict for told in self.verdicts()}
+        return groups_of_bags(self.plan, bags, verdicts)
 
     def _see_overall(self, t: int, overall: Overall | None) -> None:
         if overall is None:

@@ -154,7 +154,7 @@ class PlanKeys(PlanTable):
     )
     tailored: bool = Field(
         default=False,
-        description="the rules for a module of your own: auto forms only groups that pay, the "
+        description="the rules for a module of your own: auto sends only changes, the "
         "ensemble has fine-tuned networks, and the model alone is kept from overfitting; bootstrap "
         "init and simulate_sites set it",
     )

@@ -275,7 +275,12 @@ class PlanMeaning(PlanKeys):
     def groups_by_gain(self) -> bool:
         """Whether the peers match by `peer.matching.auto.gated_panm`, so that their bags are the
         groups that pay."""
-        return self.tailors_blend and self.method == AUTO and not self.by_sums
+        return self.method == AUTO and not (self.by_sums or self.privacy.enabled)
+
+    @property
+    def tailors_rounds(self) -> bool:
+        """Whether the rounds of `auto` have its refinements for a user's module."""
+        return self.groups_by_gain and self.tailors_blend
 
     @property
     def has_sums(self) -> bool:
@@ -336,13 +341,13 @@ class PlanMeaning(PlanKeys):
         if not self.traits.reads("network.quantisation") or self.network.precision != "float32":
             return 0.0
         given = self.network.quantisation
-        own = MODULE_QUANTISATION if self.groups_by_gain else self.traits.quantisation
+        own = MODULE_QUANTISATION if self.tailors_rounds else self.traits.quantisation
         return own if given is None else given
 
     @property
     def sends_changes(self) -> bool:
         """Whether peers round with error feedback, and steady partners get only the change."""
-        return self.groups_by_gain and bool(self.quantisation)
+        return self.tailors_rounds and bool(self.quantisation)
 
     @property
     def options(self) -> dict[str, str | float]:

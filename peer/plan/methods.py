@@ -113,7 +113,7 @@ def _gossip(matcher: str, matching: frozenset[str], **traits: Any) -> MethodTrai
 
 METHODS = {
     "auto": _gossip(
-        "auto.matcher",
+        "auto.gated_panm",
         _SEARCH | {"loss_samples", "tau"},
         t1_share=1 / 3,
         gate=Gate(samples=20, share=0.1, ratio=1.5, margin=0.3),

@@ -9,6 +9,7 @@ from operator import attrgetter
 
 import numpy as np
 
+from peer.learning import insight
 from peer.learning.blend import access
 from peer.learning.blend.summary import ErrorSummary, pool
 from peer.learning.blend.weighing.weights import Advice
@@ -34,7 +35,9 @@ class BlendFinisher(Finisher):
     plan_of = staticmethod(access.as_finished_by)
     reopen = staticmethod(access.reopen)
     validates = staticmethod(access.validates)
-    head = staticmethod(access.head_of)
+    head = staticmethod(insight.head_of)
+    classes = staticmethod(insight.classes_of)
+    profile = staticmethod(insight.profile_of)
     adopted = staticmethod(access.adopted)
     experience = staticmethod(access.summary_of)
     pool = staticmethod(pool)

@@ -16,6 +16,7 @@ from functools import partial
 from typing import Any, TypeAlias
 
 from peer.base.logs import warn_once
+from peer.base.profile import Profile
 from peer.learning.learner import Learner, Vector, after_mean, innermost, step_failure
 from peer.metrics.difference import Overall
 from peer.network.wire.messages import Assignment, Summary
@@ -93,6 +94,14 @@ class Finisher:
     def head(self, learner: Learner) -> list[slice]:
         """Return where a learner's vector has its last layer; all of it, if that is not known."""
         return [slice(None)]
+
+    def classes(self, learner: Learner) -> int:
+        """See `peer.matching.abilities.Descriptions`."""
+        return 0
+
+    def profile(self, learner: Learner) -> Profile | None:
+        """Return the profile of a learner's site, if it gives one."""
+        return None
 
     def adopted(self, learner: Learner, model: Vector) -> Vector:
         """Return another peer's `model` [e] as a learner goes on from it."""

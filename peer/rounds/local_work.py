@@ -13,6 +13,7 @@ import xxhash
 
 from peer.aggregation import defence
 from peer.aggregation.mean import average, bounded, with_own_statistics
+from peer.aggregation.renaming import renamed
 from peer.base.blocks import blocks
 from peer.base.contrast import Contrast
 from peer.base.files.shelf import is_idle_on_disk, is_set_aside, set_aside, unload_pages
@@ -30,6 +31,7 @@ from peer.learning.learner import (
 from peer.learning.outer_momentum import with_momentum_of
 from peer.learning.relaxation import relaxation
 from peer.matching.abilities import Arrays, Networks, runs_algorithm, seeks_groups
+from peer.matching.accounts import Account
 from peer.matching.base import Choice, Matcher, PulledModels
 from peer.network.wire.changes import Packed, changed
 from peer.network.wire.quantisation import Rounded, Steps, Values, vector_of
@@ -38,6 +40,7 @@ from peer.plan import Plan
 from peer.rounds import adoption, rules
 from peer.rounds.addends import Mean, Of, Part
 from peer.rounds.bases import Bases
+from peer.rounds.descriptions import SiteDescriptions
 from peer.rounds.finisher import PLAIN, Experience, Finisher
 from peer.rounds.program import (
     Adopt,
@@ -106,7 +109,10 @@ class LocalWork:
         self._rounding_error: tuple[np.float32, Steps] | None = None
         self.applied: dict[int, float] | None = None
         """The peer's row of the last round's mixing matrix; None if it took no weighted mean."""
+        self.account: Account | None = None
+        """What the peer tells the others after its last training, if its matcher seeks groups."""
         self._models: dict[int, Values] = {}
+        self._as_sent: dict[int, Values] = {}  # those of them that were renamed, before that
         self._samples: Mapping[int, int] = {}
         app = app_in(learner)
         self._defence = plan.defence if app is None else app.defence
@@ -239,6 +245,10 @@ class LocalWork:
         done = rules.train(
             partial(self._fit, t), state.model, self._own, plan, self.learner.manifest, first=first
         )
+        if seeks_groups(self.matcher):
+            self.account = self.matcher.account(
+                t, SiteDescriptions(self.learner, self.finisher, plan.seed, done.start, done.model)
+            )
         state.model, state.packed = set_aside(done.start), None
         sent = self._rounded(t, done.start, done.model)
         error = rules.rounding_error(plan, t, done.model, sent)
@@ -287,6 +297,7 @@ class LocalWork:
         held = self.learner.held_losses if self._holds_out or validates else losses
         model: Callable[[int], Vector] = self._model_of
         if seeks_groups(self.matcher):
+            self._rename(self.matcher.renamings, {self.index, *self.matcher.bag})
             mixer = self._mean_of if self._shares_bodies else None
             head = [] if self._head == [slice(None)] else self._head
             is_ours = not has_own_measure(self.learner)
@@ -294,9 +305,23 @@ class LocalWork:
             contrast = partial(self._contrast, t)
             model = Networks(
                 self._models.__getitem__, self._trainable, mixer, contrast, head, reads, is_ours,
-                self.initial, {**samples, self.index: self.learner.samples},
+                self.initial, {**samples, self.index: self.learner.samples}, self._mean_as_sent,
             )  # fmt: skip
         return PulledModels([*models], [], model, losses, held)
+
+    def _rename(self, renamings: Mapping[int, Mapping[int, int]], group: Collection[int]) -> None:
+        """Put the heads of the pulled models that have `renamings` into this site's order. Rows
+        without a counterpart are those of its own `group`."""
+        self._as_sent = {j: model for j, model in self._models.items() if j in renamings}
+        if not self._as_sent or (classes := self._classes) < 2:
+            return
+        mates = [model for j, model in self._models.items() if j in group]
+        own_head = [np.mean([model[part] for model in mates], axis=0) for part in self._head]
+        for j, model in self._as_sent.items():
+            self._models[j] = renamed(vector_of(model), self._head, classes, renamings[j], own_head)
+
+    def _mean_as_sent(self, peers: Sequence[int]) -> Vector:
+        return self._mean_of(peers, peers, models=self._as_sent)
 
     def _own_for_mixing(self) -> Values:
         """Return w^{t-1/2} [e]. Of a large one that is packed, only the integers stay in memory."""
@@ -370,7 +395,7 @@ class LocalWork:
             mixed, state.previous = self._model_of(neighbours[0]), None
             self.applied = {neighbours[0]: 1.0}
         elif self._shares_bodies and seeks_groups(self.matcher):
-            bag = {self.index, *self.matcher.bag}
+            bag = {self.index, *self.matcher.heads}
             mixed = self._mean_of([self.index, *neighbours], bag, self.matcher.damping)
         else:
             chosen = [*map(self._model_of, neighbours)]
@@ -380,6 +405,7 @@ class LocalWork:
         if plan.training.statistics == "local":
             mixed = with_own_statistics(mixed, own(), self._trainable)
         self._models.clear()
+        self._as_sent = {}
         state.t, state.model = t, mixed if take_over else self._moved_on(mixed)
         self._outer_step, self._rounding_error = lambda _: None, None
 
@@ -398,10 +424,15 @@ class LocalWork:
         return model
 
     def _mean_of(
-        self, peers: Sequence[int], bag: Collection[int], damping: Mapping[int, float] | None = None
+        self,
+        peers: Sequence[int],
+        bag: Collection[int],
+        damping: Mapping[int, float] | None = None,
+        models: Mapping[int, Values] | None = None,
     ) -> Vector:
         """Return the mean [e] of these peers' models, with the head of those in the `bag`.
-        `damping` has factors for some peers' weights."""
+        `damping` has factors for some peers' weights. The `models` are the round's by default."""
+        models = models or self._models
         samples = {**self._samples, self.index: self.learner.samples}
         by_samples = self.plan.matching.weighting == "samples"
         counts = bounded([*samples.values()]) if by_samples else [1.0] * len(samples)
@@ -410,7 +441,7 @@ class LocalWork:
         is_uniform = not (by_samples or damping)
 
         def mean(of: Sequence[int], part: slice | None = None) -> Vector:
-            first, *others = (self._models[j][part] if part else self._models[j] for j in of)
+            first, *others = (models[j][part] if part else models[j] for j in of)
             return average(first, others, None if is_uniform else [weights[j] for j in of])
 
         mixed = mean(peers)
@@ -426,6 +457,10 @@ class LocalWork:
     @cached_property
     def _head(self) -> list[slice]:
         return self.finisher.head(self.learner)
+
+    @cached_property
+    def _classes(self) -> int:
+        return self.finisher.classes(self.learner)
 
     @property
     def _holds_out(self) -> bool:

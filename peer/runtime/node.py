@@ -211,7 +211,7 @@ class Peer:
         self._home = Home(state.shelf)
         state.condition.clear(*Cause)
         state.condition.has_begun = False
-        state.condition.apart = state.condition.training = None
+        state.condition.apart = state.condition.differ = state.condition.training = None
         self._audit.name_of = names = Recipients(self._settings)
         joining = await joining_for(self._settings, state, self._context, self._shaper)
         if not self._is_held_up:  # such a start ends in `await_last_step`, before it needs floors

@@ -58,7 +58,7 @@ class Sparing:
         if before is None or has_diverged:
             return checkpoint
         # See `peer.rounds.rules.against_drift`.
-        needs_own = plan.groups_by_gain and checkpoint.t < plan.rounds
+        needs_own = plan.tailors_rounds and checkpoint.t < plan.rounds
         return referring_back(checkpoint, before, needs_own=needs_own)
 
 

@@ -85,6 +85,7 @@ class Lockstep(Population):
         self.evidence = self.matchers[0].evidence
         self._clusters = TrueClusters(map(plan.cluster_of, range(plan.n)))
         self._quantised: dict[int, int] = {}  # bytes of this round's models
+        self._conferred: dict[int, int] = {}  # bytes of this round's accounts, by receiver
 
     def step(self, *, evaluate: bool = True) -> list[Row]:
         """Run the next round at every peer and return its rows, by index."""
@@ -147,6 +148,7 @@ class Lockstep(Population):
         # In a mean of m networks, m - 1 parts and as many totals of 8 bytes a value travel.
         count = len(end.neighbours) if self.plan.by_sums else 0
         summed = 2 * 8 * self.manifest.size * count // (count + 1)
+        received = payload.received(end.heard, end.arrived, self._sizes(i))
         return {
             "t": end.t,
             "index": i,
@@ -155,7 +157,7 @@ class Lockstep(Population):
             "bag": sorted(bag),
             "neighbours": end.neighbours,
             **precision_and_recall(self.method, bag, end.neighbours, i, self._clusters),
-            "payload_received": payload.received(end.heard, end.arrived, self._sizes(i)) + summed,
+            "payload_received": received + self._conferred.get(i, 0) + summed,
             "diverged": end.diverged,
             "epsilon": self._epsilon(i),
             "notes": end.notes,

@@ -17,6 +17,7 @@ from peer.learning.kinds.kind import kind_of
 from peer.learning.learner import Learner, LocalState, Scores, Vector, enter_round, tensors_of
 from peer.learning.training.budget import spent_by
 from peer.matching.abilities import runs_algorithm
+from peer.matching.accounts import Account
 from peer.matching.base import PulledModels
 from peer.matching.graphs import RoundGraphs
 from peer.network.wire.changes import Packed
@@ -26,7 +27,17 @@ from peer.plan import Plan
 from peer.rounds.addends import Mean, Of
 from peer.rounds.blending import BLENDING
 from peer.rounds.local_work import LocalWork
-from peer.rounds.program import AddUp, Compare, Consult, Program, Publish, Pull, Receive, Train
+from peer.rounds.program import (
+    AddUp,
+    Compare,
+    Confer,
+    Consult,
+    Program,
+    Publish,
+    Pull,
+    Receive,
+    Train,
+)
 from peer.rounds.rules import Divergence
 from peer.storage.checkpoint import PeerState
 from simulations.populations.lockstep import Lockstep, Row, Saved
@@ -158,6 +169,8 @@ class ReferencePopulation(Lockstep):
             case Publish():
                 self._publish()
                 self._encode()
+            case Confer():
+                answers = [*map(self._confer, self.present, requests)]
             case Compare():
                 answers = [*map(self._compare, self.present, requests)]
             case Pull():
@@ -213,6 +226,11 @@ class ReferencePopulation(Lockstep):
 
     def _sizes(self, receiver: int, /) -> dict[int, int]:
         return self._changes.get(receiver, self._quantised)
+
+    def _confer(self, peer: LocalWork, request: Confer) -> dict[int, Account]:
+        accounts = {j: told for j in request.peers if (told := self.peers[j].account)}
+        self._conferred[peer.index] = sum(account.size for account in accounts.values())
+        return accounts
 
     def _compare(self, peer: LocalWork, request: Compare) -> dict[int, float]:
         heard = {j: self._sent[j] for j in request.candidates}

@@ -17,6 +17,7 @@ import numpy.typing as npt
 from peer.learning.blend.access import summary_of
 from peer.learning.learner import LocalState, Scores, Vector, columns_of, tensors_of
 from peer.learning.outer_momentum import with_momentum_of
+from peer.matching.abilities import seeks_groups
 from peer.matching.base import Choice, PulledModels
 from peer.plan import Plan
 from peer.rounds import program, rules
@@ -64,11 +65,11 @@ class StackedPopulation(Lockstep):
         self.seconds = dict.fromkeys(("train", "match", "aggregate", "evaluate"), 0.0)
         self._lapped = 0.0
         self._similarity = StackedSimilarity(plan, self.engine, self.evidence, method)
-        # The engine mixes by means alone; other rules, sums and attackers are the reference's.
+        # The engine takes means of whole models. All else, and attackers, are the reference's.
+        mixes_otherwise = plan.defence.rule != "mean" or plan.by_sums
+        mixes_otherwise = mixes_otherwise or seeks_groups(self.matchers[0])
         self._reference: ReferencePopulation | None = None
-        if isinstance(self.engine, Engine) and (
-            exact or threat is not None or plan.defence.rule != "mean" or plan.by_sums
-        ):
+        if isinstance(self.engine, Engine) and (exact or threat is not None or mixes_otherwise):
             learners, trained_by = learners_of(self.engine), self.engine.trained_by
             self._reference = ReferencePopulation(
                 plan, method, learners=learners, threat=threat, trained_by=trained_by

@@ -8,7 +8,7 @@ from typing import Any
 
 from peer.metrics.bag_groups import BagGroups, LastBag, groups_of_bags
 from peer.metrics.found_groups import FoundGroups
-from peer.metrics.verdict_figures import partners_in
+from peer.metrics.verdict_figures import PeerVerdict, partners_in
 from peer.observing.run_groups import groups_of_run
 from peer.plan import Plan
 from peer.storage.run_directory import HEALTH, read_plan
@@ -32,9 +32,9 @@ def groups_among(runs: Iterable[Path]) -> FoundGroups | None:
     return Directories(states).look().groups()
 
 
-def bag_groups_of(run: Path) -> BagGroups | None:
+def bag_groups_of(run: Path, judged: Iterable[PeerVerdict] = ()) -> BagGroups | None:
     """Return which sites of a run directory learn together. As in status, a site's bag is that of
-    its newest verdict, or else its last."""
+    its newest verdict, or else its last. `judged` has verdicts that the rows lack."""
     plan = read_plan(run)
     rows = read_metrics(run)
     last = {row.index: row for row in final_rows(rows)}
@@ -47,8 +47,11 @@ def bag_groups_of(run: Path) -> BagGroups | None:
         if choice is not None and (choice.bag or not row.bag_size):
             has_left_nobody = plan.groups_by_gain and row.notes.get("stage") == "everybody"
             apart = () if has_left_nobody else None
-            bags.append(LastBag(index, row.t, partners_in(plan, choice), apart))
-    return groups_of_bags(plan, bags)
+            partners, differ = partners_in(plan, choice), row.notes.get("differ")
+            bags.append(LastBag(index, row.t, partners, apart, differ=differ))
+    verdicts = {index: row.verdict for index, row in last.items() if row.verdict}
+    verdicts |= {told.index: told.verdict for told in judged}
+    return groups_of_bags(plan, bags, verdicts)
 
 
 def groups_section(plan: Plan, found: FoundGroups | BagGroups | None) -> str:

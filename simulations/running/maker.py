@@ -229,7 +229,7 @@ class PopulationMaker:
         threat = self.compute.threat_to(plan)
         if self.compute.reference or self.compute.needs_learners or is_algorithm(plan.method):
             return self._of_learners(plan, threat)
-        if plan.groups_by_gain:  # the engine averages whole models only
+        if plan.tailors_rounds:  # the engine averages whole models only
             warn_once("a tailored plan of auto trains one peer at a time, in this process")
             return self._of_learners(plan, threat)
         from simulations.engine.estimate import check_memory

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from itertools import accumulate
 from operator import attrgetter, methodcaller
 from typing import TypeVar
 
@@ -16,7 +15,6 @@ from peer.learning.learner import Learner, Proxy, Vector, has_own_measure, has_o
 from peer.learning.personal import PartlyPersonal
 from peer.metrics.verdict import Verdict
 from peer.plan import Plan
-from peer.plan.catalog import HEAD
 
 Item = TypeVar("Item")
 
@@ -66,16 +64,6 @@ def at_blend_stage(learner: Learner, function: Callable[[BlendStage], Item]) -> 
 def summary_of(learner: Learner) -> ErrorSummary | None:
     """Return the summary that a learner's peer gives out, if it has one."""
     return at_blend_stage(learner, methodcaller("summary"))
-
-
-def head_of(learner: Learner) -> list[slice]:
-    """Return where a learner's vector has its last layer. If that is not known, all of it is."""
-    names = (at_blend_stage(learner, methodcaller("groups")) or {}).get(HEAD)
-    if not names:
-        return [slice(None)]
-    entries = learner.manifest.entries
-    ends = zip(entries, accumulate(entry.size for entry in entries), strict=True)
-    return [slice(end - entry.size, end) for entry, end in ends if entry.name in names]
 
 
 def common_of(learner: Learner) -> CommonModels | None:

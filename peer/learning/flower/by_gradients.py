@@ -70,7 +70,7 @@ class ByGradients(Wrapper):
 
 
 def _can_do_without_losses(plan: Plan) -> bool:
-    return plan.method == AUTO and not (plan.defence.gate or plan.groups_by_gain)
+    return plan.method == AUTO and not (plan.defence.gate or plan.tailors_rounds)
 
 
 def with_gradients(learner: Learner, plan: Plan) -> Learner:
@@ -90,7 +90,7 @@ def check_losses(learner: Learner, plan: Plan) -> None:
     asker = plan.method
     if plan.defence.gate:
         asker, remedy = "defence.gate", "leave that out"
-    elif plan.groups_by_gain:
+    elif plan.tailors_rounds:
         remedy = f'give the plan model = "{FLOWER}"'
     raise UserError(
         f"{asker} chooses by losses, and the app's ClientApp evaluates none",

@@ -10,19 +10,22 @@ import copy
 import math
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
+from functools import partial
 from typing import Any, Literal, Self
 
 import numpy as np
 import numpy.typing as npt
 import torch
+import xxhash
 from torch import nn
 from torch.nn.parameter import is_lazy
 
 from peer.base.contrast import Contrast
 from peer.base.files.shelf import set_aside
 from peer.base.logs import warn_once
+from peer.base.profile import Profile, profile_of
 from peer.base.recipe import DAMPED
-from peer.base.rng import GLOBAL_RNG, Purpose, integer_seed
+from peer.base.rng import GLOBAL_RNG, Purpose, generator, integer_seed
 from peer.base.user_code import user_code_errors
 from peer.compute.device import find_device
 from peer.compute.seeding import seed_torch, seeded, torch_generators_kept
@@ -58,6 +61,7 @@ from peer.learning.training.own_step.beside_vector import BesideVector
 from peer.learning.training.own_step.step import OwnStep
 from peer.learning.training.prior import PRIOR, log_prior, loss_saved
 from peer.learning.training.privacy import PrivateSgd, Sampling
+from peer.learning.training.profiling import MOST_SAMPLES, bands_of, inputs_of_layers
 from peer.learning.training.recipe import RECIPE, SiteRecipe, calibrated_brier
 from peer.learning.training.schedule import (
     damping_of,
@@ -79,7 +83,14 @@ from peer.learning.training.tailoring import (
     without_choices,
 )
 from peer.learning.training.tallied_tasks import task_of_labels
-from peer.learning.training.tasks import CLASSIFICATION, Task, loss_units, output_count, task_for
+from peer.learning.training.tasks import (
+    CLASSIFICATION,
+    REGRESSION,
+    Task,
+    loss_units,
+    output_count,
+    task_for,
+)
 from peer.plan import Plan
 from peer.plan.adjustment import with_values
 from peer.plan.catalog import HEAD
@@ -187,6 +198,7 @@ class TorchLearner:
         self._flat = FlatWeights(self._module, manifest_of(self._module, frozen), self._device)
         self._initial = set_aside(self._flat.vector())
         self._initial.flags.writeable = False
+        self._compared: dict[tuple[bytes, bytes], npt.NDArray[Any]] = {}  # since the last `fit`
 
     def start_from(self, model: Vector) -> None:
         """Make `model` [e] this learner's w_0. Call before the learner is used."""
@@ -399,6 +411,7 @@ class TorchLearner:
         restored = (PRIOR, RECIPE)
         others = {name: tensor for name, tensor in state.items() if not name.startswith(restored)}
         self._beside.restore(self._flat, others)
+        self._compared.clear()
         self._began = None
 
     def _begin(self, t: int) -> None:
@@ -406,6 +419,7 @@ class TorchLearner:
         if self._began is not None and self._began[0] == t:
             self.restore(self._began[1])
         self._began = t, self.local_state()
+        self._compared.clear()
 
     def _batches(self, t: int) -> Iterator[npt.NDArray[np.int64]]:
         return self._feed.rows(self._plan, t) if self._private is None else self._private.batches()
@@ -434,15 +448,22 @@ class TorchLearner:
         if is_uncertain(self._calling):
             return Contrast(0.0, 0.0)
         samples = self._held() if held else loss_sample(self._plan, self.index, t, self.samples)
-        x, y = self._feed.scored(samples)
-        models = [model, rival, self._initial]
-        losses = self._inference().judged(models, x, y, self._loss.of_samples)
-        contrast = Contrast.of_losses(np.array([*map(np.concatenate, losses)]))
+        losses = [self._losses_of_samples(own, samples) for own in (model, rival, self._initial)]
+        contrast = Contrast.of_losses(np.array(losses))
         if self._prior is None:
             return contrast
         # Where the prior leaves little to learn, any slip would be much, and a site would leave
         # the others for its class shares alone.
         return contrast._replace(scale=max(contrast.scale, loss_saved(as_array(self._prior))))
+
+    def _losses_of_samples(self, model: Vector, samples: npt.NDArray[np.int64]) -> npt.NDArray[Any]:
+        """Return the losses [m] of a `model` [e]. A search compares the same few many times."""
+        key = xxhash.xxh3_128_digest(np.ascontiguousarray(model).data), samples.tobytes()
+        if key not in self._compared:
+            x, y = self._feed.scored(samples)
+            (parts,) = self._inference().judged([model], x, y, self._loss.of_samples)
+            self._compared[key] = np.concatenate(parts)
+        return self._compared[key]
 
     def _losses(self, models: list[Vector], samples: npt.NDArray[np.int64]) -> list[float]:
         if is_uncertain(self._calling):
@@ -460,6 +481,27 @@ class TorchLearner:
     def classifies(self) -> bool:
         """Whether each sample has one class as its label."""
         return self._loss.task is CLASSIFICATION and self._train[1].ndim == 1
+
+    @property
+    def classes(self) -> int:
+        """The number of classes if it `classifies`, and else 0."""
+        return self._width if self.classifies and not is_uncertain(self._calling) else 0
+
+    def profile(self) -> Profile | None:
+        """Return the profile of the training samples on w_0. None unless each of them has one class
+        or one number as its label, or if `profile_of` gives none."""
+        is_number = self._loss.task is REGRESSION and self._train[1][0].numel() == 1
+        if is_uncertain(self._calling) or not (self.classifies or is_number):
+            return None
+        seed = self._plan.seed
+        order = generator(seed, Purpose.LOSS_SAMPLES, index=self.index).permutation(self.samples)
+        rows = np.sort(order[:MOST_SAMPLES])
+        x, y = self._feed.scored(rows)
+        run = partial(self._inference().judged, [self._initial], x, y, lambda *_: None)
+        layers = inputs_of_layers(self._module, self.groups()[HEAD], run, len(rows), seed)
+        labels = as_array(y) if self.classifies else bands_of(as_array(y))
+        subjects = None if self.ties.unit is None else self.ties.unit[rows]
+        return profile_of(layers, labels, seed, subjects)
 
     def validation_error(self, model: Vector, samples: npt.NDArray[np.int64]) -> float:
         """Return the mean error of `model` [e] on some training or validation samples [m]: the

@@ -1,13 +1,18 @@
-"""`auto` for a user's module: PANM-Grad, behind a gate that lets a peer leave only on evidence.
+"""`auto`: PANM behind a gate that lets a peer leave others only on evidence.
 
-Real devices all differ, and most of them gain from one another all the same. So NSMC and NAEM only
-propose whom to leave, and a peer leaves them if a test of `peer.matching.auto.harm` shows that they
-do harm. What remains is its bag, and only a test lets the others back in. They may still share the
-body of the network, while the head, its last layer, is averaged within the bag.
+Real devices all differ, and most of them gain from one another all the same. So similarities only
+propose whom to leave, and tests decide. What remains is the peer's bag. The others may still share
+the body of the network, while the head, its last layer, is averaged within the bag.
 
-The proposals come of cosines. Losses would cost a forward pass for each network, and would propose
-by the very samples that then test the proposal. Sites of one distribution should be reported as
-groups in at most 5 % of the runs, which `real_devices.py --deal` in docs/research/repeat measures.
+Evidence comes in two ways. `peer.matching.auto.conference` adds up that of many sites, and so finds
+groups that no single site could show. The peer's own search, which is in this file, finds what one
+site can show by itself, such as a broken device, and trusts nobody's word. There, NSMC and NAEM
+propose by cosines, and a test of `peer.matching.auto.harm` must show harm. Only a test lets such a
+peer back in. Losses would cost a forward pass for each network, and would propose by the very
+samples that then test the proposal.
+
+Sites of one distribution should be reported as groups in at most 5 % of the runs, which
+`real_devices.py --deal` in docs/research/repeat measures.
 """
 
 from __future__ import annotations
@@ -19,25 +24,28 @@ from typing import Any, ClassVar
 
 import numpy as np
 
-from peer.matching.abilities import Networks
+from peer.matching.abilities import Descriptions, Networks
+from peer.matching.accounts import Account
 from peer.matching.auto.circles import circle
+from peer.matching.auto.conference import Conference, early_rounds, last_common_body
 from peer.matching.auto.geometry import Geometry
 from peer.matching.auto.harm import OUTNUMBERED, Harm, blown_up
-from peer.matching.base import Choice, MatcherSettings, PulledModels
+from peer.matching.base import Choice, Matcher, MatcherSettings, PulledModels
 from peer.matching.common import BaseMatcher, Round
 from peer.matching.indices import Without, among
 from peer.matching.panm import naem, nsmc
+from peer.matching.panm.matcher import PanmGrad
+from peer.matching.registry import method
 from peer.matching.selection import check_keys, draw, read_peers
 
-EARLY = 0.6
-LEAST_EARLY = 4
-"""[choice] The share of stage 1, and the least number of rounds, in which every round searches.
-Conflicts show best before a network has learned its samples by heart."""
-COMMON_BODY = 0.6
-"""[choice] The share of the rounds in which bodies are shared beyond the bag. The rest is left for
-what only the group's inputs have."""
 DONORS = 2
 """[choice] The least number of peers outside the bag whose bodies a round takes, if they help."""
+
+
+@method("auto")
+def auto(settings: MatcherSettings) -> Matcher:
+    """Return the matcher; with privacy PANM-Grad, as epsilon covers neither accounts nor tests."""
+    return PanmGrad(settings) if settings.private else GatedPanm(settings)
 
 
 class GatedPanm(BaseMatcher):
@@ -45,15 +53,16 @@ class GatedPanm(BaseMatcher):
     In stage 1, NSMC chooses whom it hears.
 
     It is a `GroupingMatcher`. The notes have the `stage`, and `alone` where the peer conflicts with
-    all that it has heard.
+    all that it has heard. They say what seems to `differ` between the groups, if that is known.
     """
 
     merges_bag: ClassVar[bool] = True
 
     def __init__(self, settings: MatcherSettings) -> None:
         super().__init__(settings)
-        self._bag: set[int] = set()
-        self._apart: set[int] = set()  # those that a search has left out of the bag
+        self._conference = Conference(settings)
+        self._bag: set[int] = set()  # those whose whole networks count, also after renaming
+        self._apart: set[int] = set()  # those that the peer's own search has left
         self._donors: set[int] = set()  # those of them whose bodies help
         self._refused: set[int] = set()  # those of them that only the gate or their norm keeps out
         self._nearest: list[int] = []  # NSMC's N_i: the k most similar of the last search
@@ -66,57 +75,107 @@ class GatedPanm(BaseMatcher):
         """Search in the next round. A peer that has missed rounds may not know of the groups."""
         self._is_unsettled = True
 
+    def conferees(self, t: int, known: Sequence[int], rng: np.random.Generator) -> list[int]:
+        """See `GroupingMatcher`."""
+        return self._conference.conferees(t, known, self._bag | self._apart, rng)
+
+    def account(self, t: int, site: Descriptions) -> Account:
+        """See `GroupingMatcher`."""
+        return self._conference.account(t, self.bag, site)
+
+    def confer(self, t: int, accounts: Mapping[int, Account]) -> None:
+        """See `GroupingMatcher`."""
+        self._take_placed(self._conference.confer(t, accounts, self.bag))
+
+    def _take_placed(self, mates: set[int]) -> None:
+        """Renew the bag after the conference has changed its borders, and found these `mates`."""
+        borders = self._conference.borders
+        self._bag = (self._bag | mates | borders.members) - self._beyond - self._apart
+
     def choose(self, now: Round) -> list[int]:
         """Return the peers whose networks are pulled; `weigh` decides which of them count."""
-        s = self._settings
+        s, borders = self._settings, self._conference.borders
         self._t = now.t
-        untried = Without(now.known, self._bag | self._apart)
-        is_unsettled = self._is_unsettled or bool(self._apart and untried)
+        self._apart |= self._conference.hand_over(now.t)
+        untried = Without(now.known, self._bag | self.apart)
+        is_unsettled = self._is_unsettled or borders.is_on_trial or bool(self.apart and untried)
         is_due = now.t % s.tau == 0 and now.t != s.rounds
         self._searches = self._is_early or is_unsettled or is_due
         if not self._shares_bodies:
             self._donors = set()
-        if self._searches and now.t <= s.t1:
+        if self._searches and now.t <= s.t1 and not borders.groups:
             return nsmc.candidates(now.known, self._nearest, s.l, now.rng)
         merges = self._ends_period
-        if not self._apart:
+        if not self.apart:
             return circle(s, now.t, now.known, s.k + s.l if self._searches or merges else s.k)
         members = among(sorted(self._bag), now.known)
         if not self._searches:
             pulled = circle(s, now.t, members, s.k + s.l if merges else s.k)
             count = min(max(DONORS, s.k - len(pulled)), s.k + s.l - len(pulled))
-            return sorted(pulled + draw(among(self._donors, now.known), count, now.rng))
+            return sorted(pulled + draw(among(self._all_donors, now.known), count, now.rng))
         # A member may have slipped through, so half of a search is for the members.
         pulled = circle(s, now.t, members, max(s.k, (s.k + s.l) // 2))
-        room = s.k + s.l - len(pulled)
-        strangers = draw(untried, room, now.rng)
-        tried = Without(now.known, {*pulled, *strangers})
-        return sorted(pulled + strangers + draw(tried, room - len(strangers), now.rng))
+        # Strangers wait during a trial: the conference places them better than one site can.
+        first = among(borders.members - {*pulled}, now.known) if borders.is_on_trial else untried
+        pulled += draw(first, s.k + s.l - len(pulled), now.rng)
+        tried = among((self._bag | self.apart) - {*pulled}, now.known)
+        return sorted(pulled + draw(tried, s.k + s.l - len(pulled), now.rng))
 
     def weigh(self, pulled: PulledModels, rng: np.random.Generator) -> Choice:  # noqa: ARG002
         """Return the peers to average with. Those outside the bag give only their bodies."""
         me = self._settings.index
         refused = [*pulled.refused, *blown_up(pulled, me)]
-        self._refused.update(j for j in refused if j not in self._apart)
-        self._sort(refused, bag=[], donors=[])
+        beyond = self._beyond
+        # A gate refuses the heads of other groups, which is no news of them.
+        broken = [j for j in refused if j not in beyond or j not in pulled.refused]
+        self._refused.update(j for j in broken if j not in self._apart)
+        self._sort(broken, bag=[], donors=[])
         heard = [j for j in pulled.accepted if j not in refused]
         self._damping = {}
+        has_crossed = False
         if heard:
             pulled = pulled._replace(accepted=heard)
-            networks = Networks.of(pulled)
-            models = {j: networks.values(j) for j in (me, *heard)}
-            geometry = Geometry(models, me, networks.trainable)
-            if self._searches:
-                self._search(pulled, geometry)
-            else:
+            geometry = self._geometry(pulled)
+            self._damping = _damping(geometry, Networks.of(pulled).samples, me)
+            if not self._searches:
                 self._check_strays(pulled, geometry)
-            self._damping = _damping(geometry, networks.samples, me)
-        self._bag.update(j for j in heard if j not in self._apart)
-        self._notes["stage"] = "group" if self._apart else "everybody"
-        partners = [j for j in heard if j in self._bag or j in self._donors]
+            elif not (has_crossed := self._test_borders(pulled)):
+                self._search_within_borders(pulled, geometry)
+        self._bag.update({*heard} - self.apart)
+        self._notes["stage"] = "group" if self.apart else "everybody"
+        if differ := self.differ:
+            self._notes["differ"] = differ
+        # The networks of this round were renamed for the group that the peer has just left.
+        partners = [] if has_crossed else among(heard, sorted(self._bag | self._all_donors))
         if self._ends_period and not self._searches:
             self._weigh_as_a_circle(partners)
         return Choice(partners)
+
+    def _geometry(self, pulled: PulledModels) -> Geometry:
+        me, networks = self._settings.index, Networks.of(pulled)
+        models = {j: networks.values(j) for j in (me, *pulled.accepted)}
+        return Geometry(models, me, networks.trainable)
+
+    def _test_borders(self, pulled: PulledModels) -> bool:
+        """Measure what the borders are worth to this site. Tell whether it has crossed one."""
+        heard = [j for j in pulled.accepted if j not in self._apart]
+        mates = self._conference.test(self._t, heard, self._harm(pulled), self.bag)
+        if mates is not None:
+            self._take_placed(mates)
+        return mates is not None
+
+    def _search_within_borders(self, pulled: PulledModels, geometry: Geometry) -> None:
+        beyond = self._beyond
+        within = pulled._replace(accepted=[j for j in pulled.accepted if j not in beyond])
+        s = self._settings
+        has_news = self._is_unsettled or not (self._bag | self._apart).issuperset(within.accepted)
+        if self._conference.borders.groups and not (has_news or self._t % s.tau == 0):
+            # The conference has just sorted these peers, and this round is for its borders.
+            self._check_strays(pulled, geometry)
+        elif within.accepted == pulled.accepted:
+            self._search(pulled, geometry)
+        elif within.accepted:
+            self._search(within, self._geometry(within))
 
     def _weigh_as_a_circle(self, partners: Sequence[int]) -> None:
         """Let all `partners` together count as k of them do. More of them then only lessen the
@@ -128,15 +187,17 @@ class GatedPanm(BaseMatcher):
         """Between two searches, leave those whose networks lie far off and do harm."""
         strays = geometry.strays()
         harm = self._harm(pulled)
-        members = [j for j in pulled.accepted if j not in self._apart]
+        outside = self._apart | self._beyond
+        members = [j for j in pulled.accepted if j not in outside]
         far = [j for j in members if j in strays]
         near = [j for j in members if j not in strays]
         if far and harm.of_strays(far, near):
             self._sort(far, bag=[], donors=[])
             self._is_unsettled = True
-        donors = [j for j in pulled.accepted if j in strays and j in self._donors]
+        donors = among(strays, sorted(self._all_donors))
         if donors and harm.of_bodies(donors, near):
-            self._sort(donors, bag=[], donors=[])
+            self._donors.difference_update(donors)
+            self._conference.end_sharing(donors)
 
     def _search(self, pulled: PulledModels, geometry: Geometry) -> None:
         """Sort the peers that were heard into the bag, the donors of a body, and the rest."""
@@ -230,11 +291,14 @@ class GatedPanm(BaseMatcher):
     def _harm(self, pulled: PulledModels) -> Harm:
         s = self._settings
         validates = self._t <= s.validated_until
-        return Harm(pulled, s.index, validates=validates, is_early=self._is_early)
+        # A hasty test is for conflicts that nothing else would show in time.
+        is_informed = self._conference.has_compared_classes or bool(self._conference.borders.groups)
+        is_hasty = self._is_early and not is_informed
+        return Harm(pulled, s.index, validates=validates, is_early=is_hasty)
 
     @property
     def _is_early(self) -> bool:
-        return self._t <= max(LEAST_EARLY, EARLY * self._settings.t1)
+        return self._t <= early_rounds(self._settings)
 
     @property
     def _ends_period(self) -> bool:
@@ -247,7 +311,17 @@ class GatedPanm(BaseMatcher):
 
     @property
     def _shares_bodies(self) -> bool:
-        return self._t <= COMMON_BODY * self._settings.rounds
+        return self._t <= last_common_body(self._settings)
+
+    @property
+    def _beyond(self) -> set[int]:
+        """The peers beyond a border whose heads are of no use here."""
+        borders = self._conference.borders
+        return borders.members.difference(borders.renamings)
+
+    @property
+    def _all_donors(self) -> set[int]:
+        return self._donors | (self._conference.borders.donors(self._t) - self._apart)
 
     def _sort(self, heard: Sequence[int], *, bag: Sequence[int], donors: Sequence[int]) -> None:
         self._bag = self._bag.difference(heard).union(bag)
@@ -256,13 +330,28 @@ class GatedPanm(BaseMatcher):
 
     @property
     def bag(self) -> frozenset[int]:
-        """The peers whose whole networks it pays to average with."""
-        return frozenset(self._bag)
+        """The peers of the own group."""
+        return frozenset(self._bag - self._conference.borders.members)
 
     @property
     def apart(self) -> frozenset[int]:
-        """The peers that a search has tested, and left out of the bag."""
-        return frozenset(self._apart)
+        """The peers that are left out of the bag on evidence."""
+        return frozenset(self._apart | self._conference.borders.members)
+
+    @property
+    def renamings(self) -> Mapping[int, Mapping[int, int]]:
+        """See `GroupingMatcher`."""
+        return self._conference.borders.renamings
+
+    @property
+    def heads(self) -> frozenset[int]:
+        """See `GroupingMatcher`."""
+        return frozenset(self._bag)
+
+    @property
+    def differ(self) -> str | None:
+        """See `GroupingMatcher`."""
+        return self._conference.differ if self.apart else None
 
     @property
     def damping(self) -> Mapping[int, float]:
@@ -278,14 +367,16 @@ class GatedPanm(BaseMatcher):
             "refused": sorted(self._refused),
             "nearest": self._nearest,
             "unsettled": self._is_unsettled,
+            "conference": self._conference.state(),
         }
 
     def restore(self, state: Mapping[str, Any]) -> None:
         """Take back what `state` returned. Raises ValueError when it is not of this method."""
         names = ("bag", "apart", "donors", "refused")
-        check_keys(state, *names, "nearest", "unsettled")
+        check_keys(state, *names, "nearest", "unsettled", "conference")
         nearest = read_peers(state["nearest"], self._settings)
         peers = [set(read_peers(state[name], self._settings)) for name in names]
+        self._conference.restore(state["conference"])
         self._bag, self._apart, self._donors, self._refused = peers
         self._nearest = nearest
         self._is_unsettled = bool(state["unsettled"])

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from statistics import median_low
+from statistics import NormalDist, median_low
 from typing import Final
 
 import numpy as np
@@ -15,6 +15,7 @@ import numpy as np
 from peer.base.contrast import Contrast
 from peer.base.norms import squares
 from peer.matching.abilities import Networks
+from peer.matching.accounts import MOST_Z
 from peer.matching.base import PulledModels, Vector
 
 ON_TRIAL: Final = 0.05
@@ -135,6 +136,44 @@ class Harm:
             return True
         ours = self._mean(bag or [self._me])
         return self._shows(mixer([*bag, *others], bag), ours, bag, STAYING, RUINOUS)
+
+    def of_merging(self, far: Sequence[int], near: Sequence[int]) -> float | None:
+        """Return by how many standard errors the mean with the peers `far` is worse than that of
+        those `near` alone; None if that cannot be measured."""
+        if not (near or self._holds_out):
+            return None
+        kept = near or [self._me]
+        return self._z(self._mean([*kept, *far]), self._mean(kept))
+
+    def of_their_labels(self, renamed: Sequence[int]) -> float | None:
+        """Return by how many standard errors the mean of some `renamed` peers is worse as they
+        have sent it; None if that cannot be measured."""
+        assert self._networks.as_sent is not None
+        return self._z(self._networks.as_sent(renamed), self._mean(renamed))
+
+    def prefers(self, far: Sequence[int], near: Sequence[int]) -> bool:
+        """Tell whether the peers `far` suit this site clearly better than as many of those `near`.
+        If nobody is near, it is enough that they do no harm."""
+        if not near:
+            return self.clears(far, [])
+        ours, theirs = self._mean(near[: len(far)]), self._mean(far[: len(near)])
+        return self._shows(ours, theirs, near, LEAVING, SUSPECT)
+
+    def prefers_their_labels(self, renamed: Sequence[int]) -> bool:
+        """Tell whether the mean of some `renamed` peers is clearly better as they have sent it."""
+        assert self._networks.as_sent is not None
+        theirs = self._networks.as_sent(renamed)
+        return self._shows(self._mean(renamed), theirs, renamed, ON_TRIAL, 0.0)
+
+    def _z(self, model: Vector, rival: Vector) -> float | None:
+        contrast = self._networks.contrast
+        if contrast is None or not _is_measured(found := contrast(model, rival, self._holds_out)):
+            return None
+        if found.chance is None:  # only the sign is known, which gets the mean size of a z
+            return math.sqrt(2 / math.pi) * float(np.sign(found.excess))
+        least = NormalDist().cdf(-MOST_Z)
+        z = -NormalDist().inv_cdf(min(max(found.chance, least), 1 - least))
+        return min(max(z, -MOST_Z), MOST_Z) if found.excess else 0.0
 
     @property
     def _holds_out(self) -> bool:

@@ -15,6 +15,7 @@ from peer.network.wire.messages import (
     Await,
     AwaitAll,
     Collect,
+    Confer,
     Consult,
     Fetch,
     Lookup,
@@ -109,6 +110,8 @@ class Activity:
 
 def is_work(request: Request[Any]) -> bool:
     """Tell whether a round or a fit waits for the answer to a request."""
-    if isinstance(request, Probe | Lookup | Pull | Consult | AskRace | Collect | Await | AwaitAll):
+    if isinstance(request, Probe | Lookup | Pull | Confer | Consult):
+        return request.wait > 0
+    if isinstance(request, AskRace | Collect | Await | AwaitAll):
         return request.wait > 0
     return isinstance(request, Fetch)

@@ -31,6 +31,7 @@ _WITH_MEMBERS: Final = (Cause.AWAITS_CONTRIBUTORS, Cause.AWAITS_PEERS, Cause.PAS
 _LATEST: Final = 1e11
 
 _Time = Annotated[float, Field(ge=0, le=_LATEST)]
+_DIFFER = "^(labels|inputs|both)$"
 _Members = Annotated[tuple[Index, ...], Field(max_length=MAX_MEMBERS)]
 _Name = Annotated[str, Field(max_length=64)]
 _Columns = Annotated[tuple[_Name, ...], Field(max_length=MOST_COLUMNS)]
@@ -144,6 +145,7 @@ class ToldCondition(_Told):
     is_outside: bool = False
     module: Annotated[Annotated[str, Field(pattern=MODULE)] | None, OMITTED_IF_NONE] = None
     apart: Annotated[_Members | None, OMITTED_IF_NONE] = None
+    differ: Annotated[Annotated[str, Field(pattern=_DIFFER)] | None, OMITTED_IF_NONE] = None
     is_copy: Annotated[bool | None, OMITTED_IF_NONE] = None
     code: Annotated[CodeProbe | None, OMITTED_IF_NONE] = None
     training: Annotated[ToldChoice | None, OMITTED_IF_NONE] = None
@@ -170,6 +172,7 @@ class ToldCondition(_Told):
             is_outside=condition.is_outside,
             module=condition.module,
             apart=condition.apart and condition.apart[:MAX_MEMBERS],
+            differ=condition.differ,
             code=condition.code,
             training=condition.training and ToldChoice.of(condition.training),
         )
@@ -191,7 +194,7 @@ class ToldCondition(_Told):
         told: dict[str, object] = {"notices": notices, "fit": fit}
         if plan.hides_scores:
             # A site's code may hold figures of its data, such as the mean that it subtracts.
-            told |= {"apart": None, "code": None, "training": None}
+            told |= {"apart": None, "differ": None, "code": None, "training": None}
             told["notices"] = tuple(own for own in notices if own.cause != Cause.KEPT_MODEL)
         return self.model_copy(update=told)
 

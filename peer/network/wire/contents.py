@@ -23,12 +23,14 @@ MASKED = "masked-sum"
 _NO_COLUMNS = "no column, class or statistic, since only your own code reads the data"
 _WIRE = {
     "presence": "enrol announce members known ping pong ping-request leave done await reached meet "
-    "met sync shared refused probe lookup pull consult collect fetch fetch-start describe share "
-    "tell-condition check-condition held-condition await-all all-reached pull-arrays ask-race",
+    "met sync shared refused probe lookup pull confer consult "
+    "collect fetch fetch-start describe share tell-condition check-condition held-condition "
+    "await-all all-reached pull-arrays ask-race",
     "columns": "description guess",
     "progress": "observed conclusion",
     "model": "model parcel arrays",
     "sketch": "sketches entries",
+    "account": "account",
     "errors": "summary report",
     "training": "race-result",
 }
@@ -109,6 +111,8 @@ def contents_of(plan: Plan, *, is_opaque: bool = False) -> dict[str, Content]:
         found["model"] = Content(f"its whole network{noise}, and its number of rows", to)
         if not plan.traits.is_central:
             found["sketch"] = Content("a short random projection of that network", to)
+        if plan.groups_by_gain:
+            found["account"] = Content(_account(plan, is_opaque=is_opaque), to)
         if plan.traits.is_central or (plan.blends and not plan.has_noise):
             errors = "" if plan.has_noise else ", and the errors of its models on some of them"
             found["errors"] = Content(f"its number of rows{errors}", to)
@@ -118,6 +122,16 @@ def contents_of(plan: Plan, *, is_opaque: bool = False) -> dict[str, Content]:
             of_race = f"its validation error with each of a few optimisers and rates, and {of_race}"
         found["training"] = Content(of_race, members)
     return found
+
+
+def _account(plan: Plan, *, is_opaque: bool) -> str:
+    told = "a part of its network's update; some of its group, and how much its groups help it"
+    if is_opaque or plan.model == FLOWER:
+        return told
+    return (
+        "once, for each class with at least five samples, their number and the mean of a "
+        f"short projection of them, and how these projections vary; {told}"
+    )
 
 
 def _columns(plan: Plan) -> str:

@@ -49,6 +49,10 @@ from peer.network.wire.fields import (
 )
 from peer.plan.tables.common import MAX_PEERS
 
+_Label = Annotated[int, Field(ge=0, lt=2**31)]
+_Count = Annotated[int, Field(ge=1, le=1000)]
+_Width = Annotated[int, Field(ge=1, le=48)]
+
 
 class Message(Part):
     """What all messages have. A subclass with a `kind` is known to `decode` from then on."""
@@ -266,6 +270,43 @@ class Consult(Request[Summary]):
     """
 
     kind: Literal["consult"] = "consult"
+    round: Round
+    staleness: Annotated[int, Field(ge=0, le=1000)] | None
+    wait: Annotated[float, Field(ge=0, le=60)]
+
+
+class ToldProfile(Part):
+    """A `peer.base.profile.Profile` without its values."""
+
+    classes: Annotated[tuple[_Label, ...], Field(min_length=2, max_length=128, strict=False)]
+    counts: Annotated[tuple[_Count, ...], Field(max_length=128, strict=False)]
+    widths: Annotated[tuple[_Width, ...], Field(min_length=1, max_length=2, strict=False)]
+    unit: Annotated[float, Field(ge=1e-50, le=1e50)]
+
+
+class ToldFinding(Part):
+    """A `peer.matching.accounts.Finding`."""
+
+    members: Indices
+    z: Annotated[float, Field(ge=-3, le=3)]
+
+
+class ToldAccount(Reply):
+    """Reply to `Confer`: the sender's account of `round`. The chunks are in float16: the values of
+    its `profile`, and then so many `update_values`."""
+
+    kind: Literal["account"] = "account"
+    round: Round
+    profile: Annotated[ToldProfile | None, OMITTED_IF_NONE] = None
+    update_values: Annotated[int, Field(ge=0, le=1024)] = 0
+    mates: Indices = ()
+    findings: Annotated[tuple[ToldFinding, ...], Field(max_length=16, strict=False)] = ()
+
+
+class Confer(Request[ToldAccount]):
+    """Send the account that your snapshot of `round` has; see `Probe`. Only `auto` has it."""
+
+    kind: Literal["confer"] = "confer"
     round: Round
     staleness: Annotated[int, Field(ge=0, le=1000)] | None
     wait: Annotated[float, Field(ge=0, le=60)]

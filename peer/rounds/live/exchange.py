@@ -26,6 +26,7 @@ from peer.base.files.offload import Offloaded, offload
 from peer.base.rng import Purpose, generator
 from peer.errors import ForgedError, MisdirectedError, ProtocolError, RefusedError, UnreachableError
 from peer.learning.learner import Vector
+from peer.matching.accounts import Account
 from peer.matching.base import Evidence
 from peer.matching.panm.similarity import GradientEvidence
 from peer.matching.panm.sketch import CountSketch, expand, shorten
@@ -38,6 +39,7 @@ from peer.network.transport.transport import Transport
 from peer.network.wire.changes import Packed
 from peer.network.wire.fields import MAX_UPDATES, Reason, State
 from peer.network.wire.messages import (
+    Confer,
     Consult,
     Lookup,
     Model,
@@ -53,7 +55,7 @@ from peer.network.wire.named_arrays import Arrays, NamedArrays, PullArrays, most
 from peer.network.wire.quantisation import Rounded, vector_of
 from peer.network.wire.vectors import INLINE, WIDTH, encode_vector, receive_vector
 from peer.plan import Plan
-from peer.rounds import rules
+from peer.rounds import account_messages, rules
 from peer.rounds.bases import Bases
 from peer.rounds.directory import Entry, collect, read_entries, reply_with
 from peer.rounds.finisher import PLAIN, Experience, Finisher
@@ -248,11 +250,12 @@ class SnapshotExchange:
         if self._messages is not None:
             router.add(PullArrays, self._answer_for_algorithm)
             return
+        router.add(Confer, self._answer_confer)
         router.add(Probe, self._answer_probe)
         router.add(Lookup, self._answer_lookup)
         router.add(Pull, self._answer_pull)
 
-    async def _snapshot_for(self, request: Probe | Lookup | Pull | Consult) -> Snapshot:
+    async def _snapshot_for(self, request: Probe | Lookup | Pull | Confer | Consult) -> Snapshot:
         self._on_asked(request.round)
         return await self._snapshots.get(request.round, request.staleness, request.wait)
 
@@ -273,6 +276,11 @@ class SnapshotExchange:
         assert self._messages is not None
         snapshot = await self._snapshots.get(request.round, 0, request.wait)
         return await self._messages.answer(request, snapshot)
+
+    async def _answer_confer(self, request: Confer) -> Response:
+        if (account := (await self._snapshot_for(request)).account) is None:
+            raise RefusedError(Reason.BAD_REQUEST, "this plan has no accounts")
+        return account_messages.to_wire(account)
 
     async def _answer_consult(self, request: Consult) -> Summary:
         snapshot = await self._snapshot_for(request)
@@ -336,6 +344,17 @@ class SnapshotExchange:
 
         found = await self.gather(senders, fetch)
         return {j: message for j, (message,) in found.items() if message is not None}
+
+    async def confer(self, index: int, t: int) -> Account | None:
+        """Return the account of peer `index` in round `t`, or None."""
+
+        async def ask() -> Account:
+            request = Confer(round=t, staleness=self._staleness, wait=self._wait)
+            reply, chunks = await self._ask(index, "data", request, account_messages.MOST_BYTES)
+            self._check_round(reply.round, t)
+            return account_messages.from_wire(reply, chunks)
+
+        return await self._persist(index, "pull", ask)
 
     async def consult(self, index: int, t: int) -> list[Experience] | None:
         """Return the summary of peer `index` in round `t` if it gives one; None without a reply."""

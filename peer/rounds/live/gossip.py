@@ -351,6 +351,8 @@ class GossipRounds(LiveRounds):
                 case program.Publish():
                     snapshot, own = await self._publish(t, rounded)
                     rounded = None  # its memory is needed for the others' models
+                case program.Confer(_, peers):
+                    answer = await self.exchange.gather(peers, partial(self.exchange.confer, t=t))
                 case program.Compare(_, candidates):
                     answer, probed, models = await self._hear(snapshot, candidates, own)
                 case program.Pull(_, neighbours):
@@ -441,7 +443,7 @@ class GossipRounds(LiveRounds):
         snapshot, own = self.exchange.snapshot(t, before, shown, self._matcher.evidence, rounded)
         if isinstance(snapshot.model, Packed) and shown is self._work.state.own:
             self._work.packed = snapshot.model
-        return replace(snapshot, summary=summary), own
+        return replace(snapshot, summary=summary, account=self._work.account), own
 
     async def _pull(
         self, t: int, neighbours: list[int], probed: dict[int, Probed], heard: dict[int, Received]
@@ -499,6 +501,7 @@ class GossipRounds(LiveRounds):
         """Tell whom this peer has left on purpose, since a bag also lacks those who are absent."""
         if seeks_groups(self._matcher):
             self.state.condition.apart = tuple(sorted(self._matcher.apart))
+            self.state.condition.differ = self._matcher.differ
 
     def _bag_in(self, t: int) -> frozenset[int]:
         """Return the bag for the row of round t. A matcher keeps the places of absent peers; after

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 
 from peer.base.files.offload import Offloaded
 from peer.errors import RefusedError
+from peer.matching.accounts import Account
 from peer.matching.panm.similarity import GradientEvidence
 from peer.network.wire.changes import Packed
 from peer.network.wire.fields import Reason, Status
@@ -34,7 +35,8 @@ class Snapshot:
     sketched evidence, else None. `directory` has the entries of round `t` that this peer has, its
     own first. `summary` is that of its blend's candidates, if it gives one. `checksums` are those
     of the contents that were asked for, by their base and by whether they have g. Of a user's
-    algorithm, a snapshot has no model, but its `messages` by receiver.
+    algorithm, a snapshot has no model, but its `messages` by receiver. Under `auto` it has the
+    peer's `account`.
     """
 
     t: int
@@ -45,6 +47,7 @@ class Snapshot:
     summary: Experience = None
     checksums: dict[tuple[str, bool], str] = field(default_factory=dict)
     messages: dict[int, Arrays] = field(default_factory=dict)
+    account: Account | None = None
 
 
 class SnapshotStore:

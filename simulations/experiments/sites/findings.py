@@ -49,7 +49,9 @@ class Findings:
         forming = [*filter(results.looks_for_groups, results.methods)]
         self.bag_groups = None
         if goes_by_bags and forming:
-            self.bag_groups = bag_groups_of(trial.folder(AUTO if AUTO in forming else forming[0]))
+            method = AUTO if AUTO in forming else forming[0]
+            verdicts = self.tables[method].verdicts if method in self.tables else ()
+            self.bag_groups = bag_groups_of(trial.folder(method), verdicts)
         self._is_open = self.groups is None and self.bag_groups is None
         self._by_networks = results.groups_by_networks() if self._is_open else None
 

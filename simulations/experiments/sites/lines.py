@@ -67,7 +67,7 @@ class Lines:
         defaults: dict[str, Any] = {"final.sums": plan.blends and can_sum}
         if line == BLENDED_BASELINE or line in self.bare:
             defaults["final.blend"] = True
-        if plan.groups_by_gain:
+        if plan.tailors_rounds:
             defaults["matching.k"] = MatchingPlan().k
         if traits_of(plan.method).several_models:
             defaults["central.clusters"] = 2

@@ -14,6 +14,7 @@ from typing import Protocol, Self, TypeVar
 
 from peer.learning.learner import Learner, Manifest, Scores, Vector, app_in, has_own_measure
 from peer.learning.training.budget import spent_by
+from peer.matching.accounts import Account
 from peer.matching.base import Evidence, MatcherSettings
 from peer.matching.panm.similarity import GradientEvidence
 from peer.matching.registry import create_matcher
@@ -35,7 +36,8 @@ class Training:
     where whoever trained made them.
 
     `work` is the peer's, None with a coordinator. `epsilon` is what the peer has spent with this
-    training. `rounded`: the integers of w^{t-1/2}, if it is quantised.
+    training. `rounded`: the integers of w^{t-1/2}, if it is quantised. `account`: what the
+    peer tells with it, if its matcher seeks groups.
     """
 
     index: int
@@ -48,6 +50,7 @@ class Training:
     went_back: bool = False
     epsilon: float | None = None
     rounded: Rounded | None = None
+    account: Account | None = None
 
     @property
     def start(self) -> Vector:
@@ -238,6 +241,7 @@ class Backlog:
         if (work := training.work) is not None:
             divergence, training.rounded = work.train(training.t, training.after)
             training.diverged, training.went_back = divergence
+            training.account = work.account
             training.before, training.after = work.state.model, work.state.own
             if training.diverged:
                 training.sketches = None
@@ -288,6 +292,14 @@ class VirtualSnapshot:
             self.backlog.clear()
         assert self.training.work is not None
         return self.training.work.messages()
+
+    @property
+    def account(self) -> Account:
+        """What a peer that seeks groups tells: with this, the training is computed."""
+        if self.training.after is None:
+            self.backlog.clear()
+        assert self.training.account is not None
+        return self.training.account
 
     @property
     def rounded(self) -> Rounded | None:

@@ -41,10 +41,10 @@ from simulations.scenarios.virtual.deferred_training import (
 from simulations.scenarios.virtual.federation import Member, VirtualFederation
 from simulations.scenarios.virtual.network_view import Delays, NetworkView
 
-Kind = Literal["probe", "pull", "pull-both", "pull-newest", "consult", "message"]
-"""Sketches; a model; a model with g; whatever model there is; the summary for a blend; the
-message of an algorithm."""
-_SMALL = ("probe", "consult")
+Kind = Literal["probe", "pull", "pull-both", "pull-newest", "confer", "consult", "message"]
+"""Sketches; a model; a model with g; whatever model there is; an account; the summary for a
+blend; the message of an algorithm."""
+_SMALL = ("probe", "confer", "consult")
 
 
 @dataclass(eq=False, slots=True)
@@ -214,6 +214,8 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
                 self.clock.after(timeout, self._go_on, peer, self._life(peer), t)
             case program.Publish():
                 self._publish(peer)
+            case program.Confer(_, peers):
+                self._ask(peer, peers, "confer")
             case program.Compare(_, candidates):
                 kind: Kind = "pull-both" if rules.compares_updates(self.evidence) else "pull"
                 self._ask(peer, candidates, kind if self._rules.sketch is None else "probe")
@@ -263,6 +265,10 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
         """Everyone has answered who could: answer the request that waits for them."""
         heard = peer.heard
         match peer.request:
+            case program.Confer(t):
+                _ = peer.snapshots[t].account  # computes its own training, if nothing else has
+                peer.heard = {}
+                self._answer(peer, {j: heard[j].account for j in sorted(heard)})
             case program.Compare(t) if heard:
                 asked = {j: snapshot.content for j, snapshot in heard.items()}
                 own = peer.snapshots[t].content
@@ -476,6 +482,10 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
         kind, j, t = exchange.kind, exchange.j, snapshot.training.t
         if kind == "message":
             return size_of(snapshot.messages.get(exchange.i))
+        if kind == "confer":
+            return snapshot.account.size
+        if kind == "consult":
+            return 0
         if self.plan.sends_changes and (rounded := snapshot.rounded) is not None:
             sender, receiver = (self.peers[i].work.bases for i in (j, exchange.i))
             snapshot.packed = snapshot.packed or sender.publish(t, rounded)

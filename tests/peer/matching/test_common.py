@@ -44,7 +44,8 @@ def test_notes_are_of_one_round() -> None:
 def test_no_method_inherits_what_rounds_tell_methods_apart_by() -> None:
     made = {name: create_matcher(name, SETTINGS) for name in method_names()}
     assert [name for name in made if needs_nobody(made[name])] == ["local"]
-    assert [name for name in made if takes_sums(made[name]) or seeks_groups(made[name])] == []
+    assert [name for name in made if takes_sums(made[name])] == []
+    assert [name for name in made if seeks_groups(made[name])] == ["auto"]
     weighing = [name for name in made if hasattr(made[name], "weigh")]
     assert weighing == ["auto", "dpfl", "fedfomo", "kith"]
     weighted = [name for name in made if hasattr(made[name], "weights")]

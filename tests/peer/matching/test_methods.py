@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from peer.errors import UserError
-from peer.matching.auto.matcher import Auto
+from peer.matching.auto.gated_panm import GatedPanm
 from peer.matching.base import Evidence, Matcher, MatcherSettings
 from peer.matching.registry import create_matcher, method, method_names
 from peer.matching.rivals.baselines import OracleMean
@@ -26,7 +26,7 @@ NAMES = [
     "oracle", "oracle-mean", "panm-grad", "panm-loss", "pens", "pfedgraph", "pfedgraph-panm",
     "random",
 ]  # fmt: skip
-FREE = Auto | OracleMean | Epidemic | PFedGraph | DPsgd | Dpfl | FedFomo
+FREE = GatedPanm | OracleMean | Epidemic | PFedGraph | DPsgd | Dpfl | FedFomo
 """Methods that may pull more than k models."""
 N = 12
 CLUSTERS = tuple(j % 3 for j in range(N))

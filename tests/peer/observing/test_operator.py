@@ -51,10 +51,11 @@ def report(index: int, name: str, state: str, **keys: Any) -> DeviceReport:
 
 def reports() -> list[DeviceReport]:
     judged = {"verdict": GAIN, "verdict_round": 70, "score": 0.9, "path": "relayed"}
+    isolated = judged | {"verdict": GAIN.model_copy(update={"isolated": True})}
     return [
         report(0, LONG, "alive", round=570, partners=(1, 2), **judged),
         report(1, "south", "alive", round=571, partners=(0, 2), **judged),
-        report(2, "west", "dead", round=79, since=time.time() - 60, **judged),
+        report(2, "west", "dead", round=79, since=time.time() - 60, **isolated),
         report(3, "east", "revoked", round=12),
         report(4, "later", "invited"),
     ]

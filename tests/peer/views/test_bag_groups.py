@@ -50,7 +50,7 @@ def test_devices_and_a_stopped_node_name_the_same_groups():
         assert "Group 2: b, d." in said.text
         assert "chance" not in said.text
         assert said.summary["verdicts"]["gain"] == 5, "a shared body is a gain, too"
-    assert "In no group: &lt;i&gt;e." in groups.bag_section(live.plan, live.bag_groups())
+    assert "Like no other site: &lt;i&gt;e." in groups.bag_section(live.plan, live.bag_groups())
 
 
 @pytest.mark.parametrize(("site", "company"), [(0, "c"), (4, "others, but only the body")])

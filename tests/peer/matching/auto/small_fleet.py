@@ -5,6 +5,7 @@ from functools import cache
 import numpy as np
 
 from peer.base.contrast import Contrast
+from peer.base.profile import profile_of
 from peer.learning.learner import Entry, Manifest
 from peer.learning.training.schedule import ADAM_BETA2, learning_rate, loss_sample
 from peer.learning.training.tailoring import Sizes, tailored
@@ -45,7 +46,7 @@ def samples_of(plan, index, count, *, conflicts=False):
 
 @cache
 def manifest_of(outputs):
-    shapes = (INPUTS, HIDDEN), (HIDDEN,), (HIDDEN, outputs), (outputs,)
+    shapes = (INPUTS, HIDDEN), (HIDDEN,), (outputs, HIDDEN), (outputs,)
     return Manifest(tuple(map(Entry, ("body", "body bias", "head", "head bias"), shapes)))
 
 
@@ -63,6 +64,8 @@ class TinyLearner:
         self.faults = {}
         self.squares, self.steps = np.zeros(self.manifest.size, np.float32), 0
         self.first = np.random.default_rng(plan.seed).uniform(-0.3, 0.3, self.manifest.size)
+        head = self.first[(INPUTS + 1) * HIDDEN :][: self.manifest.entries[2].size]
+        head[:] = head.reshape(HIDDEN, -1).T.flatten()
 
     def initial(self):
         return np.float32(self.first)
@@ -94,14 +97,14 @@ class TinyLearner:
             errors[np.arange(len(y)), y] -= 1
         else:
             errors -= y[:, None]
-        inner = (errors @ layers[2].T) * (hidden > 0)
-        parts = x.T @ inner, inner.sum(0), hidden.T @ errors, errors.sum(0)
+        inner = (errors @ layers[2]) * (hidden > 0)
+        parts = x.T @ inner, inner.sum(0), errors.T @ hidden, errors.sum(0)
         return np.concatenate(parts, axis=None) / len(y)
 
     def forward(self, layers, x):
         """Return the hidden values, and the logarithms of the probabilities or the numbers."""
         hidden = np.maximum(x @ layers[0] + layers[1], 0)
-        outputs = hidden @ layers[2] + layers[3]
+        outputs = hidden @ layers[2].T + layers[3]
         if self.classifies:
             outputs -= np.logaddexp.reduce(outputs, axis=1, keepdims=True)
         return hidden, outputs
@@ -130,14 +133,23 @@ class TinyLearner:
 
 
 class TinyFinisher(BlendFinisher):
-    def __init__(self, *, has_validation=True):
-        self.has_validation = has_validation
+    def __init__(self, *, has_validation=True, sees_classes=False):
+        self.has_validation, self.sees_classes = has_validation, sees_classes
+
+    def classes(self, _learner):
+        return CLASSES if self.sees_classes else 0
+
+    def profile(self, learner):
+        return profile_of([learner.x], learner.y, 0) if self.sees_classes else None
 
     def validates(self, _learner):
         return self.has_validation
 
     def head(self, _learner):
-        return [slice((INPUTS + 1) * HIDDEN, None)]
+        body = (INPUTS + 1) * HIDDEN
+        if self.sees_classes:
+            return [slice(body, -CLASSES), slice(-CLASSES, None)]
+        return [slice(body, None)]
 
 
 class Fleet(ReferencePopulation):
@@ -157,6 +169,12 @@ class Fleet(ReferencePopulation):
         """Let no site validate, as if each gave its step a pair of loaders. Return the fleet."""
         for peer in self.peers:
             peer.finisher = TinyFinisher(has_validation=False)
+        return self
+
+    def with_profiles(self):
+        """Let panmesh see the sites' classes, as in a module that it calls. Return the fleet."""
+        for peer in self.peers:
+            peer.finisher = TinyFinisher(sees_classes=True)
         return self
 
     def rounds(self, count):

@@ -11,6 +11,7 @@ import pytest
 from peer.base.blocks import BLOCK
 from peer.base.contrast import Contrast
 from peer.matching.abilities import Networks
+from peer.matching.auto.borders import Group
 from peer.matching.auto.gated_panm import GatedPanm
 from peer.matching.auto.geometry import STRAY, Geometry
 from peer.matching.auto.harm import blown_up
@@ -202,6 +203,10 @@ def test_no_round_pulls_more_than_k_plus_l_networks(n, k, more):
             state = {"bag": bag, "apart": apart + donors, "donors": donors, "refused": []}
             state["nearest"] = bag[:k] if rng.random() < 0.8 else []
             matcher = GatedPanm(settings)
-            matcher.restore(state | {"unsettled": rng.random() < 0.2})
+            conference = matcher.state()["conference"]
+            if apart and rng.random() < 0.5:  # they are beyond a border, which may be on trial
+                group = Group({*apart}, int(rng.choice([0, t])), int(rng.choice([0, t])))
+                state["apart"], conference["groups"] = donors, [group.state()]
+            matcher.restore(state | {"unsettled": rng.random() < 0.2, "conference": conference})
             pulled = matcher.settle(t, range(1, n), {}, rng)
             assert len({*pulled} - {0}) == len(pulled) <= k + more

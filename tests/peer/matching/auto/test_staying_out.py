@@ -8,9 +8,8 @@ import json
 import numpy as np
 import pytest
 
-from peer import Plan
 from peer.base.contrast import Contrast
-from peer.matching.base import MatcherSettings, PulledModels
+from peer.matching.base import MatcherSettings
 from peer.matching.indices import others
 from peer.matching.registry import create_matcher
 from peer.rounds.program import Adopt
@@ -83,25 +82,3 @@ def test_a_network_that_was_left_for_its_norm_comes_back_with_a_usual_one():
         matcher.settle(t, others(3, 0), {}, rng)
         matcher.weigh(blind_pull(models * [[1], [factor], [1]]), rng)
         assert matcher.bag == bag
-
-
-def neighbours_by_fit(matcher, t, losses):
-    """Return whom peer 0 averages with in round t, if its rules are those of built-in models and
-    it has no validation samples. `losses` are those of the peers that are present."""
-    rng, known = np.random.default_rng(t), sorted({*losses} - {0})
-    restart(matcher)
-    heard = matcher.candidates(t, known, rng)
-    chosen = matcher.settle(t, known, {j: 1 / losses[j] for j in heard}, rng)
-    # A model stands for its loss, and without validation samples both measures are one.
-    return matcher.weigh(PulledModels(chosen, [], losses.get, list, list), rng).neighbours
-
-
-@pytest.mark.parametrize("first_absence", [2, 6, 14], ids=["everybody", "nsmc", "naem"])
-def test_a_model_that_has_not_fitted_stays_out_until_it_fits(first_absence):
-    matcher = create_matcher("auto", MatcherSettings.from_plan(Plan(n=3, method="auto"), 0))
-    for t in range(1, first_absence):
-        assert neighbours_by_fit(matcher, t, {0: 0.4, ODD: 2.0, PARTNER: 0.5}) == [PARTNER]
-    for t in range(first_absence, 20):
-        assert neighbours_by_fit(matcher, t, {0: 0.4, ODD: 2.0}) == []
-        assert ODD not in matcher.bag
-    assert neighbours_by_fit(matcher, 20, {0: 0.4, ODD: 0.5}) == [ODD]

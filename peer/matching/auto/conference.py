@@ -1,0 +1,227 @@
+"""How a peer of `auto` uses the evidence of many sites, without a server.
+
+These are PANM's two stages, with whole groups in the place of single peers.
+
+1. In stage 1 the peer hears a random draw of accounts, and divides their sites: in round 1 by their
+   profiles, and after the early rounds by their updates. Each border then goes on trial.
+2. From then on it hears accounts in every search, those of strangers first. A stranger joins the
+   group of the mates that it names, so the bag grows to the whole group.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import Any, Final
+
+import numpy as np
+
+from peer.base.rng import Purpose, generator
+from peer.matching.abilities import Descriptions
+from peer.matching.accounts import HEARD, MOST_FINDINGS, NAMED, Account, Finding
+from peer.matching.auto.borders import Borders, Difference, Group, Renaming
+from peer.matching.auto.division import by_class_means, by_updates, have_equal_shares
+from peer.matching.auto.harm import Harm
+from peer.matching.base import MatcherSettings
+from peer.matching.indices import Without, among
+from peer.matching.selection import check_keys, draw, read_peers
+
+_EARLY: Final = 0.6
+_LEAST_EARLY: Final = 4
+"""[choice] The share of stage 1, and the least number of rounds, in which every round searches.
+Conflicts show best before a network has learned its samples by heart."""
+_COMMON_BODY: Final = 0.6
+"""[choice] The share of the rounds in which bodies are shared beyond the bag. The rest is left for
+what only the group's inputs have."""
+
+
+def early_rounds(settings: MatcherSettings) -> int:
+    """Return the number of the first rounds, which all search. A trial lasts as long."""
+    return int(max(_LEAST_EARLY, _EARLY * settings.t1))
+
+
+def last_common_body(settings: MatcherSettings) -> int:
+    """Return the last round in which bodies are shared beyond the bag."""
+    return int(_COMMON_BODY * settings.rounds)
+
+
+class Conference:
+    """A peer's `borders`, and its part in finding them. `mates` are the others of its group."""
+
+    def __init__(self, settings: MatcherSettings) -> None:
+        self._settings = settings
+        self.borders = Borders()
+        self._own = Account(0)  # of this round
+        self._classes = 0  # as in `Descriptions`, if that account has a profile
+        self._findings: list[Finding] = []
+        self._differences: set[str] = set()  # those of the borders that were handed over
+        self.has_compared_classes = False
+        self._needs_updates = True
+
+    @property
+    def differ(self) -> str | None:
+        """What seems to differ at the borders that pay: "labels", "inputs" or "both"; if known."""
+        paying = (group for group in self.borders.groups if not group.trial_until)
+        found = self._differences | {group.differ for group in paying if group.differ}
+        return "both" if len(found) > 1 else next(iter(found), None)
+
+    def conferees(
+        self, t: int, known: Sequence[int], placed: Collection[int], rng: np.random.Generator
+    ) -> list[int]:
+        """Return whom of the `known` peers to hear in round t. Those that are neither `placed` nor
+        beyond a border are strangers."""
+        beyond = self.borders.members
+        if self._divides(t):
+            return draw(Without(known, beyond), HEARD, rng)
+        if not beyond:
+            return []
+        strangers = Without(known, {*placed, *beyond})
+        if not (self._findings or strangers or self.borders.is_on_trial or self._is_due(t)):
+            return []
+        heard = draw(strangers, HEARD, rng)
+        return sorted(heard + draw(Without(known, heard), HEARD - len(heard), rng))
+
+    def account(self, t: int, mates: Collection[int], site: Descriptions) -> Account:
+        """Return what the peer tells in round t."""
+        named = self._some(mates, t) if self.borders.groups else ()
+        profile = site.profile() if t == 1 else None
+        update = site.update() if self._divides(t) else None
+        self._classes = 0 if profile is None else site.classes()
+        self._own = Account(t, profile, update, named, tuple(self._findings))
+        return self._own
+
+    def confer(self, t: int, others: Mapping[int, Account], mates: Collection[int]) -> set[int]:
+        """Renew the borders by the `others`' accounts of round t. Return those who are mates."""
+        me = self._settings.index
+        accounts = {**others, me: self._own}
+        self._findings = []
+        found: set[int] = set()
+        if self.borders.groups:
+            found = self.borders.place(others, {me, *mates})
+            before = self.borders.members
+            self.borders.judge(t, accounts, {me, *mates, *found} - before)
+            found |= before - self.borders.members
+        if self._divides(t):
+            beyond = self.borders.members
+            current = {j: own for j, own in accounts.items() if own.t == t and j not in beyond}
+            found |= self._divide(t, current)
+        return found
+
+    def _divide(self, t: int, accounts: Mapping[int, Account]) -> set[int]:
+        """Open the borders that the accounts show, and return the peers on this side of them."""
+        s = self._settings
+        division = by_class_means(accounts, s.index, self._classes)
+        classes = 0 if division is None else self._classes
+        if division is not None:
+            self.has_compared_classes = True
+            # Where the shares of classes differ, updates are alike by these shares.
+            self._needs_updates = not division.others and have_equal_shares(accounts, s.index)
+        if (division := division or by_updates(accounts, s.index)) is None or not division.others:
+            return set()
+        for members, renaming in division.others:
+            self.borders.groups.append(self._on_trial(t, members, renaming, classes))
+        return division.mates
+
+    def _on_trial(
+        self, t: int, members: set[int], renaming: Renaming | None, classes: int
+    ) -> Group:
+        """Return a group that round t has found. `classes` is as in `Descriptions`.
+
+        [choice] Other inputs need another body, so these groups share theirs only in stage 1.
+        """
+        s = self._settings
+        differ: Difference | None = "labels" if renaming else "inputs" if classes else None
+        shares_until = min(s.t1 if differ == "inputs" else s.rounds, last_common_body(s))
+        usable = renaming if classes > 1 else None
+        return Group(members, t + early_rounds(s) - 1, shares_until, differ, usable)
+
+    def test(
+        self, t: int, heard: Sequence[int], harm: Harm, mates: Collection[int]
+    ) -> set[int] | None:
+        """Make this site's findings on the networks that it has `heard` in round t. If its samples
+        show that it belongs to another group, cross that border, and return the new mates."""
+        near = [j for j in heard if j in mates]
+        for group in self.borders.groups:
+            if not (far := [j for j in heard if j in group.members]):
+                continue
+            if not group.trial_until and _suits_better(group, far, near, mates, harm):
+                joined = {*group.members}
+                self.borders.cross(group, {*mates})
+                self._findings = []
+                return joined
+            if (z := self._finding(t, group, far, near, harm)) is not None:
+                self._findings.append(Finding(self._some(group.members, t), z))
+        del self._findings[MOST_FINDINGS:]
+        donors = among(heard, sorted(self.borders.donors(t)))
+        if donors and harm.of_bodies(donors, near):
+            self.end_sharing(donors)
+        return None
+
+    def _finding(
+        self, t: int, group: Group, far: Sequence[int], near: Sequence[int], harm: Harm
+    ) -> float | None:
+        """Return the z of a border. A renaming is tested for ever, since labels may be mended."""
+        if group.renaming:
+            return harm.of_their_labels(far) if group.trial_until or self._is_due(t) else None
+        return harm.of_merging(far, near) if group.trial_until else None
+
+    def end_sharing(self, donors: Collection[int]) -> None:
+        """Take no more bodies from the groups of these peers."""
+        for group in self.borders.groups:
+            if not group.members.isdisjoint(donors):
+                group.shares_until = 0
+
+    def hand_over(self, t: int) -> set[int]:
+        """After round T, return the peers of the groups that share nothing any more, and forget
+        these borders. Each site can now show them by itself, and so notices when data change."""
+        if t <= self._settings.rounds:
+            return set()
+        groups = [own for own in self.borders.groups if not (own.renaming or own.trial_until)]
+        self._differences |= {group.differ for group in groups if group.differ}
+        peers = {j for group in groups for j in group.members}
+        self.borders.forget(peers)
+        return peers
+
+    def _divides(self, t: int) -> bool:
+        """Tell whether round t looks for borders, for which the rounds must leave a trial."""
+        early = early_rounds(self._settings)
+        is_second = t == early + 1 and self._needs_updates
+        return (t == 1 or is_second) and t + _LEAST_EARLY - 1 <= self._settings.rounds
+
+    def _is_due(self, t: int) -> bool:
+        return t % self._settings.tau == 0
+
+    def _some(self, peers: Iterable[int], t: int) -> tuple[int, ...]:
+        s = self._settings
+        return tuple(draw(peers, NAMED, generator(s.seed, Purpose.NAMED, index=s.index, t=t)))
+
+    def state(self) -> dict[str, Any]:
+        """Return what must survive a restart, JSON-able."""
+        return {
+            "groups": [group.state() for group in self.borders.groups],
+            "findings": [[[*members], z] for members, z in self._findings],
+            "differences": sorted(self._differences),
+            "compared_classes": self.has_compared_classes,
+            "needs_updates": self._needs_updates,
+        }
+
+    def restore(self, state: Mapping[str, Any]) -> None:
+        """Take back what `state` returned. Raises ValueError when it is something else."""
+        check_keys(state, "groups", "findings", "differences", "compared_classes", "needs_updates")
+        s = self._settings
+        self.borders = Borders(Group.restored(group, s) for group in state["groups"])
+        self._findings = [
+            Finding(tuple(read_peers(members, s)), float(z)) for members, z in state["findings"]
+        ]
+        self._differences = {*state["differences"]}
+        self.has_compared_classes = bool(state["compared_classes"])
+        self._needs_updates = bool(state["needs_updates"])
+
+
+def _suits_better(
+    group: Group, far: Sequence[int], near: Sequence[int], mates: Collection[int], harm: Harm
+) -> bool:
+    """Tell whether a site belongs to a group, of which it has heard the peers `far`. Of its
+    `mates`, it has heard those `near`; that they are away is no reason to leave them."""
+    if group.renaming:
+        return harm.prefers_their_labels(far)
+    return bool(near or not mates) and harm.prefers(far, near)
