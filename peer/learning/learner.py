@@ -442,6 +442,13 @@ def contrast_of(learner: Learner, model: Vector, rival: Vector, t: int, *, held:
     if hasattr(learner, "contrast"):
         found: Contrast = learner.contrast(model, rival, t, held=held)
         return found
+    return contrast_by_losses(learner, model, rival, t, held=held)
+
+
+def contrast_by_losses(
+    learner: Learner, model: Vector, rival: Vector, t: int, *, held: bool
+) -> Contrast:
+    """Return the `contrast_of` two models [e] by a learner's mean losses alone."""
     models = [model, rival, learner.initial()]
     losses = learner.held_losses(models) if held else learner.train_losses(models, t)
     return Contrast.of_losses(np.array(losses)[:, None])

@@ -100,6 +100,12 @@ class GroupingMatcher(Matcher, Protocol):
         ...
 
     @property
+    def is_unlike_all(self) -> bool:
+        """Whether the peer has no partner, and had none in most rounds. Its federated model is then
+        only a worse way of training alone, and is left out of its ensemble."""
+        ...
+
+    @property
     def heads(self) -> frozenset[int]:
         """The peers whose heads count: the bag, and those with a renaming that do no harm."""
         ...

@@ -17,7 +17,7 @@ MOST_FINDINGS: Final = 16
 UPDATE_VALUES: Final = 1024
 """[choice] An account has so many values of an update. Their cosines are exact to about 0.03."""
 MOST_Z: Final = 3.0
-"""[choice] No site's finding counts for more, so that it takes several to decide."""
+"""[choice] No site's finding counts for more, so that it cannot outweigh many others."""
 
 
 class Finding(NamedTuple):

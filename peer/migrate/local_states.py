@@ -61,11 +61,11 @@ def matcher_to_16(state: dict[str, Any]) -> dict[str, Any]:
     """`auto` left out its newer lists, and wrote a key without a use. For tables and built-in
     models it had a second matcher, whose peers that were `left` must now pass a test."""
     if state.keys() >= {"bag", "tried", "searches", "sweeps", "alone"}:
-        state = {"bag": state["bag"], "apart": state.get("left", []), "donors": []}
-        state["unsettled"] = True
+        kept = {key: state[key] for key in ("bag", "alone")}
+        state = kept | {"apart": state.get("left", []), "donors": [], "unsettled": True}
     if state.keys() >= {"bag", "apart", "donors", "unsettled"}:
         used = {key: value for key, value in state.items() if key != "loss"}
-        return {"nearest": [], "refused": [], "conference": _NO_CONFERENCE} | used
+        return {"nearest": [], "refused": [], "alone": 0, "conference": _NO_CONFERENCE} | used
     return state
 
 

@@ -63,7 +63,7 @@ def round_of(
         pulled = rules.gate(plan, pulled, (yield Judge(t, pulled.accepted)))
     choice = rules.choose(plan, matcher, i, t, pulled)
     yield Mix(t, choice)
-    yield from _final_steps(plan, i, t, known, finisher, anew=choice.take_over)
+    yield from _final_steps(plan, i, matcher, t, known, finisher, anew=choice.take_over)
     notes = rules.notes_of(matcher.notes, pulled.refused, went_back=training.went_back)
     arrived = pulled.accepted + pulled.refused
     return Evaluate(t, [*similarities], arrived, choice.neighbours, training.diverged, notes)
@@ -84,22 +84,31 @@ def _round_of_algorithm(  # noqa: PLR0917 - those of `round_of`
     yield Publish(t)
     received = yield Receive(t, senders)
     diverged = yield MixMessages(t, received)
-    yield from _final_steps(plan, i, t, known, finisher)
+    yield from _final_steps(plan, i, matcher, t, known, finisher)
     notes = rules.notes_of(matcher.notes, [], went_back=training.went_back)
     return Evaluate(t, [], sorted(received), sorted(received), training.diverged or diverged, notes)
 
 
-def _final_steps(
-    plan: Plan, i: int, t: int, known: Sequence[int], finisher: Finisher, *, anew: bool = False
+def _final_steps(  # noqa: PLR0917 - those of `round_of`
+    plan: Plan,
+    i: int,
+    matcher: Matcher,
+    t: int,
+    known: Sequence[int],
+    finisher: Finisher,
+    *,
+    anew: bool = False,
 ) -> Program:
     """Make the exported model of w^t, where the plan has another one."""
     if plan.has_personal_model:
         yield Personalise(t, anew=anew)
     pooled = None
+    own_only = False
     if pools(plan, t):
         rng = generator(plan.seed, Purpose.CONSULTED, index=i, t=t)
         pooled = finisher.pool((yield Consult(t, draw(known, CONSULTED, rng))))
-    for step in finisher.steps(plan, t, pooled):
+        own_only = seeks_groups(matcher) and matcher.is_unlike_all
+    for step in finisher.steps(plan, t, pooled, own_only=own_only):
         yield Finish(step)
     return None
 

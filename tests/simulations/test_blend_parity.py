@@ -88,7 +88,11 @@ def test_a_virtual_peer_that_dies_makes_the_same_blend(second, tmp_path):
 
 @pytest.mark.parametrize("sharded", [False, True])
 def test_stacks_agree_to_rounding(sharded, tmp_path):
-    plan = four("auto", PLAIN | {"network.quantisation": 0})
+    # Shards average whole models only, so auto never runs on them.
+    method, ending = (
+        ("panm-loss", {"final.blend": True, "training.prior": True}) if sharded else ("auto", {})
+    )
+    plan = four(method, PLAIN | ending | {"network.quantisation": 0})
     _, expected = laboratory(plan, tmp_path, ComputeOptions(reference=True))
     engine = ShardedEngine(plan, LocalShards(plan, (0, 1, 4)), exact=False) if sharded else None
     with Laboratory(plan, plan.method, workers=0, engine=engine) as population:

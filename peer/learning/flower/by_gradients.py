@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
+from peer.base.contrast import Contrast
 from peer.base.logs import warn_once
 from peer.errors import UserError
 from peer.learning.flower.learner import flower_in
-from peer.learning.learner import Learner, Vector, Wrapper
+from peer.learning.learner import Learner, Vector, Wrapper, contrast_by_losses
 from peer.matching.panm.similarity import GradientEvidence, gradient_similarity
 from peer.plan import Plan
 from peer.plan.catalog import FLOWER
@@ -67,6 +68,10 @@ class ByGradients(Wrapper):
     def held_losses(self, models: list[Vector]) -> list[float]:
         """Return equal figures: the peer's own model would always win, so there is no gate."""
         return [_LEAST_LOSS] * len(models)
+
+    def contrast(self, model: Vector, rival: Vector, t: int, *, held: bool) -> Contrast:
+        """Compare two models [e] by these figures."""
+        return contrast_by_losses(self, model, rival, t, held=held)
 
 
 def _can_do_without_losses(plan: Plan) -> bool:

@@ -16,11 +16,12 @@ from statistics import NormalDist, fmean
 from typing import Any, Final, Literal, Self
 
 from peer.matching.accounts import Account
-from peer.matching.auto.harm import LEAVING
+from peer.matching.auto.harm import LEAVING, STAYING
 from peer.matching.base import MatcherSettings
 from peer.matching.selection import check_keys, read_count, read_peers
 
 _CONFIRMING: Final = NormalDist().inv_cdf(1 - LEAVING)
+_PROMISING: Final = NormalDist().inv_cdf(1 - STAYING)
 _CLEAR_MAJORITY: Final = 0.75
 """[choice] A peer belongs to the group that has this share of the mates that it names."""
 
@@ -103,21 +104,25 @@ class Borders:
         self.forget(())
         return {j for j, group in moves.items() if group is None}
 
-    def judge(self, t: int, accounts: Mapping[int, Account], own: set[int]) -> None:
-        """Confirm or drop borders by the findings in the `accounts` of round t.
+    def judge(self, t: int, accounts: Mapping[int, Account], own: set[int], grace: int) -> None:
+        """Confirm or drop borders by the findings in the `accounts` of round t. A promising trial
+        may take `grace` more rounds.
 
-        Where inputs differ a little, no single border may have enough evidence. If all together
-        have, it is enough for each that its sites gain at all.
+        A border pays if both sides together gain, or one of them. Where inputs differ a little, no
+        single border may have enough evidence. If all together have, it is enough for each that its
+        sites gain at all.
         """
         findings = self._findings(accounts, own)
         plain = [group for group in self.groups if group.trial_until and not group.renaming]
         do_all_pay = _pooled(findings[group] for group in plain) >= _CONFIRMING
         for group in self.groups:
-            z = _pooled([findings[group]])
-            if z >= _CONFIRMING or (do_all_pay and group in plain and z > 0):
+            of_both = _pooled([findings[group]])
+            z = max(of_both, *(_of_side(findings[group], side) for side in (own, group.members)))
+            if z >= _CONFIRMING or (do_all_pay and group in plain and of_both > 0):
                 group.trial_until = 0
-            is_refuted = bool(group.renaming) and z <= -_CONFIRMING
-            if is_refuted or 0 < group.trial_until <= t:
+            last = group.trial_until + grace * (z >= _PROMISING)
+            is_refuted = bool(group.renaming) and of_both <= -_CONFIRMING
+            if is_refuted or (group.trial_until and t >= last):
                 group.members.clear()
         self.forget(())
 
@@ -164,6 +169,10 @@ def _pooled(findings: Iterable[Mapping[int, float]]) -> float:
         for j, z in of_border.items():
             of_sites.setdefault(j, []).append(z)
     return math.fsum(map(fmean, of_sites.values())) / math.sqrt(len(of_sites) or 1)
+
+
+def _of_side(findings: Mapping[int, float], side: Collection[int]) -> float:
+    return _pooled([{j: z for j, z in findings.items() if j in side}])
 
 
 def _seen_from(joined: Renaming | None, theirs: Renaming | None) -> Renaming | None:

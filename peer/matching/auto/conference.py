@@ -98,7 +98,8 @@ class Conference:
         if self.borders.groups:
             found = self.borders.place(others, {me, *mates})
             before = self.borders.members
-            self.borders.judge(t, accounts, {me, *mates, *found} - before)
+            own = {me, *mates, *found} - before
+            self.borders.judge(t, accounts, own, grace=early_rounds(self._settings))
             found |= before - self.borders.members
         if self._divides(t):
             beyond = self.borders.members
@@ -143,7 +144,7 @@ class Conference:
         for group in self.borders.groups:
             if not (far := [j for j in heard if j in group.members]):
                 continue
-            if not group.trial_until and _suits_better(group, far, near, mates, harm):
+            if not group.trial_until and _suits_better(group, far, mates, harm):
                 joined = {*group.members}
                 self.borders.cross(group, {*mates})
                 self._findings = []
@@ -217,11 +218,12 @@ class Conference:
         self._needs_updates = bool(state["needs_updates"])
 
 
-def _suits_better(
-    group: Group, far: Sequence[int], near: Sequence[int], mates: Collection[int], harm: Harm
-) -> bool:
-    """Tell whether a site belongs to a group, of which it has heard the peers `far`. Of its
-    `mates`, it has heard those `near`; that they are away is no reason to leave them."""
+def _suits_better(group: Group, far: Sequence[int], mates: Collection[int], harm: Harm) -> bool:
+    """Tell whether a site belongs to a group, of which it has heard the peers `far`.
+
+    That the group's networks are better than those of its `mates` is no reason, since one group may
+    just have learned faster. The site's own search must have left all of these first.
+    """
     if group.renaming:
         return harm.prefers_their_labels(far)
-    return bool(near or not mates) and harm.prefers(far, near)
+    return not mates and harm.prefers_company(far)

@@ -28,6 +28,8 @@ _FEWEST_UPDATES: Final = 6
 _OUTSIZED: Final = 10
 """[choice] A profile of over so many times the usual size is left out, since it would hide how the
 others differ. Each peer's own tests judge such a site."""
+_CLEARLY_ALONE: Final = math.log(1000)
+"""[choice] The log odds from which on a single site is a group of its own."""
 _UNEVEN: Final = 0.001
 """[choice] The level of Pearson's test at which the sites' shares of classes differ."""
 _SWEEPS: Final = 10
@@ -148,13 +150,14 @@ def _joined(groups: list[Members], site: int, score: Score) -> list[Members]:
 
 
 def _without_loners(groups: list[Members], means: ClassMeans, score: Score) -> list[Members]:
-    """Let each site that is by itself join a group, unless other labels set it apart from that one.
-    One site has no evidence to add up, so it is left to each peer's own tests."""
+    """Let each site that is by itself join a group, unless it has other labels than that one or is
+    clearly unlike it. The noise of a single site's means has heavier tails than the model's."""
     for (site,) in [group for group in groups if len(group) == 1]:
         others = [group for group in groups if group != {site}]
         joined = _joined(others, site, score) if len(others) < len(groups) else groups
         company = next(group for group in joined if site in group) - {site}
-        if means.renaming([site], sorted(company)) is None:
+        is_near = sum(map(score, groups)) - sum(map(score, joined)) < _CLEARLY_ALONE
+        if is_near and means.renaming([site], sorted(company)) is None:
             groups = joined
     return groups
 

@@ -36,7 +36,7 @@ from peer.matching.indices import Without, among
 from peer.matching.panm import naem, nsmc
 from peer.matching.panm.matcher import PanmGrad
 from peer.matching.registry import method
-from peer.matching.selection import check_keys, draw, read_peers
+from peer.matching.selection import check_keys, draw, read_count, read_peers
 
 DONORS = 2
 """[choice] The least number of peers outside the bag whose bodies a round takes, if they help."""
@@ -67,6 +67,7 @@ class GatedPanm(BaseMatcher):
         self._refused: set[int] = set()  # those of them that only the gate or their norm keeps out
         self._nearest: list[int] = []  # NSMC's N_i: the k most similar of the last search
         self._is_unsettled = False  # whether the last search has changed the bag
+        self._rounds_alone = 0  # those in which it wanted nothing of anybody
         self._damping: dict[int, float] = {}
         self._t = 0
         self._searches = False
@@ -149,7 +150,16 @@ class GatedPanm(BaseMatcher):
         partners = [] if has_crossed else among(heard, sorted(self._bag | self._all_donors))
         if self._ends_period and not self._searches:
             self._weigh_as_a_circle(partners)
+        self._count_round()
         return Choice(partners)
+
+    def _count_round(self) -> None:
+        """Count the rounds alone. In a long run, old refusals must not count for ever."""
+        rounds = self._settings.rounds
+        if self.apart and not (self._bag or self._all_donors):
+            self._rounds_alone = min(self._rounds_alone + 1, rounds)
+        elif self._t > rounds:
+            self._rounds_alone = max(self._rounds_alone - 1, 0)
 
     def _geometry(self, pulled: PulledModels) -> Geometry:
         me, networks = self._settings.index, Networks.of(pulled)
@@ -235,7 +245,10 @@ class GatedPanm(BaseMatcher):
                 return far
         # PANM always keeps the most similar peers, also for a peer that is like none of them.
         is_odd = len(peers) > 1 and any(geometry.is_farthest(peers) for geometry in geometries)
-        if is_odd and harm.of_all(peers, were_apart=self._were_apart(peers)):
+        # Profiles show little of a single small site, so this test stays hasty.
+        if is_odd and self._harm(pulled, is_hasty=True).of_all(
+            peers, were_apart=self._were_apart(peers)
+        ):
             return [*peers]
         return self._not_cleared(harm, peers)
 
@@ -288,13 +301,13 @@ class GatedPanm(BaseMatcher):
         heads = {j: np.concatenate([own[at] for at in networks.head]) for j, own in models.items()}
         return [Geometry(heads, me, None)]
 
-    def _harm(self, pulled: PulledModels) -> Harm:
+    def _harm(self, pulled: PulledModels, *, is_hasty: bool = False) -> Harm:
         s = self._settings
         validates = self._t <= s.validated_until
         # A hasty test is for conflicts that nothing else would show in time.
         is_informed = self._conference.has_compared_classes or bool(self._conference.borders.groups)
-        is_hasty = self._is_early and not is_informed
-        return Harm(pulled, s.index, validates=validates, is_early=is_hasty)
+        is_early = self._is_early and (is_hasty or not is_informed)
+        return Harm(pulled, s.index, validates=validates, is_early=is_early)
 
     @property
     def _is_early(self) -> bool:
@@ -344,6 +357,11 @@ class GatedPanm(BaseMatcher):
         return self._conference.borders.renamings
 
     @property
+    def is_unlike_all(self) -> bool:
+        """See `GroupingMatcher`."""
+        return not self._bag and 2 * self._rounds_alone > self._settings.rounds
+
+    @property
     def heads(self) -> frozenset[int]:
         """See `GroupingMatcher`."""
         return frozenset(self._bag)
@@ -367,18 +385,19 @@ class GatedPanm(BaseMatcher):
             "refused": sorted(self._refused),
             "nearest": self._nearest,
             "unsettled": self._is_unsettled,
+            "alone": self._rounds_alone,
             "conference": self._conference.state(),
         }
 
     def restore(self, state: Mapping[str, Any]) -> None:
         """Take back what `state` returned. Raises ValueError when it is not of this method."""
         names = ("bag", "apart", "donors", "refused")
-        check_keys(state, *names, "nearest", "unsettled", "conference")
+        check_keys(state, *names, "nearest", "unsettled", "alone", "conference")
         nearest = read_peers(state["nearest"], self._settings)
         peers = [set(read_peers(state[name], self._settings)) for name in names]
         self._conference.restore(state["conference"])
         self._bag, self._apart, self._donors, self._refused = peers
-        self._nearest = nearest
+        self._nearest, self._rounds_alone = nearest, read_count(state["alone"])
         self._is_unsettled = bool(state["unsettled"])
 
 

@@ -151,13 +151,9 @@ class Harm:
         assert self._networks.as_sent is not None
         return self._z(self._networks.as_sent(renamed), self._mean(renamed))
 
-    def prefers(self, far: Sequence[int], near: Sequence[int]) -> bool:
-        """Tell whether the peers `far` suit this site clearly better than as many of those `near`.
-        If nobody is near, it is enough that they do no harm."""
-        if not near:
-            return self.clears(far, [])
-        ours, theirs = self._mean(near[: len(far)]), self._mean(far[: len(near)])
-        return self._shows(ours, theirs, near, LEAVING, SUSPECT)
+    def prefers_company(self, peers: Sequence[int]) -> bool:
+        """Tell whether the mean of some `peers` is clearly better than the own network."""
+        return self._shows(self._mean([self._me]), self._mean(peers), [], ON_TRIAL, 0.0)
 
     def prefers_their_labels(self, renamed: Sequence[int]) -> bool:
         """Tell whether the mean of some `renamed` peers is clearly better as they have sent it."""

@@ -121,19 +121,30 @@ def judged(z_of_sites, t=2):
         j: Account(t, findings=(Finding(own if j in beyond else beyond, z),))
         for j, z in z_of_sites.items()
     }
-    borders.judge(t, accounts, {*own})
+    borders.judge(t, accounts, {*own}, grace=4)
     return borders.groups
 
 
 def test_findings_that_prove_nothing_alone_confirm_a_border_together():
     assert judged(dict.fromkeys(range(12), 0.8))[0].trial_until == 0
     assert judged(dict.fromkeys(range(12), 0.7))[0].trial_until == 5
-    assert judged(dict.fromkeys(range(12), 0.7), t=5) == []
+
+
+def test_only_a_promising_trial_goes_on_and_not_for_ever():
+    assert judged(dict.fromkeys(range(12), 0.3), t=5) == []
+    assert judged(dict.fromkeys(range(12), 0.7), t=8)[0].trial_until == 5
+    assert judged(dict.fromkeys(range(12), 0.7), t=9) == []
+
+
+def test_a_border_that_helps_only_one_side_pays():
+    assert (
+        judged(dict.fromkeys(range(6), -0.5) | dict.fromkeys(range(6, 12), 1.1))[0].trial_until == 0
+    )
 
 
 def test_neither_two_liars_nor_strangers_confirm_a_border():
     liars = dict.fromkeys((3, 9, 20, 21, 22), MOST_Z)
-    assert judged(dict.fromkeys(range(12), 0.0) | liars, t=5) == []
+    assert judged(dict.fromkeys(range(12), 0.0) | liars, t=9) == []
 
 
 def test_a_stranger_joins_the_group_of_its_mates_only_if_that_is_clear():

@@ -62,9 +62,9 @@ def test_a_class_that_no_profile_has_keeps_its_label_only_if_most_do():
     assert (swapped.get(CLASSES), shifted.get(CLASSES)) == (None, UNMATCHED)
 
 
-def test_one_site_stands_alone_only_for_its_labels():
+def test_one_site_can_be_a_group():
     assert by_class_means(accounts_of(0, [0] * 5 + [1]), 0).others == [({5}, {0: 1, 1: 0})]
-    assert not by_class_means(accounts_of(0, [0] * 5 + [1], differ="inputs"), 0).others
+    assert by_class_means(accounts_of(0, [0] * 5 + [1], differ="inputs"), 0).others == [({5}, None)]
 
 
 @pytest.mark.parametrize("unit", [1e-50, 1e50])

@@ -207,6 +207,7 @@ def test_no_round_pulls_more_than_k_plus_l_networks(n, k, more):
             if apart and rng.random() < 0.5:  # they are beyond a border, which may be on trial
                 group = Group({*apart}, int(rng.choice([0, t])), int(rng.choice([0, t])))
                 state["apart"], conference["groups"] = donors, [group.state()]
-            matcher.restore(state | {"unsettled": rng.random() < 0.2, "conference": conference})
+            state |= {"alone": 0, "conference": conference}
+            matcher.restore(state | {"unsettled": rng.random() < 0.2})
             pulled = matcher.settle(t, range(1, n), {}, rng)
             assert len({*pulled} - {0}) == len(pulled) <= k + more
