@@ -26,7 +26,6 @@ _CHOSEN: Final = "making/chosen"
 _NO_CONFERENCE: Final = {
     "groups": [],
     "findings": [],
-    "differences": [],
     "compared_classes": False,
     "needs_updates": True,
 }

@@ -104,24 +104,33 @@ class Borders:
         self.forget(())
         return {j for j, group in moves.items() if group is None}
 
-    def judge(self, t: int, accounts: Mapping[int, Account], own: set[int], grace: int) -> None:
+    def judge(
+        self, t: int, accounts: Mapping[int, Account], own: set[int], *, grace: int, reviews: bool
+    ) -> None:
         """Confirm or drop borders by the findings in the `accounts` of round t. A promising trial
-        may take `grace` more rounds.
+        may take `grace` more rounds. A round that `reviews` drops the borders that no longer pay.
 
-        A border pays if both sides together gain, or one of them. Where inputs differ a little, no
-        single border may have enough evidence. If all together have, it is enough for each that its
-        sites gain at all.
+        A border pays if both sides together gain. A side that is outnumbered two to one may also
+        decide by itself, since the others hardly feel it. Where inputs differ a little, no single
+        border may have enough evidence. If all together have, it is enough for each that its sites
+        gain at all.
         """
         findings = self._findings(accounts, own)
         plain = [group for group in self.groups if group.trial_until and not group.renaming]
         do_all_pay = _pooled(findings[group] for group in plain) >= _CONFIRMING
         for group in self.groups:
             of_both = _pooled([findings[group]])
-            z = max(of_both, *(_of_side(findings[group], side) for side in (own, group.members)))
+            few, many = sorted((own, group.members), key=len)
+            of_few = {j: z for j, z in findings[group].items() if j in few}
+            z = max(of_both, _pooled([of_few])) if 2 * len(few) <= len(many) else of_both
             if z >= _CONFIRMING or (do_all_pay and group in plain and of_both > 0):
                 group.trial_until = 0
+                continue
             last = group.trial_until + grace * (z >= _PROMISING)
-            is_refuted = bool(group.renaming) and of_both <= -_CONFIRMING
+            if group.renaming:
+                is_refuted = of_both <= -_CONFIRMING
+            else:
+                is_refuted = reviews and not group.trial_until and z <= -_PROMISING
             if is_refuted or (group.trial_until and t >= last):
                 group.members.clear()
         self.forget(())
@@ -169,10 +178,6 @@ def _pooled(findings: Iterable[Mapping[int, float]]) -> float:
         for j, z in of_border.items():
             of_sites.setdefault(j, []).append(z)
     return math.fsum(map(fmean, of_sites.values())) / math.sqrt(len(of_sites) or 1)
-
-
-def _of_side(findings: Mapping[int, float], side: Collection[int]) -> float:
-    return _pooled([{j: z for j, z in findings.items() if j in side}])
 
 
 def _seen_from(joined: Renaming | None, theirs: Renaming | None) -> Renaming | None:

@@ -51,9 +51,8 @@ class Conference:
         self._settings = settings
         self.borders = Borders()
         self._own = Account(0)  # of this round
-        self._classes = 0  # as in `Descriptions`, if that account has a profile
+        self._classes = 0  # as in `Descriptions`, in round 1
         self._findings: list[Finding] = []
-        self._differences: set[str] = set()  # those of the borders that were handed over
         self.has_compared_classes = False
         self._needs_updates = True
 
@@ -61,7 +60,7 @@ class Conference:
     def differ(self) -> str | None:
         """What seems to differ at the borders that pay: "labels", "inputs" or "both"; if known."""
         paying = (group for group in self.borders.groups if not group.trial_until)
-        found = self._differences | {group.differ for group in paying if group.differ}
+        found = {group.differ for group in paying if group.differ}
         return "both" if len(found) > 1 else next(iter(found), None)
 
     def conferees(
@@ -83,9 +82,11 @@ class Conference:
     def account(self, t: int, mates: Collection[int], site: Descriptions) -> Account:
         """Return what the peer tells in round t."""
         named = self._some(mates, t) if self.borders.groups else ()
-        profile = site.profile() if t == 1 else None
-        update = site.update() if self._divides(t) else None
-        self._classes = 0 if profile is None else site.classes()
+        profile = site.profile() if t == 1 and self._divides(t) else None
+        self._classes = site.classes() if t == 1 else 0
+        if self._classes and profile is None:  # the update of so few samples shows just these
+            self._needs_updates = False
+        update = site.update() if self._divides(t) and self._needs_updates else None
         self._own = Account(t, profile, update, named, tuple(self._findings))
         return self._own
 
@@ -99,7 +100,8 @@ class Conference:
             found = self.borders.place(others, {me, *mates})
             before = self.borders.members
             own = {me, *mates, *found} - before
-            self.borders.judge(t, accounts, own, grace=early_rounds(self._settings))
+            grace, reviews = early_rounds(self._settings), self._reviews(t - 1)
+            self.borders.judge(t, accounts, own, grace=grace, reviews=reviews)
             found |= before - self.borders.members
         if self._divides(t):
             beyond = self.borders.members
@@ -160,27 +162,23 @@ class Conference:
     def _finding(
         self, t: int, group: Group, far: Sequence[int], near: Sequence[int], harm: Harm
     ) -> float | None:
-        """Return the z of a border. A renaming is tested for ever, since labels may be mended."""
+        """Return the z of a border, if round t tests it.
+
+        A border that pays is tested for ever, since data change. Real sites also differ most while
+        the network knows little. So from the end of stage 1 on, a group that shares no head must
+        still do much harm.
+        """
+        if group.trial_until:
+            return harm.of_their_labels(far) if group.renaming else harm.of_merging(far, near)
         if group.renaming:
-            return harm.of_their_labels(far) if group.trial_until or self._is_due(t) else None
-        return harm.of_merging(far, near) if group.trial_until else None
+            return harm.of_their_labels(far) if self._is_due(t) else None
+        return harm.of_group(far, near) if self._reviews(t) else None
 
     def end_sharing(self, donors: Collection[int]) -> None:
         """Take no more bodies from the groups of these peers."""
         for group in self.borders.groups:
             if not group.members.isdisjoint(donors):
                 group.shares_until = 0
-
-    def hand_over(self, t: int) -> set[int]:
-        """After round T, return the peers of the groups that share nothing any more, and forget
-        these borders. Each site can now show them by itself, and so notices when data change."""
-        if t <= self._settings.rounds:
-            return set()
-        groups = [own for own in self.borders.groups if not (own.renaming or own.trial_until)]
-        self._differences |= {group.differ for group in groups if group.differ}
-        peers = {j for group in groups for j in group.members}
-        self.borders.forget(peers)
-        return peers
 
     def _divides(self, t: int) -> bool:
         """Tell whether round t looks for borders, for which the rounds must leave a trial."""
@@ -191,6 +189,9 @@ class Conference:
     def _is_due(self, t: int) -> bool:
         return t % self._settings.tau == 0
 
+    def _reviews(self, t: int) -> bool:
+        return self._is_due(t) and t >= self._settings.t1
+
     def _some(self, peers: Iterable[int], t: int) -> tuple[int, ...]:
         s = self._settings
         return tuple(draw(peers, NAMED, generator(s.seed, Purpose.NAMED, index=s.index, t=t)))
@@ -200,20 +201,18 @@ class Conference:
         return {
             "groups": [group.state() for group in self.borders.groups],
             "findings": [[[*members], z] for members, z in self._findings],
-            "differences": sorted(self._differences),
             "compared_classes": self.has_compared_classes,
             "needs_updates": self._needs_updates,
         }
 
     def restore(self, state: Mapping[str, Any]) -> None:
         """Take back what `state` returned. Raises ValueError when it is something else."""
-        check_keys(state, "groups", "findings", "differences", "compared_classes", "needs_updates")
+        check_keys(state, "groups", "findings", "compared_classes", "needs_updates")
         s = self._settings
         self.borders = Borders(Group.restored(group, s) for group in state["groups"])
         self._findings = [
             Finding(tuple(read_peers(members, s)), float(z)) for members, z in state["findings"]
         ]
-        self._differences = {*state["differences"]}
         self.has_compared_classes = bool(state["compared_classes"])
         self._needs_updates = bool(state["needs_updates"])
 

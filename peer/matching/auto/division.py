@@ -94,17 +94,16 @@ def _comparable_profiles(accounts: Mapping[int, Account], me: int) -> dict[int, 
 
 def _by_profiles(profiles: Sequence[Profile]) -> tuple[Groups, ClassMeans]:
     """Return the most probable groups of the sites that have these profiles, and their means."""
-    groups = [[*range(len(profiles))]]
+    means = ClassMeans(profiles, [[*range(len(profiles))]])
+    groups, score = _most_probable(means)
     # With uneven classes, a site's offset is right only once its group is about known.
-    for _ in range(2):
-        means = ClassMeans(profiles, groups)
-        groups = _most_probable(means)
-        if len(groups) == 1:
-            break
-    return groups, means
+    if len(first := _without_loners(groups, means, score, math.inf)) > 1:
+        means = ClassMeans(profiles, first)
+        groups, score = _most_probable(means)
+    return _without_loners(groups, means, score, _CLEARLY_ALONE), means
 
 
-def _most_probable(means: ClassMeans) -> Groups:
+def _most_probable(means: ClassMeans) -> tuple[list[Members], Score]:
     """The prior is that of the Chinese restaurant process (D. Aldous, 1985)."""
 
     @cache
@@ -113,8 +112,7 @@ def _most_probable(means: ClassMeans) -> Groups:
 
     # Sites move between the groups of each stage, since an early merger may have been wrong.
     stages = [_after_moves(groups, score) for groups in _mergers(len(means.means), score)]
-    groups = max(reversed(stages), key=lambda stage: sum(map(score, stage)))
-    return sorted(map(sorted, _without_loners(groups, means, score)))
+    return max(reversed(stages), key=lambda stage: sum(map(score, stage))), score
 
 
 def _mergers(count: int, score: Score) -> Iterator[list[Members]]:
@@ -149,17 +147,17 @@ def _joined(groups: list[Members], site: int, score: Score) -> list[Members]:
     return [group | {site} if place == best else group for place, group in enumerate(groups)]
 
 
-def _without_loners(groups: list[Members], means: ClassMeans, score: Score) -> list[Members]:
+def _without_loners(groups: list[Members], means: ClassMeans, score: Score, odds: float) -> Groups:
     """Let each site that is by itself join a group, unless it has other labels than that one or is
-    clearly unlike it. The noise of a single site's means has heavier tails than the model's."""
+    unlike it by these log `odds`. One site's noise has heavier tails than the model's."""
     for (site,) in [group for group in groups if len(group) == 1]:
         others = [group for group in groups if group != {site}]
         joined = _joined(others, site, score) if len(others) < len(groups) else groups
         company = next(group for group in joined if site in group) - {site}
-        is_near = sum(map(score, groups)) - sum(map(score, joined)) < _CLEARLY_ALONE
+        is_near = sum(map(score, groups)) - sum(map(score, joined)) < odds
         if is_near and means.renaming([site], sorted(company)) is None:
             groups = joined
-    return groups
+    return sorted(map(sorted, groups))
 
 
 def by_updates(accounts: Mapping[int, Account], me: int) -> Division | None:

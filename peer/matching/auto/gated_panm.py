@@ -97,7 +97,6 @@ class GatedPanm(BaseMatcher):
         """Return the peers whose networks are pulled; `weigh` decides which of them count."""
         s, borders = self._settings, self._conference.borders
         self._t = now.t
-        self._apart |= self._conference.hand_over(now.t)
         untried = Without(now.known, self._bag | self.apart)
         is_unsettled = self._is_unsettled or borders.is_on_trial or bool(self.apart and untried)
         is_due = now.t % s.tau == 0 and now.t != s.rounds

@@ -33,6 +33,7 @@ RUINOUS: Final = 0.5
 OUTNUMBERED: Final = 3
 """[choice] A bag that is over so many times as large as the rest does without their bodies. These
 would add little, and may be those of a broken device."""
+_LEAST_CHANCE: Final = 1e-15
 BLOWN_UP: Final = 30
 """[choice] A network of over so many times the usual norm is left without a test. It may well be
 right on a few samples, and then has no loss at all, but it would swamp any mean."""
@@ -145,6 +146,15 @@ class Harm:
         kept = near or [self._me]
         return self._z(self._mean([*kept, *far]), self._mean(kept))
 
+    def of_group(self, far: Sequence[int], near: Sequence[int]) -> float | None:
+        """Return by how many standard errors the peers `far` pass the bound at which `of_side`
+        stays apart from them; None if that cannot be measured."""
+        if not (near or self._holds_out):
+            return None
+        kept = near or [self._me]
+        theirs, ours = self._mean(far[: len(kept)]), self._mean(kept[: len(far)])
+        return self._z(theirs, ours, SUSPECT * self._halvings(near))
+
     def of_their_labels(self, renamed: Sequence[int]) -> float | None:
         """Return by how many standard errors the mean of some `renamed` peers is worse as they
         have sent it; None if that cannot be measured."""
@@ -161,15 +171,17 @@ class Harm:
         theirs = self._networks.as_sent(renamed)
         return self._shows(self._mean(renamed), theirs, renamed, ON_TRIAL, 0.0)
 
-    def _z(self, model: Vector, rival: Vector) -> float | None:
+    def _z(self, model: Vector, rival: Vector, share: float = 0.0) -> float | None:
+        """Return by how many standard errors a `model` [e] is over a `share` of the scale behind
+        its `rival` [e], within `MOST_Z`."""
         contrast = self._networks.contrast
         if contrast is None or not _is_measured(found := contrast(model, rival, self._holds_out)):
             return None
-        if found.chance is None:  # only the sign is known, which gets the mean size of a z
-            return math.sqrt(2 / math.pi) * float(np.sign(found.excess))
-        least = NormalDist().cdf(-MOST_Z)
-        z = -NormalDist().inv_cdf(min(max(found.chance, least), 1 - least))
-        return min(max(z, -MOST_Z), MOST_Z) if found.excess else 0.0
+        beyond = found.excess - share * found.scale
+        if found.chance is None or not found.excess:  # a bare sign gets the mean size of a z
+            return math.sqrt(2 / math.pi) * float(np.sign(beyond))
+        z = -NormalDist().inv_cdf(min(max(found.chance, _LEAST_CHANCE), 1 - _LEAST_CHANCE))
+        return min(max(z * beyond / found.excess, -MOST_Z), MOST_Z)
 
     @property
     def _holds_out(self) -> bool:

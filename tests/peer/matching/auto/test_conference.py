@@ -82,8 +82,18 @@ def test_sites_that_differ_and_still_help_each_other_are_together_after_the_tria
         learner.x *= 1.25
     fleet.rounds(1)
     assert borders_of(fleet.matchers[0])
-    fleet.rounds(early_rounds(MatcherSettings.from_plan(fleet.plan, 0)) - 1)
+    fleet.rounds(2 * early_rounds(MatcherSettings.from_plan(fleet.plan, 0)) - 1)
     assert not any(map(borders_of, fleet.matchers))
+    assert len(fleet.final_groups()) == 1
+
+
+@pytest.mark.ci
+def test_groups_unite_once_their_data_are_alike():
+    fleet = halves(12, task="regression")
+    fleet.rounds(8)
+    assert all(map(borders_of, fleet.matchers))
+    for learner in fleet.learners[1::2]:
+        learner.x, learner.y = samples_of(fleet.plan, learner.index, learner.samples)
     assert len(fleet.final_groups()) == 1
 
 
@@ -113,15 +123,15 @@ def test_only_round_1_tells_a_profile():
         assert (fleet.peers[0].account.profile is not None) == (t == 1)
 
 
-def judged(z_of_sites, t=2):
-    """Return the groups of peer 0 after findings. The peers from 6 on are beyond its border."""
-    own, beyond = (*range(6),), (*range(6, 12),)
+def judged(z_of_sites, t=2, own_sites=6):
+    """Return the groups of peer 0 after findings. Of twelve, the others are beyond its border."""
+    own, beyond = (*range(own_sites),), (*range(own_sites, 12),)
     borders = Borders([Group({*beyond}, trial_until=5, shares_until=9)])
     accounts = {
         j: Account(t, findings=(Finding(own if j in beyond else beyond, z),))
         for j, z in z_of_sites.items()
     }
-    borders.judge(t, accounts, {*own}, grace=4)
+    borders.judge(t, accounts, {*own}, grace=4, reviews=False)
     return borders.groups
 
 
@@ -136,10 +146,10 @@ def test_only_a_promising_trial_goes_on_and_not_for_ever():
     assert judged(dict.fromkeys(range(12), 0.7), t=9) == []
 
 
-def test_a_border_that_helps_only_one_side_pays():
-    assert (
-        judged(dict.fromkeys(range(6), -0.5) | dict.fromkeys(range(6, 12), 1.1))[0].trial_until == 0
-    )
+@pytest.mark.parametrize(("few", "trial_until"), [(4, 0), (6, 5)])
+def test_only_an_outnumbered_side_decides_by_itself(few, trial_until):
+    findings = dict.fromkeys(range(12), -0.5) | dict.fromkeys(range(few), 1.4)
+    assert judged(findings, own_sites=few)[0].trial_until == trial_until
 
 
 def test_neither_two_liars_nor_strangers_confirm_a_border():
