@@ -33,6 +33,7 @@ _DIFFERENCES = {
     "inputs": "Their inputs seem to differ: no renaming of labels explains the groups.",
     "both": "Some seem to differ in their labels, and some in their inputs.",
 }
+_UNEXPLAINED = "They may differ in their labels, their inputs, or only their shares of classes."
 
 
 class LastBag(NamedTuple):
@@ -105,8 +106,8 @@ class BagGroups:
         if alone := [group[0] for group in self.groups if len(group) == 1]:
             heading = "Like no other site" if self.by_gain else "In no group"
             said.append(f"{heading}: {peer_names(plan, alone, most)}.")
-        if self.differ is not None:
-            said.append(_DIFFERENCES[self.differ])
+        if self.by_gain:
+            said.append(_DIFFERENCES.get(self.differ or "", _UNEXPLAINED))
         gain_of = dict(zip(self.groups, self.gains, strict=False))
         numbered = enumerate(map(gain_of.get, together), start=1)
         if gains := [f"group {number} is {gain}" for number, gain in numbered if gain]:

@@ -125,11 +125,14 @@ def contents_of(plan: Plan, *, is_opaque: bool = False) -> dict[str, Content]:
 
 
 def _account(plan: Plan, *, is_opaque: bool) -> str:
-    told = "a part of its network's update; some of its group, and how much its groups help it"
+    told = (
+        "in two rounds at most, a part of its network's update; if there are groups, who is in "
+        "its own, and how much staying apart from each other one helps it"
+    )
     if is_opaque or plan.model == FLOWER:
         return told
     return (
-        "once, for each class with at least five samples, their number and the mean of a "
+        "in round 1, for each class with at least five samples, their number and the mean of a "
         f"short projection of them, and how these projections vary; {told}"
     )
 
