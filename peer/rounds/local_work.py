@@ -396,7 +396,9 @@ class LocalWork:
             self.applied = {neighbours[0]: 1.0}
         elif self._shares_bodies and seeks_groups(self.matcher):
             bag = {self.index, *self.matcher.heads}
-            mixed = self._mean_of([self.index, *neighbours], bag, self.matcher.damping)
+            peers, damping = [self.index, *neighbours], self.matcher.damping
+            mixed = self._mean_of(peers, bag, damping)
+            self.applied = _mixing_row(peers, [*map(self._weights(damping).__getitem__, peers)])
         else:
             chosen = [*map(self._model_of, neighbours)]
             mixed = defence.aggregate(self._defence, own(), state.model, chosen, shares)
@@ -433,12 +435,8 @@ class LocalWork:
         """Return the mean [e] of these peers' models, with the head of those in the `bag`.
         `damping` has factors for some peers' weights. The `models` are the round's by default."""
         models = models or self._models
-        samples = {**self._samples, self.index: self.learner.samples}
-        by_samples = self.plan.matching.weighting == "samples"
-        counts = bounded([*samples.values()]) if by_samples else [1.0] * len(samples)
-        weights = dict(zip(samples, counts, strict=True))
-        weights |= {j: factor * weights[j] for j, factor in (damping or {}).items()}
-        is_uniform = not (by_samples or damping)
+        weights = self._weights(damping or {})
+        is_uniform = self.plan.matching.weighting != "samples" and not damping
 
         def mean(of: Sequence[int], part: slice | None = None) -> Vector:
             first, *others = (models[j][part] if part else models[j] for j in of)
@@ -450,6 +448,13 @@ class LocalWork:
             for part in self._head:
                 mixed[part] = mean(members or [self.index], part)
         return mixed
+
+    def _weights(self, damping: Mapping[int, float]) -> dict[int, float]:
+        """Return what each of the round's models counts in `_mean_of`."""
+        samples = {**self._samples, self.index: self.learner.samples}
+        by_samples = self.plan.matching.weighting == "samples"
+        counts = bounded([*samples.values()]) if by_samples else [1.0] * len(samples)
+        return {j: own * damping.get(j, 1.0) for j, own in zip(samples, counts, strict=True)}
 
     def _model_of(self, j: int) -> Vector:
         return vector_of(self._models[j])

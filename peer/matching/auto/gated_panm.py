@@ -143,6 +143,8 @@ class GatedPanm(BaseMatcher):
                 self._search_within_borders(pulled, geometry)
         self._bag.update({*heard} - self.apart)
         self._notes["stage"] = "group" if self.apart else "everybody"
+        if (heard or refused) and self._bag.isdisjoint(heard):
+            self._notes["alone"] = True
         if differ := self.differ:
             self._notes["differ"] = differ
         # The networks of this round were renamed for the group that the peer has just left.
@@ -228,8 +230,6 @@ class GatedPanm(BaseMatcher):
         self._sort(heard, bag=bag, donors=others if gives_bodies else [])
         self._refused.difference_update(heard)
         self._is_unsettled = self._apart != before and self._t <= self._settings.t1
-        if not bag:
-            self._notes["alone"] = True
 
     def _harmful_side(
         self, pulled: PulledModels, geometries: Sequence[Geometry], peers: Sequence[int]

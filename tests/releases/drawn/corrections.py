@@ -41,6 +41,12 @@ CORRECTIONS = (
         place=r".*verdict.*\['(measured_by|unmeasured)'\]",
         concerns=lambda choices: choices.augmentation == "noise",
     ),
+    Correction(
+        changelog="Read a row's note `alone` by `get`",
+        kind=MISSING,
+        place=r".*\['notes'\]\['alone'\]",
+        concerns=lambda choices: choices.method == "auto",
+    ),
 )
 
 
