@@ -6,6 +6,7 @@ import pytest
 
 from peer.learning.blend.weighing import weights
 from peer.plan import Plan
+from peer.tables.models.candidates import TableCandidates
 from peer.tables.models.own_models import OwnTableModels
 from tests.peer.export.asking import peer
 from tests.peer.learning.blend.test_blend import OWN_SHARES
@@ -74,6 +75,7 @@ def learn(kind, folder, source):
         # Every candidate gets weight, so that several networks share one module.
         patch.setattr(OwnTableModels, "shares", OWN_SHARES)
         patch.setattr(weights, "blend_weights", _equal_weights)
+        patch.setattr(TableCandidates, "_is_unfit", lambda *_: False)
         return federate(Plan.model_validate(plan), folder, str(folder / "{}.csv"))[0].state
 
 
