@@ -51,8 +51,8 @@ async def test_devices_join_crash_and_follow_a_change(tmp_path, method, model):
         assert (first.verdict.by_app, bool(first.verdict.parts)) == (
             ("optimistic", True) if method == "auto" else ("fair", False)
         )
-        if method == "auto" and model != "custom":  # which asks for losses only in doubt
-            assert overview.health_cells(log, first.row.index)["score"].endswith("%*")
+        if method == "auto":  # it asks for losses only in doubt, but a late device chooses by them
+            assert overview.health_cells(log, late.row.index)["score"].endswith("%*")
         export_model(late.state, "late.npz")
         assert [*np.load("late.npz")] == ["w", "b"]
 

@@ -163,6 +163,7 @@ def test_two_groups_that_label_oppositely_lose_nothing_to_the_sums(tmp_path):
 
 def test_shards_as_on_ray_have_the_bits_of_one_engine(tmp_path):
     plan, spec = sites(tmp_path, 3)
+    plan = changed(plan, {"method": "panm-loss", "final.blend": True})  # auto stays on one node
     with engine(plan, (0, 1, 3), exact=True, data=spec) as shards:
         *_, last = StackedPopulation(plan, plan.method, engine=shards).run()
     verdicts = [row["verdict"] for row in last]
