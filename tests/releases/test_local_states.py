@@ -85,8 +85,12 @@ def test_only_a_trial_that_has_ended_has_a_last_round(findings, last):
 def test_a_matcher_gets_the_lists_that_it_lacked_and_keeps_those_that_it_had():
     stored = {"bag": [1], "apart": [2], "donors": [], "nearest": [1], "unsettled": False}
     matcher = GatedPanm(MatcherSettings.from_plan(Plan(n=3), 0))
+    new = matcher.state()
     matcher.restore(local_states.matcher_to_16(stored | {"loss": None}))
-    assert matcher.state() == stored | {"refused": []}
+    assert matcher.state() == new | stored
+    of_tables = {"bag": [1], "left": [2], "tried": [], "searches": 3, "sweeps": 1, "alone": 2}
+    matcher.restore(local_states.matcher_to_16(of_tables))
+    assert matcher.state() == new | {"bag": [1], "apart": [2], "alone": 2, "unsettled": True}
     assert local_states.matcher_to_16({"bag": [1], "loss": 2.0}) == {"bag": [1], "loss": 2.0}
 
 
