@@ -24,8 +24,10 @@ def renamed(
     from `own_head`, which has the values of each of these tensors.
     """
     result = model.copy()
-    for part, own in zip(head, own_head, strict=True):
-        rows, theirs, ours = (v.reshape(classes, -1) for v in (result[part], model[part], own))
+    for part, own_values in zip(head, own_head, strict=True):
+        rows = result[part].reshape(classes, -1)
+        theirs = model[part].reshape(classes, -1)
+        ours = own_values.reshape(classes, -1)
         for label, other in renaming.items():
             if label < classes:
                 rows[label] = theirs[other] if 0 <= other < classes else ours[label]

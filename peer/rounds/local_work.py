@@ -454,7 +454,7 @@ class LocalWork:
         samples = {**self._samples, self.index: self.learner.samples}
         by_samples = self.plan.matching.weighting == "samples"
         counts = bounded([*samples.values()]) if by_samples else [1.0] * len(samples)
-        return {j: own * damping.get(j, 1.0) for j, own in zip(samples, counts, strict=True)}
+        return {j: count * damping.get(j, 1.0) for j, count in zip(samples, counts, strict=True)}
 
     def _model_of(self, j: int) -> Vector:
         return vector_of(self._models[j])

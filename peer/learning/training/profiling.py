@@ -56,13 +56,13 @@ def inputs_of_layers(
         for layer in layers:
             hooks.enter_context(layer.register_forward_pre_hook(note))
         run()
-    found = []
+    inputs_by_layer = []
     for of_layer in batches.values():
         parts = [part for part in of_layer if part is not None]
         is_regular = len(parts) == len(of_layer) and len({part.shape[1] for part in parts}) == 1
         if is_regular and sum(map(len, parts)) == samples:
-            found.append(np.concatenate(parts))
-    return found[:1] + found[1:][-1:]
+            inputs_by_layer.append(np.concatenate(parts))
+    return inputs_by_layer[:1] + inputs_by_layer[1:][-1:]
 
 
 def _is_leaf(layer: nn.Module) -> bool:

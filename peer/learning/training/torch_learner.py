@@ -448,7 +448,8 @@ class TorchLearner:
         if is_uncertain(self._calling):
             return Contrast(0.0, 0.0)
         samples = self._held() if held else loss_sample(self._plan, self.index, t, self.samples)
-        losses = [self._losses_of_samples(own, samples) for own in (model, rival, self._initial)]
+        compared = model, rival, self._initial
+        losses = [self._losses_of_samples(weights, samples) for weights in compared]
         contrast = Contrast.of_losses(np.array(losses))
         if self._prior is None:
             return contrast

@@ -74,7 +74,7 @@ class Borders:
     @property
     def renamings(self) -> dict[int, Renaming]:
         """The renaming of each peer that has one."""
-        return {j: own.renaming for own in self.groups if own.renaming for j in own.members}
+        return {j: group.renaming for group in self.groups if group.renaming for j in group.members}
 
     @property
     def is_on_trial(self) -> bool:
@@ -83,7 +83,7 @@ class Borders:
 
     def donors(self, t: int) -> set[int]:
         """Return the peers that give only their bodies in round t."""
-        sharing = [own for own in self.groups if not own.renaming and t <= own.shares_until]
+        sharing = [group for group in self.groups if not group.renaming and t <= group.shares_until]
         return {j for group in sharing for j in group.members}
 
     def forget(self, peers: Collection[int]) -> None:
@@ -96,8 +96,8 @@ class Borders:
         """Put each peer into the group of the mates that it names. Return those who thus belong to
         the peer's `own` group, which includes the peer itself."""
         group_of = self._group_of(own)
-        found = {j: _majority(account.mates, group_of) for j, account in accounts.items()}
-        moves = {j: groups[0] for j, groups in found.items() if groups}
+        majorities = {j: _majority(account.mates, group_of) for j, account in accounts.items()}
+        moves = {j: groups[0] for j, groups in majorities.items() if groups}
         for group in self.groups:
             group.members.difference_update(moves)
             group.members.update(j for j, chosen in moves.items() if chosen is group)
