@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 import numpy as np
 import numpy.typing as npt
 
+from peer.base.blur import VARIANCE, blurred, secret_generator
 from peer.base.rng import Purpose, generator
 
 WIDTH: Final = 48
@@ -31,7 +32,7 @@ class Profile(NamedTuple):
     """The `counts` of some `classes`, both [c], and the `widths` of some layers, whose sum is d.
 
     The `values` are in the `unit`: the classes' means [c, d], and then the lower triangle of a root
-    of the covariance within the classes.
+    of the covariance within the classes. Counts and values have the noise of `peer.base.blur`.
     """
 
     classes: tuple[int, ...]
@@ -39,6 +40,12 @@ class Profile(NamedTuple):
     widths: tuple[int, ...]
     unit: float
     values: npt.NDArray[np.float16]
+
+    @property
+    def precisions(self) -> Values:
+        """How many samples [c] without noise would give as exact a mean of each class."""
+        counts = np.array(self.counts, np.float64)
+        return counts**2 / (counts + VARIANCE)
 
     @property
     def means(self) -> Values:
@@ -60,6 +67,12 @@ def size_of(classes: int, width: int) -> int:
     return classes * width + width * (width + 1) // 2
 
 
+def layer_scales(variances: Values, widths: Sequence[int]) -> Values:
+    """Return for each feature the usual deviation [d] in its layer, from their `variances` [d]."""
+    of_layers = np.split(variances, np.cumsum(widths)[:-1])
+    return np.repeat([np.sqrt(layer.mean()) or 1.0 for layer in of_layers], widths)
+
+
 def profile_of(
     layers: Sequence[Features], labels: Labels, seed: int, subjects: Labels | None = None
 ) -> Profile | None:
@@ -76,17 +89,21 @@ def profile_of(
     classes, places, counts = np.unique(labels[rows], return_inverse=True, return_counts=True)
     if len(classes) < 2:
         return None
-    parts = [_projected(_without_extremes(layer[rows], subjects[rows]), seed) for layer in layers]
+    bounded = [_without_extremes(layer[rows], subjects[rows]) for layer in layers]
+    parts = [_projected(layer, seed) for layer in bounded]
+    widths = tuple(part.shape[1] for part in parts)
     features = np.hstack(parts)
     means = np.stack([features[places == place].mean(axis=0) for place in range(len(classes))])
     residuals = features - means[places]
-    covariance = residuals.T @ residuals / (len(rows) - len(classes))
-    if not covariance.any():
+    if not residuals.any():
         return None
-    root = np.linalg.cholesky(covariance + np.diag(1e-6 * covariance.diagonal() + 1e-300))
-    values = np.concatenate([means.ravel(), root[np.tril_indices(len(root))]])
+    scales = layer_scales(np.square(residuals).mean(axis=0), widths)
+    rng = secret_generator(seed, bounded[0], labels[rows])
+    means, counts, root = blurred(means / scales, counts, residuals / scales, places, rng)
+    counts = counts.clip(FEWEST)
+    root *= scales[:, None]
+    values = np.concatenate([(means * scales).ravel(), root[np.tril_indices(len(root))]])
     unit = float(np.abs(values).max()) / 1000
-    widths = tuple(part.shape[1] for part in parts)
     rounded = (values / unit).astype(np.float16)
     return Profile(tuple(classes.tolist()), tuple(counts.tolist()), widths, unit, rounded)
 

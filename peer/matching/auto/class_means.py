@@ -13,7 +13,7 @@ from typing import Final
 
 import numpy as np
 
-from peer.base.profile import MOST_CLASSES, Profile, Values
+from peer.base.profile import MOST_CLASSES, Profile, Values, layer_scales
 from peer.matching.auto.borders import UNMATCHED, Renaming
 
 _RIDGE: Final = 0.1
@@ -46,7 +46,7 @@ class ClassMeans:
         means = np.zeros((*counts.shape, sum(profiles[0].widths)))
         for site, profile in enumerate(profiles):
             _, places, own = np.intersect1d(self.classes, profile.classes, return_indices=True)
-            counts[site, places] = np.array(profile.counts)[own]
+            counts[site, places] = profile.precisions[own]
             means[site, places] = profile.means[own]
         means = means @ _whitening(profiles)
         means -= np.tensordot(counts, means) / counts.sum()
@@ -121,9 +121,7 @@ def _whitening(profiles: Sequence[Profile]) -> Values:
     traces = np.trace(covariances, axis1=1, axis2=2).clip(1e-300)
     covariances *= (_MOST_VARIANCE * np.median(traces) / traces).clip(max=1)[:, None, None]
     pooled = np.average(covariances, axis=0, weights=[sum(own.counts) for own in profiles])
-    widths = profiles[0].widths
-    of_layers = np.split(pooled.diagonal(), np.cumsum(widths)[:-1])
-    scales = np.repeat([np.sqrt(layer.mean()) or 1.0 for layer in of_layers], widths)
+    scales = layer_scales(pooled.diagonal(), profiles[0].widths)
     variances, directions = np.linalg.eigh(pooled / scales / scales[:, None])
     return np.asarray(directions / scales[:, None] / np.sqrt(variances + _RIDGE))
 

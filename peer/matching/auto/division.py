@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
+from peer.base.blur import VARIANCE
 from peer.base.profile import Profile, Values
 from peer.matching.accounts import Account
 from peer.matching.auto.borders import Renaming
@@ -79,7 +80,8 @@ def have_equal_shares(accounts: Mapping[int, Account], me: int) -> bool:
     table = np.array([[of_site.get(c, 0) for c in classes] for of_site in counts])
     expected = np.outer(table.sum(axis=1), table.sum(axis=0)) / table.sum()
     freedom = (len(profiles) - 1) * (len(classes) - 1)
-    return bool(chdtrc(freedom, ((table - expected) ** 2 / expected).sum()) > _UNEVEN)
+    misfit = ((table - expected) ** 2 / (expected + VARIANCE)).sum()
+    return bool(chdtrc(freedom, misfit) > _UNEVEN)
 
 
 def _comparable_profiles(accounts: Mapping[int, Account], me: int) -> dict[int, Profile]:

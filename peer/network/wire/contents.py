@@ -133,7 +133,7 @@ def _account(plan: Plan, *, is_opaque: bool) -> str:
         return told
     return (
         "in round 1, for each class with at least five samples, their number and the mean of a "
-        f"short projection of them, and how these projections vary; {told}"
+        f"short projection of them, and how these projections vary, all with noise; {told}"
     )
 
 

@@ -2,6 +2,7 @@
 
 import numpy as np
 import pytest
+from scipy.linalg import eigh
 
 from peer.base.profile import FEWEST, MOST_CLASSES, WIDTH, profile_of, size_of
 
@@ -22,9 +23,61 @@ def assert_same(one, other):
 def test_it_has_the_means_and_the_covariance_within_the_classes():
     x, y = site(0, (500, 500))
     profile = profile_of([x], y, 0)
-    assert (profile.classes, profile.counts) == ((0, 1), (500, 500))
+    assert (profile.classes, profile.counts) == ((0, 1), pytest.approx((500, 500), abs=5))
     assert profile.means == pytest.approx(np.array([x[:500].mean(0), x[500:].mean(0)]), abs=0.01)
-    assert profile.covariance == pytest.approx(np.eye(6), abs=0.12)
+    assert profile.covariance == pytest.approx(np.eye(6), abs=0.2)
+
+
+def guesses(before, after, count):
+    """Return what two (mean of class 0, covariance) show of the sample that the second one adds to
+    so many of that class: by the sums, by the difference, and by the ratio of the covariances."""
+    (mean, covariance), (new_mean, new_covariance) = before, after
+    covariance = covariance + 1e-9 * np.eye(len(mean))
+    return (
+        (count + 1) * (new_mean - mean),
+        eigh(new_covariance - covariance)[1][:, -1],
+        covariance @ eigh(new_covariance, covariance)[1][:, -1],
+    )
+
+
+def exact(x, y):
+    means = np.array([x[y == c].mean(axis=0) for c in (0, 1)])
+    return means[0], np.cov((x - means[y]).T)
+
+
+def as_told(x, y):
+    profile = profile_of(np.hsplit(np.float32(x), 2), y, 0)
+    return profile.means[0], profile.covariance
+
+
+@pytest.mark.parametrize("tails", [3, 1000])
+@pytest.mark.parametrize("decay", [0, 1])
+@pytest.mark.parametrize(("samples", "width"), [(20, 96), (100, 96), (600, 96), (60, 24)])
+def test_two_profiles_do_not_show_the_sample_that_they_differ_by(samples, width, decay, tails):
+    """The mean of five samples explains a fifth of each. Exact statistics explain nearly all."""
+    y = np.arange(samples + 1) % 2
+    explained = {exact: [], as_told: []}
+    for seed in range(12):
+        rng = np.random.default_rng(seed)
+        mixing = np.linalg.qr(rng.normal(size=(width, width)))[0]
+        mixing *= np.arange(1, width + 1)[:, None] ** (-decay / 2)
+        causes = rng.standard_t(tails, (samples + 1, width))
+        x = causes @ mixing
+        for tell, shares in explained.items():
+            found = guesses(tell(x[:-1], y[:-1]), tell(x, y), samples // 2)
+            whitened = np.linalg.solve(mixing.T, np.transpose(found)).T
+            shares.append(np.corrcoef(causes[-1], whitened)[0, 1:] ** 2)
+    assert np.mean(explained[as_told], axis=0).max() < 0.3
+    assert np.mean(explained[exact], axis=0).max() > 0.8
+
+
+def test_the_counts_do_not_show_its_class():
+    def grown(seed):
+        x, y = site(seed, (20,) * 5)
+        counts = [profile_of([x[first:]], y[first:], 0).counts for first in (0, 1)]
+        return np.subtract(*counts).argsort(kind="stable")[-1]
+
+    assert np.mean([grown(seed) == 0 for seed in range(100)]) < 0.4  # a guess has 0.2
 
 
 @pytest.mark.parametrize("seed", SEEDS)
