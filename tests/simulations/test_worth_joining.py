@@ -52,6 +52,15 @@ def test_a_peer_unlike_all_loses_nothing(seed):
     assert sorted(gains(last))[0] == 0 < sorted(gains(last))[1]
 
 
+@pytest.mark.parametrize("kind", ["rotation", "label-permutation"])
+@pytest.mark.parametrize("seed", [3, 6])
+def test_a_peer_unlike_all_loses_nothing_with_too_few_samples_to_leave(kind, seed):
+    small = {"partition.sizes": [4, 1], "partition.train_per_peer": 30}
+    last = last_rows({"n": 5, "seed": seed, "partition.kind": kind} | small)
+    odd, *others = sorted(gains(last))
+    assert odd >= -1 and min(others) > 0
+
+
 @pytest.mark.ci("auto", "cfl")
 @pytest.mark.parametrize("method", ["auto", "fedavg", "cfl"])
 def test_sign_flips_and_false_summaries_cost_no_honest_peer_a_point(method):

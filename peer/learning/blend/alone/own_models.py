@@ -52,9 +52,6 @@ if TYPE_CHECKING:
 
 _LARGEST_ERROR = 1e12
 """Stands for the error of a network that has diverged."""
-_SHORT_TRIAL = 4
-"""[choice] Beyond tables training is costly, so `auto` divides the trial's rounds by this. That
-underrates the own network; but its matcher already keeps a peer from models that are worse."""
 
 MOST_SAMPLES: Final = 200
 """[choice] Validation samples that are scored at a checkpoint of the trial network."""
@@ -155,7 +152,6 @@ class OwnModels:
         """
         # Even a verdict weighs the network against the estimators.
         has_trial = cls.has_estimators or plan.blends or plan.tailored
-        is_short = plan.traits.blend and not (cls.has_estimators or plan.tailored)
         plan = plan.founding
         # A built-in model is compared with exactly what the method `local` makes of it.
         is_users = has_step or plan.tailored or plan.model == CUSTOM
@@ -163,8 +159,7 @@ class OwnModels:
         found = {OWN: Track(plan_of_track(plan, OWN), last_round_alone(plan), like)}
         if has_trial:
             trial = plan_of_track(plan, TRIAL)
-            rounds = min(trial.validated_until, plan.rounds)
-            found[TRIAL] = Track(trial, -(-rounds // _SHORT_TRIAL) if is_short else rounds, like)
+            found[TRIAL] = Track(trial, min(trial.validated_until, plan.rounds), like)
         return found
 
     @property

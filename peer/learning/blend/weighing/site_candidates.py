@@ -11,7 +11,7 @@ import numpy as np
 from peer.base.files.shelf import unload_pages
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.partition import PeerData
-from peer.learning.blend.alone.own_models import MakeLearner, OwnModels
+from peer.learning.blend.alone.own_models import MOST_SAMPLES, MakeLearner, OwnModels
 from peer.learning.blend.blend import Blend
 from peer.learning.blend.bounds import Bounds
 from peer.learning.blend.candidates import (
@@ -162,6 +162,19 @@ class SiteCandidates:
         """Return the residuals [m, k] of the other candidates on some training rows [m]."""
         return {}
 
+    def misfit(self, federated: Network, shape: tuple[int, ...]) -> dict[str, Array]:
+        """Return the summary's entry `weights.ON_ALL`: equal residuals of a `shape` [m, k], which
+        err as much as the `federated` network does on training and validation samples together."""
+        if self.alone.has_estimators or not shape[0]:
+            return {}
+        errors = self.alone.errors(Blend({FEDERATED: 1.0}, {FEDERATED: federated}), self._all_rows)
+        return {weights.ON_ALL: np.full(shape, np.sqrt(np.square(errors).mean()))}
+
+    @property
+    def _all_rows(self) -> Indices:
+        count = len(self._data.train_y)
+        return np.arange(0, count, count // MOST_SAMPLES + 1)
+
     def folds(self) -> ErrorSummary | None:
         """Return the summary of the candidates `ON_FOLDS`, if there are common models."""
         return None
@@ -192,6 +205,7 @@ class SiteCandidates:
     ) -> dict[str, float]:
         # The summary may be a stored one, of other candidates than the site makes now.
         needless = self._needless(own, advice)
+        is_unlike = weights.is_unlike_others(own, advice.pooled, len(self._all_rows))
         names = [name for name in names if name in own.names and name not in needless]
         own = own.only(names)
         pooled = advice.pooled
@@ -204,9 +218,9 @@ class SiteCandidates:
         while True:
             found = weights.blend_weights(
                 own,
-                pooled,
+                None if is_unlike else pooled,
                 allowed or [names.index(NETWORK)],
-                wary=self.alone.has_estimators,
+                wary=self.alone.has_estimators or is_unlike,
                 tailored=self._plan.tailors_blend,
             )
             shares = {names[at]: float(found[at]) for at in np.flatnonzero(found)}

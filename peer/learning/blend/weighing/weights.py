@@ -46,6 +46,8 @@ SUMS_ROWS = 10.0
 LEAST_SUMMED = 0.05
 """[choice] Its usual weight, the pull towards that in rows' errors, and the least weight in and
 beside it."""
+ON_ALL = "on-all-samples"
+"""The name under which a summary has the federated network's error on all of a site's samples."""
 _SLACK_ROWS = 5
 """[choice] Rows' errors by which chance may set a model from sums further behind the own ones."""
 BORROWED_FOLDS = 100
@@ -80,6 +82,18 @@ def is_worse(error: float, other: float) -> bool:
     return bool(error > WORSE * other + 2 * COIN)
 
 
+def is_unlike_others(own: ErrorSummary, pooled: ErrorSummary | None, samples: int) -> bool:
+    """Tell whether the federated network fits so many `samples` of a site far worse than it fits
+    those of the others. Their validation errors then say nothing of this site's.
+
+    A small site's validation samples cannot show that, but all of its samples can.
+    """
+    if pooled is None or ON_ALL not in own.names or ON_ALL not in pooled.names:
+        return False
+    here, elsewhere = (summary.only([ON_ALL]).products.item() for summary in (own, pooled))
+    return is_far_worse(samples * here, samples * elsewhere)
+
+
 def blend_weights(
     own: ErrorSummary,
     pooled: ErrorSummary | None,
@@ -97,6 +111,7 @@ def blend_weights(
     A site with a table has strong models of its own, and is `wary`: its weights lean towards these
     instead, and what is clearly worse gets none. A little of such a model gains next to nothing,
     and its weight is mostly chance. So a site whose data do not fit gets exactly its model alone.
+    A site that `is_unlike_others` is wary, too.
     """
     g = _evidence(own, None)
     borrowed = _evidence(own, pooled)
