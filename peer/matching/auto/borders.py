@@ -112,12 +112,13 @@ class Borders:
 
         A border pays if both sides together gain. A side that is outnumbered two to one may also
         decide by itself, since the others hardly feel it. Where inputs differ a little, no single
-        border may have enough evidence. If all together have, it is enough for each that its sites
-        gain at all.
+        border may have enough evidence. If all together have, or one of them has had, it is enough
+        for each that its sites gain at all.
         """
         findings = self._findings(accounts, own)
         plain = [group for group in self.groups if group.trial_until and not group.renaming]
-        do_all_pay = _pooled(findings[group] for group in plain) >= _CONFIRMING
+        has_one_paid = any(g.differ == "inputs" and not g.trial_until for g in self.groups)
+        do_all_pay = has_one_paid or _pooled(findings[group] for group in plain) >= _CONFIRMING
         for group in self.groups:
             of_both = _pooled([findings[group]])
             few, many = sorted((own, group.members), key=len)

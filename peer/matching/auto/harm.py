@@ -166,10 +166,13 @@ class Harm:
         return self._shows(self._mean([self._me]), self._mean(peers), [], ON_TRIAL, 0.0)
 
     def prefers_their_labels(self, renamed: Sequence[int]) -> bool:
-        """Tell whether the mean of some `renamed` peers is clearly better as they have sent it."""
+        """Tell whether the mean of some `renamed` peers is clearly better as they have sent it.
+
+        The test is repeated often, and a site with skewed classes always leans a little to one row.
+        """
         assert self._networks.as_sent is not None
         theirs = self._networks.as_sent(renamed)
-        return self._shows(self._mean(renamed), theirs, renamed, ON_TRIAL, 0.0)
+        return self._shows(self._mean(renamed), theirs, renamed, LEAVING, SUSPECT)
 
     def _z(self, model: Vector, rival: Vector, share: float = 0.0) -> float | None:
         """Return by how many standard errors a `model` [e] is over a `share` of the scale behind

@@ -140,6 +140,15 @@ def test_findings_that_prove_nothing_alone_confirm_a_border_together():
     assert judged(dict.fromkeys(range(12), 0.7))[0].trial_until == 5
 
 
+@pytest.mark.parametrize(("z", "trial_until"), [(0.1, 0), (-0.1, 5)])
+def test_beside_other_inputs_that_pay_any_gain_confirms_a_border(z, trial_until):
+    tried = Group({2, 3}, trial_until=5, shares_until=9, differ="inputs")
+    borders = Borders([tried, Group({4, 5}, trial_until=0, shares_until=9, differ="inputs")])
+    accounts = dict.fromkeys((0, 1), Account(3, findings=(Finding((2, 3), z),)))
+    borders.judge(3, accounts, {0, 1}, grace=4, reviews=False)
+    assert tried.trial_until == trial_until
+
+
 def test_only_a_promising_trial_goes_on_and_not_for_ever():
     assert judged(dict.fromkeys(range(12), 0.3), t=5) == []
     assert judged(dict.fromkeys(range(12), 0.7), t=8)[0].trial_until == 5
