@@ -15,7 +15,7 @@ from statistics import median_low
 from typing import Any, NamedTuple
 
 from peer.metrics.bag_division import divide
-from peer.metrics.difference_text import change
+from peer.metrics.difference_text import change, error_text, overall_measure
 from peer.metrics.formatting import peer_names
 from peer.metrics.groups import MOST_SITES
 from peer.metrics.verdict import Verdict
@@ -81,6 +81,8 @@ class BagGroups:
     @property
     def answer(self) -> str:
         """What was found, and how far it can be trusted."""
+        if len(self.groups) == 1 and self.differ:
+            return f"The sites form no clear groups, but most keep apart from some. {self._cause}"
         if len(self.groups) == 1 and self.by_gain:
             return f"No conflict was found among the {len(self.groups[0])} sites."
         if len(self.groups) == 1:
@@ -95,6 +97,10 @@ class BagGroups:
             return f"By the sites' own samples, it pays to form {division}."
         return f"{self.method} formed {division}. It does not test whether that pays."
 
+    @property
+    def _cause(self) -> str:
+        return _DIFFERENCES.get(self.differ or "", _UNEXPLAINED)
+
     def lines(self, plan: Plan, most: int = MOST_SITES) -> list[str]:
         """Return the `answer` and the groups, with at `most` so many names for each."""
         said = [self.answer]
@@ -107,7 +113,8 @@ class BagGroups:
             heading = "Like no other site" if self.by_gain else "In no group"
             said.append(f"{heading}: {peer_names(plan, alone, most)}.")
         if self.by_gain:
-            said.append(_DIFFERENCES.get(self.differ or "", _UNEXPLAINED))
+            sharing = " Where it helps, the groups still share weights." if self.differ else ""
+            said.append(self._cause + sharing)
         gain_of = dict(zip(self.groups, self.gains, strict=False))
         numbered = enumerate(map(gain_of.get, together), start=1)
         if gains := [f"group {number} is {gain}" for number, gain in numbered if gain]:
@@ -139,25 +146,30 @@ def groups_of_bags(
     groups = _divided(tuple(bag for bag in settled if bag.t >= oldest))
     if sum(map(len, groups)) < 2:
         return None
-    if len(groups) == 1 or not plan.groups_by_gain:
+    if not plan.groups_by_gain:
         return BagGroups(plan.method, plan.groups_by_gain, groups)
     told = Counter(bag.differ for bag in settled if bag.differ in _DIFFERENCES)
     differ = told.most_common(1)[0][0] if told else None
+    if len(groups) == 1:  # sites can confirm borders and still disagree on where these run
+        has_borders = 2 * told.total() > len(settled)
+        return BagGroups(plan.method, plan.groups_by_gain, groups, differ if has_borders else None)
     of_site = verdicts or {}
     gains = tuple(_gain([of_site[i] for i in group if i in of_site]) for group in groups)
     return BagGroups(plan.method, plan.groups_by_gain, groups, differ, gains)
 
 
 def _gain(verdicts: Sequence[Verdict]) -> str | None:
-    """Return how a group's sites together do against training alone, such as "12 % better"."""
+    """Return how a group's sites together do against training alone, such as "12 % better in
+    Brier score"."""
     figures = federation_verdict(verdicts)
     if figures is None or figures["difference"] is None:
         return None
     if figures["outcome"] not in ("gain", "loss"):
         return "not clearly better or worse"
     if figures["measure"] == "evaluate":
-        return "better" if figures["outcome"] == "gain" else "worse"
-    return change(figures)
+        word = "better" if figures["outcome"] == "gain" else "worse"
+        return f"{word} by {error_text(abs(figures['difference']))}"
+    return f"{change(figures)} in {overall_measure(figures['measure'])}"
 
 
 @lru_cache(maxsize=4)  # a page asks at every redraw

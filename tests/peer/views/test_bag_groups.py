@@ -72,6 +72,15 @@ def test_early_bags_and_absent_devices_tell_nothing():
     assert groups_of_bags(own_plan(), bags).groups == ((0, 1),)
 
 
+@pytest.mark.parametrize(("with_borders", "said"), [(2, "No conflict"), (3, "no clear groups")])
+def test_borders_that_form_no_groups_are_not_reported_as_no_conflict(with_borders, said):
+    bags = [
+        LastBag(i, 8, (*{*range(5)} - {i},), differ="labels" if i < with_borders else None)
+        for i in range(5)
+    ]
+    assert said in groups_of_bags(own_plan(), bags).answer
+
+
 def reported(bags, stopped=(), apart=None, method="auto"):
     """Return the groups at a node. Without `apart`, the devices have told no condition."""
     reports = [
