@@ -28,6 +28,7 @@ _NO_CONFERENCE: Final = {
     "findings": [],
     "compared_classes": False,
     "needs_updates": True,
+    "updates": [],
 }
 
 

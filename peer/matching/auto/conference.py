@@ -14,6 +14,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 import numpy as np
+import numpy.typing as npt
 
 from peer.base.rng import Purpose, generator
 from peer.matching.abilities import Descriptions
@@ -55,6 +56,7 @@ class Conference:
         self._findings: list[Finding] = []
         self.has_compared_classes = False
         self._needs_updates = True
+        self._updates: list[float] = []  # their sum over the early rounds
 
     @property
     def differ(self) -> str | None:
@@ -86,9 +88,22 @@ class Conference:
         self._classes = site.classes() if t == 1 else 0
         if self._classes and profile is None:  # the update of so few samples shows just these
             self._needs_updates = False
-        update = site.update() if self._divides(t) and self._needs_updates else None
-        self._own = Account(t, profile, update, named, tuple(self._findings))
+        update = self._sum_of_updates(t, site)
+        told = update if self._divides(t) else None
+        self._own = Account(t, profile, told, named, tuple(self._findings))
         return self._own
+
+    def _sum_of_updates(self, t: int, site: Descriptions) -> npt.NDArray[np.float16] | None:
+        """Add the update of an early round t to those before, and return the sum as an account has
+        it. A conflict pulls the same way in every round, and the noise of the batches does not."""
+        last = early_rounds(self._settings) + 1
+        before, self._updates = self._updates, []
+        if not self._needs_updates or t > last or (update := site.update()) is None:
+            return None
+        total = update.astype(np.float64) + (before if len(before) == update.size else 0.0)
+        if t < last:
+            self._updates = total.tolist()
+        return (total / (np.abs(total).max() or 1.0)).astype(np.float16)
 
     def confer(self, t: int, others: Mapping[int, Account], mates: Collection[int]) -> set[int]:
         """Renew the borders by the `others`' accounts of round t. Return those who are mates."""
@@ -203,11 +218,12 @@ class Conference:
             "findings": [[[*members], z] for members, z in self._findings],
             "compared_classes": self.has_compared_classes,
             "needs_updates": self._needs_updates,
+            "updates": self._updates,
         }
 
     def restore(self, state: Mapping[str, Any]) -> None:
         """Take back what `state` returned. Raises ValueError when it is something else."""
-        check_keys(state, "groups", "findings", "compared_classes", "needs_updates")
+        check_keys(state, "groups", "findings", "compared_classes", "needs_updates", "updates")
         s = self._settings
         self.borders = Borders(Group.restored(group, s) for group in state["groups"])
         self._findings = [
@@ -215,6 +231,7 @@ class Conference:
         ]
         self.has_compared_classes = bool(state["compared_classes"])
         self._needs_updates = bool(state["needs_updates"])
+        self._updates = [*map(float, state["updates"])]
 
 
 def _suits_better(group: Group, far: Sequence[int], mates: Collection[int], harm: Harm) -> bool:

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from peer.base.blur import VARIANCE
-from peer.base.profile import Profile, Values
+from peer.base.profile import Labels, Profile, Values
 from peer.matching.accounts import Account
 from peer.matching.auto.borders import Renaming
 from peer.matching.auto.class_means import ClassMeans
@@ -26,6 +26,10 @@ MOST_GROUPS: Final = 12
 """[choice] Of the sites that a peer hears, too few would be left for each of more groups."""
 _FEWEST_UPDATES: Final = 6
 """[choice] The cosines of fewer sites fall into two heaps by chance."""
+_FEWEST_MATES: Final = 4
+_CLEAR_LEAD: Final = 3.0
+"""[choice] Groups of so many sites or more are clear if the sites' mean lead is so many deviations
+of a single site's. Any line through one heap has leads near 0, and gives about half of that."""
 _OUTSIZED: Final = 10
 """[choice] A profile of over so many times the usual size is left out, since it would hide how the
 others differ. Each peer's own tests judge such a site."""
@@ -165,8 +169,8 @@ def _without_loners(groups: list[Members], means: ClassMeans, score: Score, odds
 def by_updates(accounts: Mapping[int, Account], me: int) -> Division | None:
     """Return how the updates in some accounts divide their peers; None if they do not.
 
-    NAEM's two Gaussians are fitted to the cosines of all pairs of updates, taken from their mean.
-    Unless these hardly overlap, the sites differ by degrees, and are one group.
+    Updates are taken from their mean. Unless their cosines fall into clear heaps, the sites differ
+    by degrees, as with skewed classes, and are one group.
     """
     if (own := accounts[me].update) is None:
         return None
@@ -176,14 +180,9 @@ def by_updates(accounts: Mapping[int, Account], me: int) -> Division | None:
         return None
     directions = _normalised(np.array([*updates.values()], np.float64))
     directions = _normalised(directions - directions.mean(axis=0))
-    y = (directions @ directions.T)[np.triu_indices(len(updates), 1)]
-    found = naem.fit_two_gaussians(y, initial=y > y.mean())
-    if not found.separated:
+    numbers = _by_pairs(directions)
+    if numbers is None and (numbers := _by_leads(directions)) is None:
         return None
-    from scipy.cluster.hierarchy import fcluster, linkage  # it is large, and most fleets agree
-
-    border = (y[found.same].min() + y[~found.same].max()) / 2
-    numbers = fcluster(linkage((1 - y).clip(0), "average"), 1 - border, "distance")
     peers = np.array([*updates])
     groups = [{*peers[numbers == number].tolist()} for number in np.unique(numbers)]
     # One site has no evidence to add up, so it is left to each peer's own tests.
@@ -191,6 +190,42 @@ def by_updates(accounts: Mapping[int, Account], me: int) -> Division | None:
     mates = next((group - {me} for group in groups if me in group), None)
     others = [group for group in groups if me not in group][:MOST_GROUPS]
     return None if mates is None else Division(mates, [(group, None) for group in others])
+
+
+def _by_pairs(directions: Values) -> Labels | None:
+    """Return the groups [m] of some `directions` [m, d], if NAEM's two Gaussians on the cosines of
+    all pairs hardly overlap. That finds small groups, but only in a strong conflict."""
+    y = (directions @ directions.T)[np.triu_indices(len(directions), 1)]
+    found = naem.fit_two_gaussians(y, initial=y > y.mean())
+    if not found.separated:
+        return None
+    from scipy.cluster.hierarchy import fcluster, linkage  # it is large, and most fleets agree
+
+    border = (y[found.same].min() + y[~found.same].max()) / 2
+    return np.asarray(fcluster(linkage((1 - y).clip(0), "average"), 1 - border, "distance"))
+
+
+def _by_leads(directions: Values) -> Labels | None:
+    """Return the groups [m] of some `directions` [m, d], if the sites are clearly nearer to their
+    own group than to the next. The mean cosine with a whole group has less noise than a pair's."""
+    if len(directions) < 2 * _FEWEST_MATES:
+        return None
+    from scipy.cluster.hierarchy import cut_tree, linkage
+
+    cosines = directions @ directions.T
+    np.fill_diagonal(cosines, 0.0)
+    counts = range(len(directions) // _FEWEST_MATES, 1, -1)
+    best, clearest = None, _CLEAR_LEAD
+    for numbers in cut_tree(linkage(directions, "ward"), counts).T:
+        is_member = numbers[:, None] == np.unique(numbers)
+        sizes = is_member.sum(axis=0)
+        if sizes.min() < _FEWEST_MATES:
+            continue
+        means = cosines @ is_member / (sizes - is_member)
+        leads = means[is_member] - np.where(is_member, -np.inf, means).max(axis=1)
+        if (clarity := leads.mean() / max(leads.std(ddof=1), 1e-12)) > clearest:
+            best, clearest = numbers, clarity
+    return best
 
 
 def _normalised(rows: Values) -> Values:

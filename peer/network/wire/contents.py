@@ -126,7 +126,7 @@ def contents_of(plan: Plan, *, is_opaque: bool = False) -> dict[str, Content]:
 
 def _account(plan: Plan, *, is_opaque: bool) -> str:
     told = (
-        "in two rounds at most, a part of its network's update; if there are groups, who is in "
+        "in two rounds at most, a part of its network's updates; if there are groups, who is in "
         "its own, and how much staying apart from each other one helps it"
     )
     if is_opaque or plan.model == FLOWER:

@@ -91,3 +91,17 @@ def test_updates_divide_sites_in_clear_groups_but_not_by_degrees(seed):
     found = groups_in(divided(np.eye(9)[np.arange(24) % 3]), 0)
     assert found == [[*range(first, 24, 3)] for first in range(3)]
     assert divided(3 * rng.dirichlet([0.5] * 9, 24)) is None
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_many_updates_show_a_conflict_that_no_pair_shows(seed):
+    rng = np.random.default_rng(seed)
+    pull, noise = 0.25 * rng.normal(size=500), rng.normal(size=(24, 500))
+
+    def divided(sides):
+        updates = np.float16(np.outer(sides, pull) + noise)
+        return by_updates({j: Account(1, update=own) for j, own in enumerate(updates)}, 0)
+
+    assert groups_in(divided(np.resize([1, -1], 24)), 0) == [[*range(0, 24, 2)], [*range(1, 24, 2)]]
+    assert divided(np.zeros(24)) is None
+    assert divided(np.linspace(-3, 3, 24)) is None
