@@ -27,8 +27,9 @@ _FITS: Final = 8
 """Steps of the alternating fit of the classes' means and the sites' offsets."""
 _EXPLAINED: Final = 0.75
 """[choice] Labels differ if renaming the classes explains this share of two groups' difference."""
-_ODDS: Final = 20.0
-"""[choice] By how much a renaming must be more likely than each of its rivals."""
+_ODDS: Final = 1000.0
+"""[choice] By how much a pair of classes must be more likely than each of its rivals. A wrong pair
+spoils two classes in every round, while a missing one only shares less."""
 
 
 class ClassMeans:
@@ -75,7 +76,8 @@ class ClassMeans:
         """Return how the sites `theirs` name the classes of the sites `ours`; None unless other
         names explain how the two groups differ. The task has so many `classes`, if that is known.
 
-        [choice] A class that no profile has keeps its label, unless most of the others do not.
+        [choice] A class keeps its label in doubt, and if no profile has it; unless most of the
+        others do not.
         """
         from scipy.optimize import linear_sum_assignment  # it is large, and most fleets agree
 
@@ -91,8 +93,11 @@ class ClassMeans:
         squares = (differences - offset) ** 2
         apart = noise + 2 * self._between
         odds = (np.log(apart / noise) - squares / noise + squares / apart).sum(axis=-1) / 2
-        odds += same * np.log(_ODDS)
         matched = linear_sum_assignment(odds, maximize=True)
+        keeps_most = 2 * same[matched].sum() >= len(matched[0])
+        if keeps_most:
+            odds += same * np.log(_ODDS)
+            matched = linear_sum_assignment(odds, maximize=True)
         # Beyond their noise, with each direction weighed by how much it tells.
         telling = self._between / apart
         excess = ((squares / noise - 1) * telling).sum(axis=-1)
@@ -103,7 +108,7 @@ class ClassMeans:
         renaming = dict.fromkeys(self.classes, UNMATCHED)
         for row, column in zip(matched[0][sure], matched[1][sure], strict=True):
             renaming[self.classes[rows[row]]] = self.classes[columns[column]]
-        if 2 * sum(c == other for c, other in renaming.items()) < sure.sum():
+        if not keeps_most:
             renaming = dict.fromkeys(range(classes), UNMATCHED) | renaming
         renaming = {c: other for c, other in renaming.items() if c != other}
         return renaming if {*renaming.values()} - {UNMATCHED} else None

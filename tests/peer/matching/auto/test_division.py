@@ -62,6 +62,25 @@ def test_a_class_that_no_profile_has_keeps_its_label_only_if_most_do():
     assert (swapped.get(CLASSES), shifted.get(CLASSES)) == (None, UNMATCHED)
 
 
+def test_few_samples_leave_classes_unmatched_and_seldom_match_them_wrongly():
+    is_right = []
+    for seed in range(30):
+        rng = np.random.default_rng(seed)
+        means = rng.normal(0, 0.7, (10, WIDTH))
+        accounts = {}
+        for site in range(8):
+            y = rng.integers(10, size=45)
+            x = np.float32(means[y] + rng.normal(size=(len(y), WIDTH)))
+            accounts[site] = Account(1, profile_of([x], (y + site % 2) % 10, 0))
+        division = by_class_means(accounts, 0, 10)
+        for members, renaming in division.others if division else ():
+            if renaming and members == {1, 3, 5, 7}:
+                pairs = ((c, renaming.get(c, c)) for c in range(10))
+                is_right += [other == (c + 1) % 10 for c, other in pairs if other != UNMATCHED]
+    assert len(is_right) > 30
+    assert np.mean(is_right) > 0.95
+
+
 def test_one_site_can_be_a_group():
     assert by_class_means(accounts_of(0, [0] * 5 + [1]), 0).others == [({5}, {0: 1, 1: 0})]
     assert by_class_means(accounts_of(0, [0] * 5 + [1], differ="inputs"), 0).others == [({5}, None)]
