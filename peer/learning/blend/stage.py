@@ -173,7 +173,7 @@ class BlendStage(FinalStage):
         candidates.forget()
         units = self.alone.units(rows)
         errors |= candidates.further_errors(rows) | for_choice
-        errors |= candidates.misfit(federated, errors[FEDERATED].shape)
+        errors |= candidates.errors_on_all(federated, errors[FEDERATED].shape)
         self.progress.summary = replace(summarise(errors), folds=candidates.folds())
         if self._scorer.task is REGRESSION:
             self.progress.validated = {name: own * units for name, own in errors.items()}

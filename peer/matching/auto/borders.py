@@ -117,7 +117,8 @@ class Borders:
         """
         findings = self._findings(accounts, own)
         plain = [group for group in self.groups if group.trial_until and not group.renaming]
-        has_one_paid = any(g.differ == "inputs" and not g.trial_until for g in self.groups)
+        confirmed = (group for group in self.groups if not group.trial_until)
+        has_one_paid = any(group.differ == "inputs" for group in confirmed)
         do_all_pay = has_one_paid or _pooled(findings[group] for group in plain) >= _CONFIRMING
         for group in self.groups:
             of_both = _pooled([findings[group]])

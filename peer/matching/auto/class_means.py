@@ -76,8 +76,7 @@ class ClassMeans:
         """Return how the sites `theirs` name the classes of the sites `ours`; None unless other
         names explain how the two groups differ. The task has so many `classes`, if that is known.
 
-        [choice] A class keeps its label in doubt, and if no profile has it; unless most of the
-        others do not.
+        [choice] If most classes keep their labels, so does one that is in doubt or in no profile.
         """
         from scipy.optimize import linear_sum_assignment  # it is large, and most fleets agree
 

@@ -84,8 +84,8 @@ def have_equal_shares(accounts: Mapping[int, Account], me: int) -> bool:
     table = np.array([[of_site.get(c, 0) for c in classes] for of_site in counts])
     expected = np.outer(table.sum(axis=1), table.sum(axis=0)) / table.sum()
     freedom = (len(profiles) - 1) * (len(classes) - 1)
-    misfit = ((table - expected) ** 2 / (expected + VARIANCE)).sum()
-    return bool(chdtrc(freedom, misfit) > _UNEVEN)
+    chi_squared = ((table - expected) ** 2 / (expected + VARIANCE)).sum()
+    return bool(chdtrc(freedom, chi_squared) > _UNEVEN)
 
 
 def _comparable_profiles(accounts: Mapping[int, Account], me: int) -> dict[int, Profile]:
@@ -196,12 +196,12 @@ def _by_pairs(directions: Values) -> Labels | None:
     """Return the groups [m] of some `directions` [m, d], if NAEM's two Gaussians on the cosines of
     all pairs hardly overlap. That finds small groups, but only in a strong conflict."""
     y = (directions @ directions.T)[np.triu_indices(len(directions), 1)]
-    found = naem.fit_two_gaussians(y, initial=y > y.mean())
-    if not found.separated:
+    separation = naem.fit_two_gaussians(y, initial=y > y.mean())
+    if not separation.separated:
         return None
     from scipy.cluster.hierarchy import fcluster, linkage  # it is large, and most fleets agree
 
-    border = (y[found.same].min() + y[~found.same].max()) / 2
+    border = (y[separation.same].min() + y[~separation.same].max()) / 2
     return np.asarray(fcluster(linkage((1 - y).clip(0), "average"), 1 - border, "distance"))
 
 

@@ -162,7 +162,7 @@ class SiteCandidates:
         """Return the residuals [m, k] of the other candidates on some training rows [m]."""
         return {}
 
-    def misfit(self, federated: Network, shape: tuple[int, ...]) -> dict[str, Array]:
+    def errors_on_all(self, federated: Network, shape: tuple[int, ...]) -> dict[str, Array]:
         """Return the summary's entry `weights.ON_ALL`: equal residuals of a `shape` [m, k], which
         err as much as the `federated` network does on training and validation samples together."""
         if self.alone.has_estimators or not shape[0]:
