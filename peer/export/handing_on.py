@@ -6,70 +6,127 @@ from dataclasses import replace
 from pathlib import Path
 from typing import NoReturn
 
+from safetensors import SafetensorError
+
 from peer.base.names import shown
-from peer.data.dataset.card import card_for_others
+from peer.data.dataset.card import ModelCard, card_for_others
 from peer.errors import UserError
 from peer.export.inputs.table_tools import table_tools
 from peer.export.learned import LearnedModel, model_of_tensors
 from peer.learning.blend.blend import shares_of, within
 from peer.learning.build import rebuild
-from peer.learning.learner import ATTRIBUTES, MAKING, LocalState, frozen_tensors, local_state
+from peer.learning.learner import (
+    ATTRIBUTES,
+    MAKING,
+    LocalState,
+    Vector,
+    frozen_tensors,
+    local_state,
+)
 from peer.plan import Plan
 from peer.storage.checkpoint import stored_tensors
 from peer.storage.generations import directory_in_use, earlier_models, stored_plan
-from peer.storage.run_directory import PLAN
+from peer.storage.model_files import read_model_file
+from peer.storage.run_directory import COMMON, MODELS, PLAN
 from peer.storage.runs.rows import read_metrics
 from peer.storage.sums import HELD
 
 _COMMON = "peer export --common writes the federation's common model alone"
+_AS_NEIGHBOURS_GET_IT = "this site's network as its neighbours get it"
+_RISK_OF_NETWORK = "a network can reveal rows that it was trained on"
 
 
-def common_model(learned: LearnedModel, state: Path) -> tuple[LearnedModel, str]:
+def common_model(
+    learned: LearnedModel, state: Path, *, only_network: bool = False
+) -> tuple[LearnedModel, str]:
     """Return the model that a site has got from its federation, without anything of its own, and a
     sentence on what it can reveal. That is the model from sums if there is one, else the network.
+    With `only_network`, and of a simulation's model, it is always the network.
 
     Raises UserError where the site has no such model.
     """
     if state.is_file():
-        raise UserError(f"{state} is an export, and the common model is in the state directory")
+        return _common_of_simulation(learned, state)
     if learned.is_made_alone:
         raise UserError(
             "there is no common model yet: this site has made its model alone",
             "wait until it has learned with the others, or leave out --common",
         )
-    fit = stored_fit(learned, state)
+    fit = {} if only_network else stored_fit(learned, state)
     state = _directory_of(learned, state)
     plan = Plan.load(state / PLAN)
-    checkpoint = learned.checkpoint
     labels = learned.card.labels
     is_by_place = all(map(str.isdecimal, labels))
     if len(labels) == len(plan.table.labels) and not is_by_place:
         labels = plan.table.labels  # the site may have a heading of its own for the label
-    shared = card_for_others(replace(learned.card, labels=labels), with_folder=True)
-    shared = replace(shared, code=learned.card.code)  # which no file holds
-    card = replace(shared, factory=learned.card.factory)  # only to build the network here
-    blank = rebuild(card, device=learned.device)
-    model, tensors = blank.initial(), local_state(blank) | frozen_tensors(blank)
+    card = _card_for_others(replace(learned.card, labels=labels))
     remarks = []
     if fit:
         summed = table_tools().summed_model(fit, card)
         source, remarks = f"fitted from the sums of {summed.sites} sites", summed.remarks
-        tensors |= summed.blend.tensors(_no_networks)
+        common = _model_of(learned, card, summed.blend.tensors(_no_networks))
         risk = "a leaf of its trees can stand for few rows"
     else:
-        source, model = _source_of_network(plan, learned, state), checkpoint.model
-        risk = "a network can reveal rows that it was trained on"
-    tensors |= blank.manifest.unflatten(model)
+        source, risk = _source_of_network(plan, learned, state), _RISK_OF_NETWORK
+        common = _model_of(learned, card, {}, learned.checkpoint.model)
+    common._has_probe = not plan.hides_scores  # a site's code may hold figures of its data
     said = _private(plan) if plan.has_noise else f"it has no noise, and is not private: {risk}"
-    found = model_of_tensors(card, tensors, checkpoint.plan, checkpoint.t, device=learned.device)
-    found.card = shared
-    found._has_probe = not plan.hides_scores  # a site's code may hold figures of its data
-    if shared.base is not None and shared.base.folder is not None:
-        remarks.append(f"it names the folder of its pretrained model, {shared.base.folder}")
+    return common, _described(learned, source, [said, *remarks])
+
+
+def common_network(learned: LearnedModel, shared: LocalState) -> LearnedModel:
+    """Return the network of the weights that the site of a simulated model has `shared`, without
+    anything of that site's own. Raises ValueError for the tensors of another module."""
+    return _model_of(learned, _card_for_others(learned.card), shared)
+
+
+def _common_of_simulation(learned: LearnedModel, file: Path) -> tuple[LearnedModel, str]:
+    try:
+        common = common_network(learned, read_model_file(_beside(file))[0])
+    except (OSError, SafetensorError, ValueError):
+        raise UserError(
+            f"{file} holds only its site's own model, and no common one is stored for it",
+            "give a device's state directory, or the model of your own module where a simulation "
+            "has written it",
+        ) from None
+    return common, _described(learned, _AS_NEIGHBOURS_GET_IT, [_RISK_OF_NETWORK])
+
+
+def _beside(file: Path) -> Path:
+    """Return where a simulation has the weights that the site of a model's `file` has shared."""
+    folder = file.absolute().parent
+    if folder.name == MODELS:
+        return folder.parent / COMMON / file.name
+    return folder.parent.parent / COMMON / folder.name / file.name  # it is that of a method
+
+
+def _card_for_others(card: ModelCard) -> ModelCard:
+    """Return a card without anything of its site, but with the code, which no file holds."""
+    return replace(card_for_others(card, with_folder=True), code=card.code, factory=card.factory)
+
+
+def _model_of(
+    learned: LearnedModel, card: ModelCard, tensors: LocalState, model: Vector | None = None
+) -> LearnedModel:
+    """Return a model of a `card` with the vector `model` [e] or else w_0, as far as no `tensors`
+    replace it. Its factory only builds the network here."""
+    blank = rebuild(card, device=learned.device)
+    weights = blank.manifest.unflatten(blank.initial() if model is None else model)
+    tensors = local_state(blank) | frozen_tensors(blank) | weights | tensors
+    checkpoint = learned.checkpoint
+    common = model_of_tensors(card, tensors, checkpoint.plan, checkpoint.t, device=learned.device)
+    common.card = replace(card, factory=card_for_others(card).factory)
+    return common
+
+
+def _described(learned: LearnedModel, source: str, remarks: list[str]) -> str:
+    if (base := learned.card.base) is not None and base.folder is not None:
+        remarks = [*remarks, f"it names the folder of its pretrained model, {base.folder}"]
     if names := _attributes_of(learned):
-        remarks.append(f"it lacks {names}, which the step has set here and which stays here")
+        lack = f"it lacks {names}, which the step has set here and which stays here"
+        remarks = [*remarks, lack]
     what = f"it is the common model, {source}, without this site's own parts"
-    return found, "; ".join([what, said, *remarks])
+    return "; ".join([what, *remarks])
 
 
 def _attributes_of(learned: LearnedModel) -> str:
@@ -107,7 +164,7 @@ def _no_networks(_: object) -> NoReturn:
 def _source_of_network(plan: Plan, learned: LearnedModel, state: Path) -> str:
     """Return where a site's network comes from. Raises UserError if it is the site's own."""
     checkpoint = learned.checkpoint
-    if plan.training.personal or plan.training.statistics == "local":
+    if plan.keeps_part_of_network:
         raise UserError(
             "there is no common model: each site keeps a part of the network to itself",
             "leave out --common, and keep the file at this site",
@@ -128,7 +185,7 @@ def _source_of_network(plan: Plan, learned: LearnedModel, state: Path) -> str:
         )
     if plan.by_sums or plan.traits.is_central:
         return "the mean of the members' networks"
-    return "this site's network as its neighbours get it"
+    return _AS_NEIGHBOURS_GET_IT
 
 
 def _private(plan: Plan) -> str:
@@ -139,6 +196,7 @@ def _private(plan: Plan) -> str:
 
 def risk_of(learned: LearnedModel, state: Path, *, only_network: bool = False) -> str:
     """Return a sentence on what a site's whole model can reveal, or only its network."""
+    hint = f"\nhint: {_COMMON}" if not state.is_file() or _beside(state).is_file() else ""
     state = _directory_of(learned, state)
     plan = Plan.load(state / PLAN) if (state / PLAN).is_file() else None
     shares = shares_of(learned.checkpoint.local)
@@ -151,7 +209,7 @@ def risk_of(learned: LearnedModel, state: Path, *, only_network: bool = False) -
         parts.append(f"what the training step has set on the module ({names})")
     if any(parts) and not only_network:
         held = "; ".join(filter(None, parts))
-        return f"warning: this file can reveal training rows. It holds {held}.\nhint: {_COMMON}"
+        return f"warning: this file can reveal training rows. It holds {held}.{hint}"
     if plan and plan.privacy.enabled and not (plan.blends or learned.is_made_alone):
         return _private(plan)
-    return f"it was fitted to this site's rows without noise, and is not private\nhint: {_COMMON}"
+    return f"it was fitted to this site's rows without noise, and is not private{hint}"

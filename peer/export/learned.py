@@ -52,6 +52,7 @@ from peer.learning.blend.blend import SINGLE, single_in
 from peer.learning.blend.network_cost import NetworkCost
 from peer.learning.learner import (
     ATTRIBUTES,
+    MAKING,
     Learner,
     LocalState,
     WithOutputs,
@@ -61,6 +62,7 @@ from peer.learning.learner import (
 )
 from peer.learning.training.tallied_tasks import task_of_labels
 from peer.learning.training.tasks import task_of
+from peer.metrics.verdict import Verdict
 from peer.plan.catalog import LANGUAGE_MODEL
 from peer.storage.checkpoint import Checkpoint, share_frozen
 from peer.storage.made_alone import MARK
@@ -74,6 +76,7 @@ if TYPE_CHECKING:
 SINGLE_MARK = "network"
 """An export has the record of the single network in its metadata, since `load_state_dict` would
 refuse a further tensor."""
+CANDIDATE_MARK = "candidate"
 _UNKNOWN = "only your own code knows what this module takes and gives"
 _HOW_TO_CALL = (
     "forward gets exactly what you give: a tensor or an array, a tuple of arguments, or a dict of "
@@ -98,8 +101,11 @@ class LearnedModel:
         self.checkpoint = checkpoint
         self.device = device
         self._learner = learner
-        self._single = single_in(checkpoint.local)
+        self._single = single = single_in(checkpoint.local)
         self._has_probe = True
+        self.candidate = _chosen_in(checkpoint.local) if single is None else single.candidate
+        """Which of a site's networks `network()` is, as a verdict's `parts` name them; "network" is
+        the model alone. None where nothing has chosen."""
         # A learner loads each network's weights into one module, so it serves one call at a time.
         self._lock = threading.RLock() if card.base is None else _BASES
 
@@ -129,7 +135,8 @@ class LearnedModel:
         if self._has_probe:
             with self._lock, plain_torch():
                 probe = probe_of_model(self._learner, self.card, checkpoint.exported)
-        return export_marks(self.card, checkpoint.plan, checkpoint.t) | marks_of(probe)
+        marks = export_marks(self.card, checkpoint.plan, checkpoint.t) | marks_of(probe)
+        return marks if self.candidate is None else marks | {CANDIDATE_MARK: self.candidate}
 
     def _check_code(self, marks: dict[str, str], source: Path | str) -> None:
         """Raise OtherCodeError unless this model gives the outputs that its `_marks` have kept."""
@@ -148,6 +155,7 @@ class LearnedModel:
         chosen = LearnedModel(self._learner, card, self.checkpoint, self.device)
         chosen._lock = self._lock
         chosen._has_probe = self._has_probe
+        chosen.candidate = self.candidate
         return chosen
 
     @property
@@ -248,15 +256,16 @@ class LearnedModel:
         in evaluation mode. It takes your batches, and answers in the label's unit. That of a table
         takes encoded inputs, and gives a standardised number.
 
-        Under a `tailored` plan it is the best network on the validation samples, with the class
-        prior in its last bias if that gives the same probabilities. Of any other ensemble it is
-        the network with the largest weight. A PanmeshWarning says what else `predict` uses, and
-        tells the `network_cost`. Raises UserError as `module` does.
+        Under a `tailored` plan it is the federation's best network on the validation samples of all
+        sites, unless the model alone is clearly better. It has the class prior in its last bias if
+        that gives the same probabilities. Of any other ensemble it is the network with the largest
+        weight. A PanmeshWarning says if it has nothing of the federation and what else `predict`
+        uses, and tells the `network_cost`. Raises UserError as `module` does.
         """
         prior_bias = None if self._single is None else self._single.prior_bias
         with self._lock, plain_torch(), in_python_terms():
             network = self._forms.network(prior_bias)
-        if warning := network_warning(self.card, self.checkpoint.local):
+        if warning := network_warning(self.card, self.checkpoint.local, self.candidate):
             warnings.warn(warning, PanmeshWarning, stacklevel=2)
         return network
 
@@ -533,6 +542,14 @@ def learned_model(
     return (OpaqueModel if card.is_opaque else LearnedModel)(learner, card, checkpoint, device)
 
 
+def _chosen_in(state: LocalState) -> str | None:
+    """Return the network that the user's own score has chosen, by the verdict in a state."""
+    if (text := state.get(f"{MAKING}verdict")) is None:
+        return None
+    verdict = Verdict.model_validate_json(text.tobytes())
+    return next(iter(verdict.parts), None) if verdict.measured_by == "evaluate" else None
+
+
 @plain_torch()
 def model_of_tensors(
     card: ModelCard,
@@ -580,6 +597,7 @@ def _unpickled(tensors: bytes, marks: dict[str, str], facts: dict[str, Any]) -> 
     if model._learner.manifest.frozen_digest != facts["frozen"]:
         raise changed
     model._check_code(marks, "the pickle")
+    model.candidate = marks.get(CANDIDATE_MARK, model.candidate)
     matcher = dict(MARK) if facts["is_made_alone"] else {}
     model.checkpoint = replace(model.checkpoint, index=facts["index"], matcher=matcher)
     return model

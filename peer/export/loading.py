@@ -19,7 +19,13 @@ from peer.data.pretrained.base import Base
 from peer.errors import UserError
 from peer.export.code_check import check_model, check_same_code, probe_of_unused
 from peer.export.formats.programs import first_line
-from peer.export.learned import SINGLE_MARK, LearnedModel, learned_model, model_of_tensors
+from peer.export.learned import (
+    CANDIDATE_MARK,
+    SINGLE_MARK,
+    LearnedModel,
+    learned_model,
+    model_of_tensors,
+)
 from peer.export.own_code import with_code
 from peer.learning.blend.blend import SINGLE
 from peer.learning.flower.arrays import LAYOUT
@@ -147,6 +153,7 @@ def model_of_export(
             device=device,
         )
         learned._check_code(metadata, path)
+        learned.candidate = metadata.get(CANDIDATE_MARK, learned.candidate)
         return learned
     except (OSError, SafetensorError, KeyError, TypeError, ValueError):
         hint = "give one, or a state directory"

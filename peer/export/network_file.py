@@ -14,7 +14,7 @@ from peer.base.files.atomic import OWNER_ONLY
 from peer.base.files.user_files import write_output
 from peer.base.user_code import first_line
 from peer.errors import PanmeshWarning, UserError
-from peer.export.answers.printing import beside_network
+from peer.export.answers.printing import beside_network, without_federation
 from peer.export.learned import LearnedModel
 from peer.learning.learner import ATTRIBUTES
 from peer.learning.modules.handing_back import scale_of_hook
@@ -43,6 +43,8 @@ def write_network(learned: LearnedModel, out: Path) -> list[str]:
         lines.append(
             f"for the label's unit, multiply its outputs by {scale.scale} and add {scale.centre}"
         )
+    if origin := without_federation(learned.candidate):
+        lines.append(origin)
     if learned.network_cost is not None:
         lines.append(str(learned.network_cost))
     return lines

@@ -26,11 +26,11 @@ With `run(train=, evaluate=)`, the way to a verdict passes through no probing co
    `opaque/learner.py`. `Attributes` in `training/own_step/attributes.py` stores what the step sets.
 3. `Measured` in `measured/learner.py` makes scores and matchers' losses of `evaluate`, and `Judge`
    in `measured/judge.py` makes its intervals.
-4. `SelectionStage` in `selection/stage.py` trains the model alone, chooses the final network, and
-   makes the verdict. It needs only `Scored` in `selection/scored.py`, which `ScoredApp` in
+4. `SelectionStage` in `selection/stage.py` chooses the final network, and makes the verdict. It
+   needs only `Scored` in `selection/scored.py`, which `ScoredApp` in
    `flower/scored.py` is, too.
 
-Which tensors of a module travel is decided by `manifest_of` in `modules/weights.py`. A model alone
-is trained by `trained_alone` in `ending/alone.py`, and `Standing` in `ending/renewals.py` refuses a
-worse renewal.
+Which tensors of a module travel is decided by `manifest_of` in `modules/weights.py`. For all code,
+`FinalStage` in `ending/stage.py` ends a period, `ModelAlone` in `ending/model_alone.py` makes the
+model alone, and `Standing` in `ending/renewals.py` refuses a worse renewal.
 """

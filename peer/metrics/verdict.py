@@ -31,6 +31,11 @@ STEP_FAILS = "step-fails"
 """That of the warning that a user's step trains no more, as when its schedule has ended."""
 AT_CHANCE = "at-chance"
 """That of the warning that the test rows show a model to have learned next to nothing."""
+WITHOUT_FEDERATION = {
+    "network": "the model alone, which this site trained without the federation",
+    "initial": "the module as it was brought, without the federation's training",
+}
+"""What a single network is that has nothing of the federation, by the name of its candidate."""
 _NOT_OF_ANSWERS = frozenset({KEPT_MODEL, STEP_FAILS})
 _IF_AT_CHANCE = (
     "check the site's sensor, inputs and labels, or the training if most sites are at chance"
@@ -38,6 +43,21 @@ _IF_AT_CHANCE = (
 _OWN_BY_DEFAULT = frozenset({"network", "linear", "trees"})
 """The usual own parts. A verdict lists its own parts only if they are others."""
 _FROM_SUMS = ("common-", "group-", "personal-")
+
+
+class NetworkScores(BaseModel):
+    """The figures of the single network that stands for an ensemble, on the verdict's test rows."""
+
+    model_config = ConfigDict(extra="ignore", frozen=True)
+
+    candidate: PartName = Field(description="its name among the members; network is the own one")
+    score: Score | None = Field(description="as `federated` is of the ensemble")
+    error: Score | None = Field(description="in the measure that decides the outcome")
+
+    @property
+    def is_without_federation(self) -> bool:
+        """Whether it is the model alone, or the module as it was brought."""
+        return self.candidate in WITHOUT_FEDERATION
 
 
 class Verdict(BaseModel):
@@ -70,6 +90,13 @@ class Verdict(BaseModel):
     )
     error: Annotated[Errors | None, OMITTED_IF_NONE] = None
     """The errors that decide the outcome."""
+    network: Annotated[NetworkScores | None, OMITTED_IF_NONE] = None
+    """The single network beside an ensemble: its `candidate`, `score` and `error`."""
+    probes: Annotated[tuple[Score, ...] | None, OMITTED_IF_NONE] = Field(
+        default=None,
+        max_length=2,
+        description="scores of networks that all sites have, which are equal on equal test rows",
+    )
     isolated: bool = Field(default=False, description="whether the peer learned with nobody")
     positive: _Sentence | None = Field(default=None, description="the positive one of two classes")
     metrics: dict[PartName, Score | None] = Field(

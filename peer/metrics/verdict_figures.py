@@ -5,9 +5,11 @@
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from statistics import fmean
 from typing import Any, get_args
 
@@ -112,11 +114,30 @@ def counted_errors(verdict: Verdict) -> Errors | None:
 def federation_verdict(verdicts: Sequence[Verdict]) -> dict[str, Any] | None:
     """Return the verdict over all sites, of those whose verdicts have errors, or else by
     `measured_federation`; None of fewer than two."""
+    if _have_same_tests(verdicts):
+        verdicts = [*map(_as_shared, verdicts)]
     sites = [errors for errors in map(counted_errors, verdicts) if errors is not None]
     if len(sites) < 2:
         return measured_federation(verdicts)
     found = of_federation(sites)
     return {"outcome": found.outcome, "sites": len(sites), **found.to_json()}
+
+
+def _have_same_tests(verdicts: Sequence[Verdict]) -> bool:
+    """Tell whether the `probes` show that most sites have the same test samples. Among many sites,
+    a few have equal ones by chance."""
+    probed = sorted((own.rows, *own.probes) for own in verdicts if own.probes)
+    if len(probed) < 2:
+        return False
+    usual = probed[len(probed) // 2]
+    is_equal = partial(math.isclose, rel_tol=1e-6)  # the samples may be summed in another order
+    same = sum(len(own) == len(usual) and all(map(is_equal, own, usual)) for own in probed)
+    return 2 * same > len(verdicts)
+
+
+def _as_shared(verdict: Verdict) -> Verdict:
+    error = verdict.error and verdict.error.model_copy(update={"shared": True})
+    return verdict.model_copy(update={"shared": True, "error": error})
 
 
 def lacks_interval(verdict: Verdict) -> bool:
@@ -156,6 +177,19 @@ def count_verdicts(verdicts: Iterable[Verdict | None]) -> dict[str, Any]:
         "step_fails": sum(STEP_FAILS in own.warnings for own in found),
     }
     counts |= {name: count for name, count in rare.items() if count}
+    if networks := _single_networks(found):
+        counts["networks"] = networks
     if from_sums := fmean(verdict.from_sums for verdict in found):
         counts["from_sums"] = from_sums
     return {"verdicts": counts}
+
+
+def _single_networks(verdicts: Sequence[Verdict]) -> dict[str, Any]:
+    """Return the mean score of the sites' single networks, and how many are made without the
+    federation; nothing unless each verdict with a score has one."""
+    networks = [own.network for own in verdicts if own.federated is not None]
+    scores = [one.score for one in networks if one is not None and one.score is not None]
+    if not scores or len(scores) < len(networks):
+        return {}
+    apart = sum(one is not None and one.is_without_federation for one in networks)
+    return {"mean": fmean(scores), "without_federation": apart}

@@ -21,6 +21,7 @@ from peer.metrics.verdict import (
     KEPT_MODEL,
     MOST_NEEDED,
     STEP_FAILS,
+    WITHOUT_FEDERATION,
     Flaw,
     Outcome,
     Verdict,
@@ -73,6 +74,9 @@ _CHOSEN_BY_APP = "the app's evaluation data, so its score and the verdict are op
 _PARTS = {
     "initial": "network before any training here",
     "stopped-early": "federated as it was in an earlier round",
+    "softened": "federated with a little local training, less sure",
+    "softened-twice": "federated with a little local training, far less sure",
+    "second-network": "network of another round",
     "tuned-mean": "mean of the weights before and after local training",
     "tuned-lightly": "federated with a little local training",
     "tuned-heavily": "federated with much local training",
@@ -219,6 +223,7 @@ def details(plan: Plan, told: PeerVerdict) -> list[tuple[str, str]]:
     names = HEADINGS | ({"federated": "exported model"} if verdict.is_own_only else {})
     found = [(name, said[key]) for key, name in names.items() if key != "peer"]
     found.append(("exported", _blend(verdict)))
+    found.append(("single network", _single_network(headline, verdict)))
     found.append(("chosen by", _CHOSEN_BY_APP if verdict.by_app == "optimistic" else ""))
     found.append((headline.title, undeciding))
     found.append(("its other scores", ", ".join(map(" ".join, class_scores(verdict).items()))))
@@ -303,7 +308,8 @@ def _chance_line(plan: Plan, at_chance: Sequence[PeerVerdict], total: int) -> st
 def overall_lines(verdicts: Sequence[PeerVerdict], headline: Headline = MIXED) -> list[str]:
     """Return the lines above a table of at least one verdict: the federation's, if there is one,
     and the counts. The `headline` names the number of a user's `evaluate`."""
-    return _overall(headline, count_verdicts(told.verdict for told in verdicts)["verdicts"])
+    counts = count_verdicts(told.verdict for told in verdicts)["verdicts"]
+    return [*_overall(headline, counts), *_network_lines(headline, counts)]
 
 
 def summary_lines(headline: Headline, counts: Mapping[str, Any]) -> list[str]:
@@ -320,7 +326,18 @@ def summary_lines(headline: Headline, counts: Mapping[str, Any]) -> list[str]:
     for kind, warning in _OF_TRAINING.items():
         if count := counts.get(kind.replace("-", "_")):
             text += f". At {_peers(count)}, {warning}"
-    return [*federation, text]
+    return [*federation, *_network_lines(headline, counts), text]
+
+
+def _network_lines(headline: Headline, counts: Mapping[str, Any]) -> list[str]:
+    """Return the mean score of the single networks beside that of the ensembles, if it is known."""
+    if not (networks := counts.get("networks")) or counts["federated_mean"] is None:
+        return []
+    text = f"Single networks: mean {headline.text(networks['mean'])}"
+    text += f", where the ensembles have {headline.format(counts['federated_mean'])}"
+    if count := networks["without_federation"]:
+        text += f". At {_peers(count)}, the network was made without the federation"
+    return [text]
 
 
 def _overall(headline: Headline, counts: Mapping[str, Any]) -> list[str]:
@@ -441,6 +458,21 @@ def _partners(plan: Plan, told: PeerVerdict) -> str:
     if plan.groups_by_gain and not (told.partners or verdict.isolated):
         return "others, but only the body of the network"
     return peer_names(plan, told.partners, NAMED) or "nobody"
+
+
+def _single_network(headline: Headline, verdict: Verdict) -> str:
+    """Return the figures of the network that stands for the ensemble, and what it is."""
+    if (network := verdict.network) is None:
+        return ""
+    figures = [headline.text(network.score)]
+    if (error := verdict.deciding_error) is not None and network.error is not None:
+        figures.insert(0, f"{error.measure} {difference_text.error_text(network.error)}")
+    return f"{', '.join(figures)}; it is {_origin_of(network.candidate)}"
+
+
+def _origin_of(candidate: str) -> str:
+    """Say what the single network of a candidate's name is."""
+    return WITHOUT_FEDERATION.get(candidate) or _PARTS.get(candidate, candidate)
 
 
 def _blend(verdict: Verdict) -> str:

@@ -21,6 +21,7 @@ _BY_POSITION: Final = ("federated", "tuned-lightly", "network", "tuned-heavily",
 """The candidates that a summary of errors listed without their names, as far as it had them."""
 _COIN: Final = 0.5
 _FINDINGS: Final = "making/trial.findings/"
+_OWN: Final = "making/own"
 _ALONE: Final = "making/alone/"
 _CHOSEN: Final = "making/chosen"
 _NO_CONFERENCE: Final = {
@@ -49,8 +50,8 @@ def to_16(state: Tensors) -> Tensors:
     """Return a learner's local state of any release up to 0.8.0 in the layout of version 16."""
     state = dict(state)
     _name_candidates(state)
-    _end_trial(state)
     _name_arrays_of_model_alone(state)
+    _describe_trainings(state)
     _flag_choice(state)
     for name in [name for name in state if name.endswith("step/tree")]:
         _take_settings_out(state, name.removesuffix("tree"))
@@ -80,11 +81,23 @@ def _name_candidates(state: Tensors) -> None:
         state[f"{_SUMMARY}/{name}"] = products[place, : place + 1].copy()
 
 
-def _end_trial(state: Tensors) -> None:
-    """Release 0.7.0 did not note when a trial network ended. With round 0 in that place, the own
-    network is trained by itself, as that release did it."""
-    if f"{_FINDINGS}factor" in state or f"{_FINDINGS}stop" in state:
-        state.setdefault(f"{_FINDINGS}last.round", np.array([0]))
+def _describe_trainings(state: Tensors) -> None:
+    """Give each training alone its findings: the plan's rate, and no running mean.
+
+    The trial of a user's module could shorten its own training's schedule. Both depend on the
+    site's samples only, and so are trained anew.
+    """
+    if f"{_OWN}.findings" in state or "making/trial.findings" in state:
+        return
+    has_trial = any(name.startswith(_FINDINGS) for name in state)
+    dropped = (_OWN, "making/trial") if has_trial else (f"{_OWN}.second/", f"{_OWN}.best/merit")
+    for name in [name for name in state if name.startswith(dropped)]:
+        del state[name]
+    for name in [name for name in state if name.startswith(f"{_OWN}.best/network/")]:
+        state[name.replace(".best/network/", ".best/", 1)] = state.pop(name)
+    for track in (_OWN, "making/trial"):
+        if (rounds := state.get(f"{track}.rounds")) is not None:
+            state[f"{track}.findings"] = np.array([1, 0, rounds.item(), 0], np.float64)
 
 
 def _name_arrays_of_model_alone(state: Tensors) -> None:

@@ -229,6 +229,11 @@ class PlanMeaning(PlanKeys):
         return bool(self.ema or self.proximal)
 
     @property
+    def keeps_part_of_network(self) -> bool:
+        """Whether each site keeps some of the network's tensors to itself."""
+        return bool(self.training.personal) or self.training.statistics == "local"
+
+    @property
     def adapter(self) -> LoraPlan | None:
         """The LoRA adapter with its rank and alpha; None where a base is frozen, or there is
         none."""

@@ -5,6 +5,7 @@ A *recipe* is an optimiser with its rate. `peer.rounds.race` has the rules of th
 
 from __future__ import annotations
 
+import math
 from typing import TYPE_CHECKING, Final
 
 from peer.base.recipe import Optimiser, Recipe
@@ -22,6 +23,8 @@ _RATES: Final[dict[Optimiser, tuple[float, ...]]] = {
 }
 """[choice] They reach from the rates of a small new network to those of a large pretrained one."""
 _TORCH_RATE: Final = 0.001
+_MOST_ROUNDS: Final = 4
+_ROUNDS_FOR_ONE: Final = 8
 
 
 def leaves_rate_open(plan: Plan) -> bool:
@@ -37,6 +40,19 @@ def ladders(plan: Plan) -> list[list[Recipe]]:
     if plan.training.optimiser == FITTED:
         rates["muon"] = [*_RATES["muon"]]
     return [[Recipe(optimiser, lr) for lr in rates[optimiser]] for optimiser in rates]
+
+
+def rounds_of_comparison(plan: Plan) -> range:
+    """Return the rounds by whose errors rates are compared: one for every eight of the plan's, and
+    four at most.
+
+    [choice] A classifier soon learns a site's few samples by heart, which says nothing of the
+    federation, so its first rounds count. A regression suffers from a high rate only once its quick
+    gains are made, so as many rounds after those count.
+    """
+    count = min(math.ceil(plan.rounds / _ROUNDS_FOR_ONE), _MOST_ROUNDS)
+    before = count if plan.task.kind == "regression" else 0
+    return range(before + 1, before + count + 1)
 
 
 def without_evidence(plan: Plan) -> Recipe:

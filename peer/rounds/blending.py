@@ -25,8 +25,8 @@ from peer.rounds.finisher import Finisher, Step
 _MOST_ROWS, _LARGEST_ERROR = 300, 10.0
 """[choice] No site's errors count for more rows, or are larger for a row: nobody can see in a sum
 that a site is far off."""
-_ERROR_SIZES = tuple(count**2 for count in range(2, 15))
-"""The sizes that a summary can have in a sum: those of 2 to 14 candidates."""
+_ERROR_SIZES = tuple(count**2 for count in range(2, 18))
+"""The sizes that a summary can have in a sum: those of 2 to 17 candidates."""
 
 
 class BlendFinisher(Finisher):

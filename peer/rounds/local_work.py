@@ -18,6 +18,7 @@ from peer.base.blocks import blocks
 from peer.base.contrast import Contrast
 from peer.base.files.shelf import is_idle_on_disk, is_set_aside, set_aside, unload_pages
 from peer.errors import UserError
+from peer.learning.fading import model_to_train
 from peer.learning.learner import (
     Learner,
     Vector,
@@ -479,7 +480,7 @@ class LocalWork:
 
     def _fit(self, t: int, model: Vector) -> Vector:
         model = self.start_of(t, model)
-        model = rules.model_to_train(self.plan, t, self.learner, model, self.initial)
+        model = model_to_train(self.plan, t, self.learner, model, self.initial)
         return self.learner.fit(model, t)
 
     def _fit_near(self, t: int, model: Vector, anchor: Vector) -> Vector:

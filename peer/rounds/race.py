@@ -8,7 +8,6 @@ A plan that names the winner gives the same run, since the rounds begin with w_0
 
 from __future__ import annotations
 
-import math
 from collections.abc import Generator, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
@@ -18,15 +17,12 @@ from peer.base.recipe import Chosen, Recipe
 from peer.base.rng import Purpose, generator
 from peer.learning.race import WORST, unbounded
 from peer.plan import Plan
-from peer.plan.recipes import ladders, without_evidence
+from peer.plan.recipes import ladders, rounds_of_comparison, without_evidence
 from peer.plan.tables.common import LEAST_MEMBERS
 from peer.rounds.addends import Mean, Of, Part
 
 JURORS: Final = 12
 """[choice] So many sites race at most. Time and traffic thus do not grow with the fleet."""
-_MOST_ROUNDS: Final = 4
-_ROUNDS_FOR_ONE: Final = 8
-"""[choice] The final has one round for every eight of the plan's, and four at most."""
 _TIE: Final = 0.006
 """[choice] Errors that differ by this share are a tie. The higher rate then wins, or chance would
 choose one that never learns, and AdamW wins, since Muon takes longer."""
@@ -55,7 +51,7 @@ class Errors(NamedTuple):
 
 def race(plan: Plan) -> Generator[Heat, Errors | None, Chosen]:
     """Yield the heats of a plan that leaves the rate open, and return what they have chosen."""
-    of_optimisers, rounds = ladders(plan), _rounds_of_final(plan)
+    of_optimisers, rounds = ladders(plan), rounds_of_comparison(plan)
     has_final = len(rounds) > 1
     # The lowest rate of a ladder meets its neighbour in the final.
     entries = [(ladder[:-1] or ladder) if has_final else ladder for ladder in of_optimisers]
@@ -74,18 +70,6 @@ def race(plan: Plan) -> Generator[Heat, Errors | None, Chosen]:
         errors, error_of = of_final, dict(zip(finalists, of_final.values, strict=True))
     winner = _leader(finalists, error_of, _TIE_OF_REGRESSION if is_regression else _TIE)
     return Chosen(winner, errors.sites)
-
-
-def _rounds_of_final(plan: Plan) -> range:
-    """Return the rounds by whose errors the final is judged.
-
-    [choice] A classifier soon learns a site's few samples by heart, which says nothing of the
-    federation, so its first rounds count. A regression suffers from a high rate only once its quick
-    gains are made, so as many rounds after those count.
-    """
-    count = min(math.ceil(plan.rounds / _ROUNDS_FOR_ONE), _MOST_ROUNDS)
-    before = count if plan.task.kind == "regression" else 0
-    return range(before + 1, before + count + 1)
 
 
 def _leader(recipes: Sequence[Recipe], error_of: Mapping[Recipe, float], tie: float) -> Recipe:

@@ -16,7 +16,7 @@ from peer.aggregation.defence import admitted, refusals
 from peer.base.blocks import blocks
 from peer.base.rng import Purpose, generator
 from peer.errors import UserError
-from peer.learning.learner import Learner, Manifest, Vector, has_own_step
+from peer.learning.learner import Manifest, Vector
 from peer.matching.auto.direction import direction_similarities
 from peer.matching.base import Choice, Evidence, Losses, Matcher, PulledModels, choice_of
 from peer.matching.panm.compared import similarity_of
@@ -97,34 +97,6 @@ def train(
         if is_usable(trained, plan, manifest):
             return Trained(own, trained, diverged=True, went_back=True)
     return Trained(own, own, diverged=True)
-
-
-def faded(plan: Plan, t: int, model: Vector, initial: Vector, trainable: int) -> Vector:
-    """Return the `model` [e] that round t trains: in a rolling plan after round T, its trained
-    values are first moved by 1 / T of the way to w_0, `initial` [e].
-
-    [choice] Thousands of rounds would learn a few hundred rows by heart, and never forget deleted
-    ones. With this decay a model holds about T rounds of learning, however long it runs. A
-    tailored plan takes four times as long: its weight decay forgets, too, and both at full strength
-    left a small network worse than the one alone.
-    """
-    if not plan.rolls or t <= plan.rounds:
-        return model
-    model = model.copy()
-    memory = plan.rounds * (4 if plan.tailored else 1)
-    for block in blocks(trainable):
-        model[block] += (initial[block] - model[block]) / np.float32(memory)
-    return model
-
-
-def model_to_train(plan: Plan, t: int, learner: Learner, model: Vector, initial: Vector) -> Vector:
-    """Return the `model` [e] as a learner gets it in round t: `faded` towards `initial` [e].
-
-    What the user's code trains never fades, as its rate may have fallen too far to learn again.
-    """
-    if has_own_step(learner):
-        return model
-    return faded(plan, t, model, initial, learner.manifest.trainable)
 
 
 def against_drift(model: Vector, own: Values, trainable: int, share: float) -> Vector:

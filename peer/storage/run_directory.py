@@ -46,6 +46,8 @@ MAX_JSON_BYTES = 1 << 28
 INTERRUPTED = "interrupted"
 """Key of a summary that says that the run was ended before its last round."""
 MODELS = "models"
+COMMON = "common"
+"""Beside a simulation's `MODELS`, under the same names: the weights that the sites have shared."""
 REPLICA = "replica-"
 EARLIER = "earlier"
 """The folder of what a device or a node had before each change of its federation."""

@@ -180,7 +180,7 @@ class ExportKind(StrEnum):
 
 @app.command()
 def export(
-    run: Annotated[Path, typer.Argument(help="Run directory.")],
+    run: Annotated[Path, typer.Argument(help="Run directory, or the folder of simulate sites.")],
     *,
     to: Annotated[ExportKind, typer.Option(help="A table, or a tracker.")],
     out: Annotated[
@@ -191,11 +191,14 @@ def export(
     """Write a run's metrics for other tools: a table, or a run of a tracker."""
     from peer.storage.run_directory import METRICS
     from peer.views.tracking.exports import TABLES, track_run, write_table
+    from simulations.experiments.sites.folder import first_run_of_sites
 
+    given = run
     if not (run / METRICS).exists():
-        raise UserError(f"{run} is no run directory", "give the --out of simulate run")
+        run = first_run_of_sites(given)
+        print(f"of the runs in {given}, this is that of the first method and seed: {run}")
     if to.value in TABLES:
-        file = Path(out) if out else run / f"metrics.{to.value}"
+        file = Path(out) if out else given / f"metrics.{to.value}"
         print(f"wrote {write_table(run, file, to.value)} rows to {file}")
         return
     if out is None:

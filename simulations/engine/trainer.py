@@ -26,6 +26,7 @@ from peer.data.dataset.partition import Ties
 from peer.learning.blend.progress import Progress
 from peer.learning.ending.alone import with_momentum
 from peer.learning.ending.network import Network
+from peer.learning.ending.training import Training
 from peer.learning.learner import UNTESTED, Scores
 from peer.learning.training.optimisation import Sgd, optimiser_for
 from peer.learning.training.schedule import batches, epoch_orders, learning_rate
@@ -290,29 +291,30 @@ def train_alone(
     """
     behind: dict[int, list[int]] = defaultdict(list)
     for index, own in progress.items():
-        behind[own.rounds.get(track, 0)].append(index)
+        behind[own.trainings[track].rounds if track in own.trainings else 0].append(index)
     for done in range(min(behind, default=t), t):
         behind[done + 1] += behind[done]
         for peers in balanced(behind[done], trainer.chunk):
-            models = _stacked([progress[index].networks.get(track) for index in peers], initial)
+            models = _stacked([progress[index].trainings.get(track) for index in peers], initial)
             trained = models.clone()  # what diverges stays as it was
             diverged = trainer.fit(models, trained, peers, [rows[i] for i in peers], done + 1)
             for place, index in enumerate(peers):
-                networks = progress[index].networks
-                before = networks.get(track) or Network(initial.cpu().numpy().copy(), {})
+                trainings = progress[index].trainings
+                if track not in trainings:
+                    trainings[track] = Training(Network(initial.cpu().numpy().copy(), {}))
+                training = trainings[track]
                 vector = diverged.get(place, trained[place]).cpu().numpy()
-                if place in diverged:
-                    networks[track] = Network(vector, {})
-                else:
-                    networks[track] = with_momentum(
-                        before, vector, done + 1, like, trainer.trainable
+                network = Network(vector, {})
+                if place not in diverged:
+                    network = with_momentum(
+                        training.network, vector, done + 1, like, trainer.trainable
                     )
-                progress[index].rounds[track] = done + 1
+                training.go_on(network, longest=0)
 
 
-def _stacked(networks: Sequence[Network | None], initial: Tensor) -> Tensor:
+def _stacked(trainings: Sequence[Training | None], initial: Tensor) -> Tensor:
     w_0 = initial.cpu().numpy()
-    vectors = np.stack([w_0 if own is None else own.vector for own in networks])
+    vectors = np.stack([w_0 if own is None else own.network.vector for own in trainings])
     return torch.from_numpy(vectors).to(initial.device)
 
 

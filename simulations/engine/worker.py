@@ -16,6 +16,7 @@ from torch import Tensor, nn
 from peer.data.dataset.dataset import is_text
 from peer.data.dataset.partition import PeerData, Ties, blank_inputs, to_inputs
 from peer.errors import UserError
+from peer.learning.blend.alone.site_alone import tracks_of
 from peer.learning.blend.blend import encoding_of
 from peer.learning.blend.candidates import NETWORK
 from peer.learning.blend.progress import Progress
@@ -222,7 +223,8 @@ class Worker(Distances, Mixer):
         rows = {self._job.first + i: self._rows[i] for i in own}
         card = self._job.card
         candidates = candidates_for(self._plan, card.schema.shape, self._task, coded=card.is_coded)
-        for name, (plan, until, like) in candidates.own_models.tracks_of(self._plan).items():
+        tracks = tracks_of(self._plan, has_estimators=candidates.own_models.has_estimators)
+        for name, (plan, until, like) in tracks.items():
             alone = self._stack_trainer.following(plan)
             train_alone(
                 alone, self._initial[0], progress, rows, track=name, t=min(t, until), like=like

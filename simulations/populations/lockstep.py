@@ -38,6 +38,11 @@ class Population(ABC):
 
     @property
     @abstractmethod
+    def models(self) -> Models:
+        """The model [e] that each peer has got from the others, before any fine-tuning."""
+
+    @property
+    @abstractmethod
     def exported(self) -> Models:
         """The model [e] that each peer evaluates and exports."""
 

@@ -20,6 +20,7 @@ from peer.base.logs import warn_once
 from peer.errors import FederationError, UserError
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.plan import Plan
+from peer.plan.catalog import CUSTOM
 from peer.plan.mistakes import describe, meant_key
 from peer.runtime.start.plan_check import check_plan
 from peer.storage.run_directory import INTERRUPTED, METRICS, MODELS, PLAN, SUMMARY, read_json
@@ -271,6 +272,8 @@ def run_population(
             marks = making.export_marks(plan)
             for i, model in enumerate(population.exported):
                 writer.write_model(i, population.tensors(i, model), marks)
+            for i, model in enumerate(population.models if _has_common_network(plan) else ()):
+                writer.write_common(i, population.manifest.unflatten(model))
         extra: dict[str, Any] = {**traffic(plan, last), "products": compute.precision}
         extra |= making.crossing
         extra |= compute.sources.flower.summary if compute.sources.flower else {}
@@ -281,6 +284,12 @@ def run_population(
         summary = writer.write_summary(wall_s=checkpoints.seconds, extra=extra)
     discard_checkpoint(out)
     return summary
+
+
+def _has_common_network(plan: Plan) -> bool:
+    """Tell whether the sites share the whole of a user's module."""
+    is_shared = not (plan.traits.is_alone or plan.epsilon or plan.keeps_part_of_network)
+    return plan.model == CUSTOM and is_shared
 
 
 def note_attributes(run: Path) -> None:

@@ -9,10 +9,11 @@ from torch.utils.data import DataLoader, TensorDataset
 import panmesh
 from peer.base.sources import Sources
 from peer.learning.blend.access import final_stage_in
-from peer.learning.blend.progress import OWN, plan_alone
+from peer.learning.blend.progress import plan_alone
 from peer.learning.build import prepare
 from peer.learning.ending.alone import trained_alone
 from peer.learning.ending.network import Network
+from peer.learning.ending.training import OWN
 from peer.learning.learner import innermost
 from peer.matching.base import Choice, MatcherSettings
 from peer.matching.registry import create_matcher
@@ -70,15 +71,15 @@ def test_the_model_alone_gets_momentum_only_with_a_rate_that_may_be_timid(is_fit
 
 
 @pytest.mark.filterwarnings("ignore")
-def test_without_validation_the_luck_of_training_is_the_mean_of_the_last_two_rounds():
+def test_the_model_alone_keeps_a_running_mean_of_its_weights():
     plan = plan_for(2, rounds=5, task={})
     stage = final_stage_in(prepare(plan, 0, sources=Sources(site(0), network, **CODES["both"]))[0])
     vectors = []
-    for t in (4, 5):
+    for t in range(1, 6):
         stage.alone.train(t)
-        vectors.append(stage.alone.network().vector)
-    np.testing.assert_allclose(stage.alone.runner_up.vector, np.mean(vectors, 0), atol=1e-3)
-    assert not np.allclose(*vectors, atol=2e-3)
+        vectors.append(stage.alone.last_forms()[0].vector)
+    expected = np.average(vectors, 0, [0, 1, 4, 10, 20])
+    np.testing.assert_allclose(stage.alone.last_forms()[1].vector, expected, atol=1e-6)
 
 
 @pytest.mark.filterwarnings("ignore")
@@ -123,7 +124,7 @@ def test_with_a_validation_loader_a_step_trains_one_network_alone():
     learner, _ = prepare(plan_for(2, rounds=8, task={}), 0, sources=sources)
     for t in range(1, 8):
         learner.alone.train(t)
-    assert learner.progress.rounds[OWN] == 7
+    assert learner.alone.model.rounds_of(OWN) == 7
     assert rounds == [*range(1, 8)]
 
 

@@ -6,9 +6,8 @@ import torch
 from torch import nn
 
 import panmesh
-from peer.learning.blend.alone import overfitting
 from peer.learning.blend.comparison import compare, errors_of, row_errors
-from peer.learning.blend.progress import OWN, TRIAL
+from peer.learning.ending.training import OWN
 from peer.metrics.difference import Errors, Overall, of_site, terms_of
 from peer.metrics.verdict import Verdict
 from peer.storage.runs.rows import read_metrics
@@ -39,16 +38,21 @@ def module_for(task):
     return lambda: nn.Sequential(nn.Flatten(), nn.Linear(20, 64), nn.ReLU(), nn.Linear(64, outputs))
 
 
-def learner_at(site, task="classification", rounds=12, **keys):
+def learner_at(site, task="classification", rounds=12, lr=0.02, **keys):
     """Return a site's learner, with a rate that is high enough to overfit."""
     keys |= {"training.optimiser": "damped-adamw"}
-    keys |= {"training.lr": 0.02 / (3 if task == "regression" else 1)}
+    keys |= {"training.lr": lr / (3 if task == "regression" else 1)}
     plan = fleet_plan(n=2, rounds=rounds, **{"task.kind": task, "final.verdict": True}, **keys)
     return learner_of(plan, 0, site, module_for(task))
 
 
 def error_of(learner, outputs):
     return row_errors(learner._scorer, learner._data, outputs).mean()
+
+
+def error_of_last_round(learner):
+    last = learner.alone.model.last_forms()[0]
+    return error_of(learner, learner.alone.networks(None).outputs(last, learner._data.test_x))
 
 
 @pytest.mark.parametrize("task", ["classification", "regression"])
@@ -70,30 +74,25 @@ def test_the_model_alone_is_never_worse_than_a_constant_answer(task, count):
 
 
 @pytest.mark.parametrize("count", [20, 40, 200])
-def test_a_classifier_that_is_too_sure_is_softened_and_keeps_its_answers(count):
+def test_a_classifier_that_is_too_sure_is_softened(count):
     torch.manual_seed(0)
     learner = learner_at(site_of(count, signal=0.7))
     learner.alone.train(12)
-    as_trained = learner.alone.tested(learner.progress.networks[OWN])
-    softened = learner.alone.tested()
-    assert np.array_equal(softened.argmax(1), as_trained.argmax(1))
-    assert error_of(learner, softened) < 0.9 * error_of(learner, as_trained)
+    assert error_of(learner, learner.alone.tested()) < 0.9 * error_of_last_round(learner)
 
 
 @pytest.mark.ci("cfl")
 @pytest.mark.parametrize("method", ["auto", "cfl"])
-def test_a_training_stops_early_only_if_it_overfits(method):
+def test_the_model_alone_avoids_overfitting_and_loses_nothing_without_it(method):
     def alone(signal, **keys):
         torch.manual_seed(0)
         site = site_of(250, "regression", signal)
         learner = learner_at(site, "regression", 30, method=method, **keys)
         learner.alone.train(30)
-        return learner.progress.rounds[OWN], error_of(learner, learner.alone.tested())
+        return error_of(learner, learner.alone.tested())
 
-    rounds, error = alone(0.0)
-    assert rounds < 8
-    assert error < 0.8 * alone(0.0, tailored=False)[1]
-    assert alone(30.0)[0] == 30
+    assert alone(0.0) < 0.8 * alone(0.0, tailored=False)
+    assert alone(30.0) < 1.05 * alone(30.0, tailored=False)
 
 
 @pytest.mark.parametrize("task", ["classification", "regression"])
@@ -104,37 +103,21 @@ def test_the_model_alone_is_the_same_round_by_round_and_after_restarts(task):
     at_once.alone.train(30)
     for t in range(1, 31):
         stepwise.alone.train(t)
-        if t in (1, 5, 16):
+        if t in (1, 5, 9, 16):
             state = stepwise.local_state()
             stepwise = learner_at(site, task, 30)
             stepwise.restore(state)
-    assert (stepwise.alone.stopped_at is not None) == (task == "regression")
     np.testing.assert_equal(at_once.local_state(), stepwise.local_state())
     assert np.array_equal(at_once.alone.tested(), stepwise.alone.tested())
-    assert stepwise.alone.tracks[OWN].plan.rounds == 30  # the tuned candidates follow this plan
 
 
-def test_a_trial_that_overfits_at_once_spares_half_of_its_rounds(monkeypatch):
+@pytest.mark.parametrize(("lr", "is_raised"), [(0.00002, True), (0.02, False)])
+def test_the_model_alone_leaves_a_timid_rate(lr, is_raised):
     torch.manual_seed(0)
-    # Decay would make the network less sure, and so a little better, in each round.
-    learner = learner_at(site_of(40), rounds=30, **{"training.weight_decay": 0})
-    fit, rounds = type(learner.whole).fit, []
-    monkeypatch.setattr(
-        type(learner.whole), "fit", lambda own, model, t: rounds.append(t) or fit(own, model, t)
-    )
-    learner.alone.train(30, TRIAL)
-    assert rounds == [*range(1, 9)]
-
-
-@pytest.mark.parametrize("samples", [2, 4, 30, 200])
-def test_chance_seldom_stops_a_classifier(samples):
-    curves = np.random.default_rng(0).normal(size=(400, 5, samples)) * 0.1
-    curves += np.linspace(1, 0.95, 5)[:, None]
-    stopped = [
-        overfitting.is_clearly_worse(own[-1], own[own.mean(1).argmin()], is_softened=True)
-        for own in curves
-    ]
-    assert np.mean(stopped) < 0.05
+    learner = learner_at(site_of(200, signal=3.0), lr=lr)
+    learner.alone.train(12)
+    assert (learner.progress.trainings[OWN].rate > 10) == is_raised
+    assert error_of(learner, learner.alone.tested()) < 0.1
 
 
 def test_another_network_trained_alone_is_seldom_a_gain_or_a_loss():

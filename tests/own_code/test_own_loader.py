@@ -125,9 +125,11 @@ def test_a_step_gets_the_loader_itself_for_one_pass_a_round(kind, caplog):
     assert "give (train, validation, test)" in caplog.text
     GOT.clear()
     federated_model = trained(learner)
-    # The federated network and the one alone; no trial network.
-    assert len(GOT) == 2 * 4
-    assert all(loader is train and len(keys_of(batches)) == 48 for loader, batches in GOT)
+    # The federated network and the one alone. A third does without some samples, for two rounds.
+    assert [len(keys_of(batches)) for loader, batches in GOT if loader is train] == [48] * 2 * 4
+    others = [{*keys_of(batches)} for loader, batches in GOT if loader is not train]
+    assert len(others) == 2
+    assert len(others[0] | others[1]) <= 48 - 48 // 5
     assert not learner.validates
     final = learner.conclude(federated_model, Advice())
     assert np.array_equal(final, federated_model)
@@ -191,7 +193,8 @@ def test_every_call_can_give_a_step_the_loader_itself(call, sides, tmp_path):
         )
     else:
         panmesh.run(keys, data=sites, state=tmp_path, **code)
-    assert {id(loader) for loader, _ in GOT} == {id(site[0]) for site in sites.values()}
+    whole = [loader for loader, batches in GOT if sides == 3 or len({*keys_of(batches)}) == 24]
+    assert {*map(id, whole)} == {id(site[0]) for site in sites.values()}
 
 
 @pytest.mark.parametrize("train", [step, None], ids=["own step", "panmesh's step"])

@@ -87,7 +87,7 @@ def test_the_step_is_called_once_a_round_and_never_sees_a_held_out_sample(tailor
     assert max(sizes) < 110
     lines = ["local", "best-alone"]
     assert sorted(rounds) == sorted((t, size) for _ in lines for t in (1, 2) for size in sizes)
-    assert trial_rounds == ([1] * len(sites) if tailored else [])
+    assert trial_rounds == ([1, 2] * len(sites) if tailored else [])
     assert len(seen) == sum(sizes)
 
 

@@ -10,7 +10,7 @@ from panmesh import load_model
 from peer.errors import UserError
 from peer.export.handing_on import common_model
 from peer.export.serving.following import Follower
-from peer.learning.blend.progress import OWN
+from peer.learning.ending.training import OWN
 from peer.learning.learner import MAKING
 from peer.network.wire.devices import DEVICES
 from peer.runtime.module.probes import ProbeMaker

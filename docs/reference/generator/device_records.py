@@ -127,6 +127,8 @@ def verdict_counts() -> Record:
         "interval from it, and go by nothing; absent if 0",
         "optimistic": "how many have this `by_app`; absent if 0",
         "federated_mean alone_mean": "the means of the main metric",
+        "networks": "the `mean` of the single networks' main metric, and how many are made "
+        "`without_federation`; absent without them",
         "from_sums": "the mean weight of the common models and those of groups; absent if 0",
     }
     return Record("The key `verdicts` of status and of a summary has:", meanings)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -15,6 +15,9 @@ from peer.cli.setting_options import State, settings_of
 from peer.errors import UserError
 from peer.system.signals import on_request_to_end
 from peer.text.terminal import print, print_data
+
+if TYPE_CHECKING:
+    from peer.export.learned import LearnedModel
 
 _NOT_WRITTEN = (".xlsx", ".xls", ".ods", ".parquet", ".feather", ".jsonl", ".sav", ".dta")
 
@@ -45,7 +48,7 @@ def export(
     model: Pretrained = None,
     *,
     common: Annotated[
-        bool, typer.Option("--common", help="Write the federation's common model alone.")
+        bool, typer.Option("--common", help="Write the group's model, without this site's parts.")
     ] = False,
     network: Annotated[
         bool,
@@ -66,7 +69,6 @@ def export(
     The arrays of a Flower app go to a .npz or .safetensors file, with those of its context.state.
     That state may have samples, and --network leaves it out.
     """
-    from peer.export.answers.threshold import threshold_text
     from peer.export.formats.app_arrays import app_arrays, state_warning, write_arrays
     from peer.export.formats.endings import format_of
     from peer.export.handing_on import common_model, risk_of
@@ -88,24 +90,35 @@ def export(
         )
     if out.suffix:  # a mistake here is told before a large model is loaded
         format_of(out, form)
-    if network and (common or threshold is not None or format_of(out, form) != "safetensors"):
+    if network and (threshold is not None or format_of(out, form) != "safetensors"):
         raise UserError(
-            "--network writes only the weights of this site's network",
-            "name a .safetensors file, and give neither --common nor --threshold",
+            "--network writes only the weights of one network",
+            "name a .safetensors file, and give no --threshold",
         )
     learned = read_model(path, task=task, model=model, device=device)
+    if common:
+        learned, risk = common_model(learned, path, only_network=network)
+    else:
+        risk = risk_of(learned, path, only_network=network)
     if network:
         from peer.export.network_file import write_network
 
         caveats = write_network(learned, user_path(out))
-        risk = risk_of(learned, path, only_network=True)
         usage = "it is one network: give safetensors.torch.load_file(FILE) to its load_state_dict"
         print(f"wrote {out} (safetensors)", usage, *caveats, risk, sep="\n")
         return
-    learned, risk = common_model(learned, path) if common else (learned, risk_of(learned, path))
     learned = learned.with_threshold(threshold)
     learned.export(out, kind := format_of(out, form, adapter=learned.has_adapter))
     print(f"wrote {out} ({kind})")
+    _describe_export(learned, kind)
+    print(risk)
+
+
+def _describe_export(learned: LearnedModel, kind: str) -> None:
+    """Say how a model's file of a `kind` is used, and what its network is."""
+    from peer.export.answers.printing import without_federation
+    from peer.export.answers.threshold import threshold_text
+
     if kind != "safetensors":
         print(f"it {learned.inputs_text()}")
         if learned.columns:
@@ -118,7 +131,8 @@ def export(
             )
     if learned.network_cost is not None:
         print(f"{learned.network_cost}; --network writes that network alone")
-    print(risk)
+    if origin := without_federation(learned.candidate):
+        print(origin)
 
 
 def predict(
@@ -224,7 +238,7 @@ def serve(
     """
     from peer.data.pretrained.base import Base
     from peer.export.answers.threshold import threshold_text
-    from peer.export.model import LearnedModel, read_model
+    from peer.export.model import read_model
     from peer.export.serving.following import Follower
     from peer.export.serving.routes import ModelServer
 

@@ -14,9 +14,10 @@ from peer.data.dataset.dataset import Array
 from peer.data.encoding.cells import whole
 from peer.export.inputs.kind import MOST_NAMES, kind_of
 from peer.learning.blend.blend import LEAST, MOST, own_encoding_in, shares_of, single_in
-from peer.learning.blend.candidates import CANDIDATES, NETWORK, NetworkCandidate
+from peer.learning.blend.candidates import CANDIDATES, NetworkCandidate
 from peer.learning.learner import LocalState
 from peer.learning.training.prior import PRIOR
+from peer.metrics.verdict import WITHOUT_FEDERATION
 from peer.plan.catalog import LANGUAGE_MODEL
 from peer.plan.tables.data import Scale
 
@@ -65,18 +66,25 @@ def beside_network(card: ModelCard, tensors: LocalState) -> str:
     return " and ".join(name for name, is_used in uses.items() if is_used)
 
 
-def network_warning(card: ModelCard, tensors: LocalState) -> str:
-    """Say what a site gives up by using only the network of a model; "" if nothing."""
+def without_federation(candidate: str | None) -> str:
+    """Say that the network of a candidate's name has nothing of the federation; "" if it has."""
+    origin = WITHOUT_FEDERATION.get(candidate or "")
+    return "" if origin is None else f"the network is {origin}"
+
+
+def network_warning(card: ModelCard, tensors: LocalState, candidate: str | None) -> str:
+    """Say what a site gives up by using only the network of a model, which is the `candidate` of
+    that name; "" if nothing."""
     clauses = []
     if others := beside_network(card, tensors):
         clauses.append(
             f"the network alone answers otherwise than predict, which also uses {others}"
         )
         clauses.append("module() returns the whole model")
+    if origin := without_federation(candidate):
+        clauses.append(origin)
     single = single_in(tensors)
     if single is not None and (others or not single.is_whole_blend):
-        if single.candidate == NETWORK:
-            clauses.append("the network is the one that this site trained without the federation")
         clauses.append(str(single.cost))
     return "; ".join(clauses)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from operator import attrgetter, methodcaller
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from peer.learning.blend.progress import CommonModels
 from peer.learning.blend.stage import BlendStage
@@ -25,7 +25,7 @@ def blend_stage_in(learner: Learner) -> BlendStage | None:
     return whole if isinstance(whole, BlendStage) else None
 
 
-def final_stage_in(learner: Learner) -> FinalStage | None:
+def final_stage_in(learner: Learner) -> FinalStage[Any] | None:
     """Return the `FinalStage` that a learner is or has; None of a proxy, too."""
     whole = learner.whole if isinstance(learner, PartlyPersonal) else learner
     return whole if isinstance(whole, FinalStage) else None

@@ -12,7 +12,7 @@ from pydantic import BaseModel
 from peer.data.dataset.dataset import Array
 from peer.data.encoding.own import WIDEST, OwnEncoding
 from peer.learning.blend.bounds import Bounds
-from peer.learning.blend.candidates import CANDIDATES, NETWORK, NetworkCandidate
+from peer.learning.blend.candidates import CANDIDATES, NetworkCandidate, is_own_estimator
 from peer.learning.blend.estimator import Estimator, scores_of, stored_estimators
 from peer.learning.blend.margins import Margins
 from peer.learning.blend.network_cost import SingleNetwork
@@ -51,8 +51,9 @@ class Inputs(NamedTuple):
 
 def encoding_of(name: str, own: OwnEncoding | None) -> OwnEncoding | None:
     """Return `own` if the candidate `name` takes its inputs, and None if the federation's."""
-    is_apart = own is not None and CANDIDATES[name].is_own and (name != NETWORK or own.has_network)
-    return own if is_apart else None
+    if own is None or not CANDIDATES[name].is_own:
+        return None
+    return own if is_own_estimator(name) or own.has_network else None
 
 
 @dataclass(frozen=True)

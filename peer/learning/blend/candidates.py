@@ -24,9 +24,11 @@ class _Candidate:
 @dataclass(frozen=True, kw_only=True)
 class NetworkCandidate(_Candidate):
     """The plan's network: the federated one, or the site's own, after `tuning` more rounds alone.
-    The plan's learner scores it, and its manifest names the tensors."""
+    Its head is multiplied by `softening`. The plan's learner scores it, and its manifest names the
+    tensors."""
 
     tuning: int = 0
+    softening: float = 1.0
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -44,6 +46,8 @@ class SummedCandidate(_Candidate):
 
 FEDERATED = "federated"
 NETWORK = "network"
+SECOND_NETWORK = "second-network"
+TUNED_LIGHTLY = "tuned-lightly"
 TUNED_HEAVILY = "tuned-heavily"
 MEAN = "mean"
 INITIAL = "initial"
@@ -54,7 +58,7 @@ round."""
 
 CANDIDATES: dict[str, NetworkCandidate | EstimatorCandidate | SummedCandidate] = {
     FEDERATED: NetworkCandidate(is_default=True),
-    "tuned-lightly": NetworkCandidate(tuning=1, is_default=True),
+    TUNED_LIGHTLY: NetworkCandidate(tuning=1, is_default=True),
     NETWORK: NetworkCandidate(is_own=True),
     TUNED_HEAVILY: NetworkCandidate(tuning=8),
     "linear": EstimatorCandidate(is_own=True),
@@ -69,17 +73,31 @@ CANDIDATES: dict[str, NetworkCandidate | EstimatorCandidate | SummedCandidate] =
     "personal-group-trees": SummedCandidate(of_group=True),
     INITIAL: NetworkCandidate(),
     STOPPED_EARLY: NetworkCandidate(),
+    "softened": NetworkCandidate(tuning=1, softening=0.5),
+    "softened-twice": NetworkCandidate(tuning=1, softening=0.25),
+    SECOND_NETWORK: NetworkCandidate(is_own=True),
 }
 """By name, of up to 32 lower-case letters and hyphens. Names are stored and sent, so they never
 change. New entries go at the end, because summaries are compared by their `BASIC` candidates. The
 lengths of the tunings are a [choice]."""
 
+SOFTENED = tuple(
+    name
+    for name, entry in CANDIDATES.items()
+    if isinstance(entry, NetworkCandidate) and entry.softening != 1
+)
+"""A federation of few samples learns them by heart, and is then far too sure of its answers."""
 FROM_SUMS = tuple(name for name, entry in CANDIDATES.items() if isinstance(entry, SummedCandidate))
 OF_GROUPS = tuple(
     name
     for name, entry in CANDIDATES.items()
     if isinstance(entry, SummedCandidate) and entry.of_group
 )
+
+
+def is_own_estimator(name: str) -> bool:
+    """Tell whether a candidate is no network, and is made without the federation."""
+    return CANDIDATES[name].is_own and isinstance(CANDIDATES[name], EstimatorCandidate)
 
 
 def may_know_task(plan: Plan) -> bool:
@@ -97,5 +115,7 @@ def summarised(plan: Plan) -> list[str]:
         absent += (INITIAL,)
     if not plan.tailors_blend:
         absent += (STOPPED_EARLY,)
+    if not (plan.tailors_blend and plan.task.kind == "classification"):
+        absent += SOFTENED
     names = [name for name in CANDIDATES if name not in absent]
     return [name for name in names if name == NETWORK or not CANDIDATES[name].is_own]

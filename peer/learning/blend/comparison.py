@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, Literal
 
@@ -21,6 +22,7 @@ from peer.errors import UserError
 from peer.learning.blend.blend import LEAST_PROBABLE
 from peer.learning.blend.candidates import CANDIDATES, INITIAL, MEAN, NETWORK
 from peer.learning.blend.constant import constant_answer
+from peer.learning.blend.network_cost import SingleNetwork
 from peer.learning.learner import UNTESTED, Scores, columns_of
 from peer.learning.training.scoring import Scorer, class_weights
 from peer.learning.training.tasks import (
@@ -35,7 +37,7 @@ from peer.metrics.difference import LEAST_UNITS, Errors
 from peer.metrics.formatting import significant
 from peer.metrics.headline import headline_of, positive_of
 from peer.metrics.rows import MetricRow
-from peer.metrics.verdict import MAX_SCORE, ONE_CLASS, Verdict
+from peer.metrics.verdict import MAX_SCORE, ONE_CLASS, NetworkScores, Verdict
 from peer.plan import Plan
 from peer.plan.catalog import OWN
 
@@ -152,9 +154,9 @@ def _errors_with_luck(
     """Return `errors_of` against the model alone or a constant answer, whichever errs less, with a
     standard error that includes the luck of training.
 
-    [choice] That luck is how far the best of the other trainings is from this one. It is the
-    difference of two trainings, and so it stands for the federated model's luck, too. Without it,
-    38 % of the verdicts between two seeds of one model would say "gain" or "loss", and not 4 %.
+    [choice] That luck is how far the other trainings are from this one, usually or at best. It is
+    the difference of two trainings, and so it stands for the federated model's luck, too. Without
+    it, 38 % of the verdicts between two seeds of one model would say "gain" or "loss", and not 4 %.
     """
     constants = []
     if (constant := constant_answer(scorer, data)) is not None:
@@ -169,9 +171,10 @@ def _errors_with_luck(
     errors = against_best([alone])
     if errors is None or errors.federated == errors.alone:  # the same model has the same luck
         return errors
-    second = against_best(otherwise or [alone]) or errors
-    behind = second.alone - errors.alone
-    luck = math.hypot(max(_LUCK_IN_LAG * behind, -behind), _LEAST_LUCK * errors.alone)
+    others = filter(None, (against_best([outputs]) for outputs in otherwise))
+    lags = [other.alone - errors.alone for other in others] or [0.0]
+    by_others = max(_LUCK_IN_LAG * float(np.median(lags)), -min(lags))
+    luck = math.hypot(by_others, _LEAST_LUCK * errors.alone)
     standard_error = min(math.hypot(errors.standard_error, luck), MAX_SCORE)
     return errors.model_copy(
         update={"standard_error": standard_error, "luck": min(luck, MAX_SCORE)}
@@ -204,11 +207,18 @@ def _score(scorer: Scorer, labels: Array, outputs: Array, rows: Any = slice(None
     return headline.of(MetricRow(t=0, index=0, **columns_of(scores)))
 
 
-def with_parts(verdict: Verdict, shares: Mapping[str, float]) -> Verdict:
-    """Return the verdict with the weights of a blend, and with which of its parts are own ones."""
+def with_parts(
+    verdict: Verdict, shares: Mapping[str, float], single: SingleNetwork | None = None
+) -> Verdict:
+    """Return the verdict with the weights of a blend, with which of its parts are own ones, and
+    with the figures of its `single` network."""
     made_alone = {name for name in shares if CANDIDATES[name].is_own or name == INITIAL}
-    own_parts = verdict.own_parts | made_alone
-    return verdict.model_copy(update={"parts": shares, "own_parts": own_parts})
+    update: dict[str, Any] = {"parts": shares, "own_parts": verdict.own_parts | made_alone}
+    if single is not None and single.cost.measured_on == "test":
+        figures = {"score": single.cost.network, "error": single.error}
+        with suppress(ValidationError):  # it has diverged
+            update["network"] = NetworkScores(candidate=single.candidate, **figures)
+    return verdict.model_copy(update=update)
 
 
 def _units(data: PeerData) -> Array:
@@ -219,7 +229,7 @@ def _units(data: PeerData) -> Array:
     return np.asarray(first.argsort().argsort()[units])
 
 
-def _observations(data: PeerData) -> Array:
+def observations_of(data: PeerData) -> Array:
     """Return the number [m] of the independent observation that each test row is a part of: of its
     unit, or of its block of time, since neighbours in time have like errors."""
     units = _units(data)
@@ -257,7 +267,7 @@ def errors_of(scorer: Scorer, data: PeerData, federated: Array, alone: Array) ->
     ours, theirs = (row_errors(scorer, data, outputs) for outputs in (federated, alone))
     if np.allclose(ours, theirs, rtol=1e-4, atol=1e-6 * theirs.mean()):
         ours = theirs  # the same model, computed in two ways
-    units, observations = int(_units(data).max()) + 1, _observations(data)
+    units, observations = int(_units(data).max()) + 1, observations_of(data)
     sums = np.bincount(observations, ours - theirs)
     sizes = np.bincount(observations, labels.ravel() if task is NEXT_TOKEN else None)
     count, total = len(sizes), sizes.sum()
@@ -358,7 +368,7 @@ def _interval(
         counts = sorted(len(np.unique(units[labels == c])) for c in np.unique(labels))
     if m < LEAST_UNITS or len(counts) < 2 or counts[-2] < LEAST_POSITIVE:
         return None
-    observations = _observations(data)
+    observations = observations_of(data)
     order = generator(plan.seed, Purpose.VERDICT, index=index).permutation(observations.max() + 1)
     groups = np.array_split(order, min(len(order), _GROUPS))
     without = [difference(np.flatnonzero(~np.isin(observations, group))) for group in groups]

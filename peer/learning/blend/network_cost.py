@@ -54,6 +54,7 @@ class SingleNetwork(BaseModel):
         cost: its score beside that of the blend.
         is_whole_blend: whether the blend has given all weight to it.
         prior_bias: the name of the tensor that can take in the class prior, if there is one.
+        error: its error on the test samples as a verdict counts it, if that is known.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -62,3 +63,4 @@ class SingleNetwork(BaseModel):
     cost: NetworkCost
     is_whole_blend: bool
     prior_bias: str | None
+    error: float | None = None

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
+from functools import cached_property
 from typing import TYPE_CHECKING, TypeVar, cast
 
 from peer.data.dataset.dataset import Array
+from peer.learning.blend import overfitting
 from peer.learning.ending.alone import trained_alone, tuned
 from peer.learning.ending.network import (
     Network,
@@ -18,6 +20,7 @@ from peer.learning.ending.network import (
 )
 from peer.learning.learner import LocalState, Vector, local_state, restore
 from peer.plan import Plan
+from peer.plan.catalog import HEAD
 
 if TYPE_CHECKING:
     from torch import nn
@@ -45,16 +48,24 @@ class Networks:
         return Network(model, self._of_model())
 
     def trained(
-        self, network: Network, plan: Plan, rounds: range, *, like: Plan | None = None
+        self,
+        network: Network,
+        plan: Plan,
+        rounds: range,
+        *,
+        like: Plan | None = None,
+        rate: float = 1.0,
     ) -> Network:
         """Return a network after the local training of `rounds`: `tuned`, or `trained_alone` where
-        it is to be trained `like` the federated network of a plan.
+        it is to be trained `like` the federated network of a plan. `rate` multiplies the plan's.
 
         A user's step takes round 1 for the beginning, so it then finds the factory's attributes.
         """
         if rounds and rounds[0] == 1 and network.local.keys() == network.finished().local.keys():
             network = Network(network.vector, without_attributes(network.local))
         learner = self.learner.following(plan)
+        if rate != 1:
+            learner = cast("TorchLearner", learner).at_rate(rate)
         with self._as(network), getattr(learner, "watching_base", nullcontext)():
             if like is None:
                 model, momentum = tuned(learner, network.vector, rounds, plan), LocalState()
@@ -73,6 +84,16 @@ class Networks:
             return network
         with self._as(network):
             return Network(self.learner.with_own_statistics(network.vector, samples), network.local)
+
+    def softened(self, network: Network, factor: float) -> Network:
+        """Return a network whose head is multiplied by a factor; see `overfitting.softened`."""
+        if factor == 1:
+            return network
+        return overfitting.softened(network, self.learner.manifest, self._head, factor)
+
+    @cached_property
+    def _head(self) -> Sequence[str]:
+        return self.learner.groups().get(HEAD, ())
 
     def outputs(self, network: Network, x: Array) -> Array:
         """Return a network's raw outputs [m, k] of inputs x [m, ...]."""

@@ -11,9 +11,10 @@ from dataclasses import replace
 import numpy as np
 
 from peer.base.files.shelf import LARGE
-from peer.learning.blend.alone.overfitting import is_clearly_worse
-from peer.learning.blend.alone.own_models import MOST_SAMPLES, OwnModels
+from peer.learning.blend.alone.own_models import OwnModels
+from peer.learning.blend.alone.site_alone import MOST_SAMPLES
 from peer.learning.blend.blend import Blend, Part
+from peer.learning.blend.overfitting import is_clearly_worse
 from peer.learning.ending.network import Network
 
 
@@ -38,4 +39,4 @@ def with_one_body(blend: Blend, exported: Network, alone: OwnModels) -> Blend:
 
     shared = replace(blend, parts={name: with_body(part) for name, part in blend.parts.items()})
     after, before = (np.square(alone.errors(own, rows)).sum(axis=1) for own in (shared, blend))
-    return blend if is_clearly_worse(after, before, is_softened=False) else shared
+    return blend if is_clearly_worse(after, before) else shared

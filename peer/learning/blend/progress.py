@@ -14,18 +14,13 @@ from peer.learning.blend.blend import Blend, NetworksOf, as_tensor, under, withi
 from peer.learning.blend.summary import ErrorSummary
 from peer.learning.ending.network import Network
 from peer.learning.ending.renewals import IN_USE
+from peer.learning.ending.training import OWN, TRIAL, Training, tensors_of, trainings_in
 from peer.learning.learner import MAKING, LocalState
 from peer.metrics.groups import Place
 from peer.metrics.verdict import Verdict
 from peer.plan import FinalPlan, Plan, PrivacyPlan
 from peer.plan.methods import ALONE
 
-OWN = "own"
-TRIAL = "trial"
-"""The networks that a peer trains alone beside the rounds. The own one learns from all samples, as
-the method `local` does. So the trial one, which never sees the validation samples, is measured in
-its place."""
-_FINDINGS = f"{TRIAL}.findings/"
 _EARLY = "early/"
 
 
@@ -76,18 +71,16 @@ def _common_in(tensors: LocalState, inputs: int, k: int) -> CommonModels:
 
 @dataclass
 class Progress:
-    """The `networks` of the tracks and their numbers of `rounds` so far, the `summary` of the
-    candidates' errors, and after the last round `blend` and `verdict`. `common` has the models from
-    sums, and `checksum` is that of the rows which the peer had when it got them. Of a
-    regression, `validated` has the errors [m, 1] that the summary is of; they never leave. `place`
-    is the site's among the groups, if the common models have looked for any. `findings` has what
-    the trial network of a user's module has shown of overfitting. `in_use` has the tensors of
+    """The `trainings` alone by track, the `summary` of the candidates' errors, and after the last
+    round `blend` and `verdict`. `common` has the models from sums, and `checksum` is that of the
+    rows which the peer had when it got them. Of a regression, `validated` has the errors [m, 1]
+    that the summary is of; they never leave. `place` is the site's among the groups, if the common
+    models have looked for any. `in_use` has the tensors of
     `peer.learning.blend.in_use`. In a rolling plan, `weighed` has the candidates' residuals [m, k]
     until the end of the round that has measured them. `early` is the federated network after
     `early_round`, until round T ends."""
 
-    networks: dict[str, Network] = field(default_factory=dict)
-    rounds: dict[str, int] = field(default_factory=dict)
+    trainings: dict[str, Training] = field(default_factory=dict)
     summary: ErrorSummary | None = None
     blend: Blend | None = None
     verdict: Verdict | None = None
@@ -95,7 +88,6 @@ class Progress:
     checksum: int = 0
     validated: dict[str, Array] = field(default_factory=dict)
     place: Place | None = None
-    findings: LocalState = field(default_factory=dict)
     in_use: LocalState = field(default_factory=dict)
     weighed: dict[str, Array] = field(default_factory=dict)
     early: Network | None = None
@@ -117,11 +109,8 @@ class Progress:
         """Return the blend's tensors, and under `MAKING` the rest. The networks of the tracks take
         the inputs of the encoding `own`."""
         making = LocalState()
-        for name, network in self.networks.items() if with_networks else ():
-            making |= under(f"{name}/", network.tensors(networks(own).learner.manifest))
-            making[f"{name}.rounds"] = np.array([self.rounds[name]])
-        if making:
-            making |= under(_FINDINGS, self.findings)
+        if with_networks and self.trainings:
+            making |= tensors_of(self.trainings, networks(own).learner.manifest)
         if making and own is not None:
             making["encoding"] = as_tensor(own)
         if self.early is not None:
@@ -154,13 +143,9 @@ class Progress:
         rows, are left to be trained again. Raises ValueError as `Blend.of` does."""
         making = within(MAKING, state)
         fits = np.array_equal(making.get("encoding", ()), () if own is None else as_tensor(own))
-        names = [name for name in (OWN, TRIAL) if fits and f"{name}.rounds" in making]
-        self.networks = {
-            name: Network.of(within(f"{name}/", making), networks(own).learner.manifest)
-            for name in names
-        }
-        self.rounds = {name: int(making[f"{name}.rounds"].item()) for name in names}
-        self.findings = within(_FINDINGS, making) if names else {}
+        self.trainings.clear()
+        if fits and making.keys() & {f"{OWN}.rounds", f"{TRIAL}.rounds"}:
+            self.trainings |= trainings_in(making, networks(own).learner.manifest)
         early = within(_EARLY, making)
         self.early = Network.of(early, networks(None).learner.manifest) if early else None
         rows = making.get("summary.rows")

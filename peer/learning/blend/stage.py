@@ -4,8 +4,8 @@ Beside the rounds it trains the site's own models. When the validation rows are 
 trained on, it measures all candidates on them. After the last round it makes those candidates
 again that have weight. All this is local state, so every driver checkpoints it.
 
-A rolling plan weighs and concludes in every period. After round T the models alone depend on the
-rows only. They are made when they are first needed, and are not stored, so new rows renew them.
+A rolling plan weighs and concludes in every period. After round T the models alone catch up at
+each renewal. They depend on the rows only and are not stored, so new rows renew them.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import replace
 from functools import cache, partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
 
@@ -26,7 +26,6 @@ from peer.data.dataset.partition import PeerData
 from peer.data.encoding.own import WIDEST
 from peer.errors import StepError, UserError
 from peer.learning.blend import comparison
-from peer.learning.blend.alone.fall_back import FallBack
 from peer.learning.blend.alone.own_models import MakeLearner
 from peer.learning.blend.blend import LEAST_PROBABLE, PREFIX, Blend, Inputs, Part, encoding_of
 from peer.learning.blend.candidates import FEDERATED, INITIAL, NETWORK
@@ -34,17 +33,18 @@ from peer.learning.blend.chance import with_chance
 from peer.learning.blend.in_use import FinalModel, ModelInUse
 from peer.learning.blend.networks import Networks
 from peer.learning.blend.one_body import with_one_body
-from peer.learning.blend.progress import OWN, TRIAL, Progress, early_round, plan_alone
+from peer.learning.blend.progress import Progress, early_round, plan_alone
 from peer.learning.blend.registry import candidates_of
 from peer.learning.blend.summary import ErrorSummary, summarise
 from peer.learning.blend.taking_turns import TakingTurns
 from peer.learning.blend.weighing import weights
 from peer.learning.blend.weighing.single import NetworkChoice, for_others
 from peer.learning.blend.weighing.site_candidates import Made, keeps_initial
-from peer.learning.ending.fall_back import WITHOUT_VALIDATION
+from peer.learning.ending.model_alone import WITHOUT_VALIDATION
 from peer.learning.ending.network import Network
 from peer.learning.ending.renewals import Standing, standing_in
 from peer.learning.ending.stage import FinalStage
+from peer.learning.ending.training import OWN, TRIAL
 from peer.learning.learner import MAKING, LocalState, Scores, Vector, local_state, restore
 from peer.learning.training.budget import spent_by
 from peer.learning.training.scoring import Scorer
@@ -68,7 +68,17 @@ def _heaviest_network(blend: Blend) -> tuple[str, Network] | None:
     return None
 
 
-class BlendStage(FinalStage):
+class _Choice(NamedTuple):
+    """A `Choice`, with the `shares` of the candidates that its parts come of. It `has_rival` unless
+    the model alone could not be trained."""
+
+    vector: Vector
+    parts: Mapping[str, float]
+    shares: Mapping[str, float]
+    has_rival: bool = True
+
+
+class BlendStage(FinalStage[_Choice]):
     """The `FinalStage` around the built-in learner `whole` of peer `index`, which has the `data`.
 
     Once `conclude` has made a blend, `evaluate`, `predict` and `outputs` are the blend's, of the
@@ -121,7 +131,6 @@ class BlendStage(FinalStage):
             self._choice = NetworkChoice(self._scorer, data, self.alone, self.progress)
         self._in_use = ModelInUse(self._scorer, data, self.alone, self.progress)
         self._turns = TakingTurns(whole)
-        self._fall_back = FallBack(index, data, self.alone)
         self._is_rolling = False
         # In such a blend the own network is seldom used, so it waits until that is known.
         waits = (plan.has_sums or plan.tailors_blend) and not plan.has_verdict
@@ -159,7 +168,7 @@ class BlendStage(FinalStage):
 
     def weigh(self, model: Vector) -> None:
         """Measure the candidates that come of the federated `model` [e] on the validation rows."""
-        self.alone.train(self._plan.validated_until, *self._tracks)
+        self.alone.train(min(self._plan.validated_until, self.candidates.next_round), *self._tracks)
         federated = self._federated(model)
         rows = self.alone.validation
         candidates = self.candidates
@@ -195,49 +204,41 @@ class BlendStage(FinalStage):
             return None
         return for_others(own)
 
-    def conclude(self, model: Vector, advice: weights.Advice, t: int | None = None) -> Vector:
-        """See `FinalStage`. The `advice` is what the federation has found of the candidates."""
+    def _chosen(self, model: Vector, advice: weights.Advice, t: int) -> _Choice:
         plan = self._plan
-        progress = self.progress
-        shares: Mapping[str, float] = {}
-        parts: Mapping[str, float] = {FEDERATED: 1.0} if plan.blends else {}
-        progress.blend = progress.verdict = None
+        federated = _Choice(model, {FEDERATED: 1.0} if plan.blends else {}, {})
         if self._is_uncertain:  # nothing can choose, so the federated network is final
-            if plan.has_verdict:
-                verdict = comparison.empty_verdict(plan, len(self._data.test_y), "nothing")
-                verdict = verdict.model_copy(update={"parts": parts})
-                progress.verdict = self._with_renewal_warnings(verdict)
-            return model
-        self._turns.give_back()
-        t = t or plan.rounds
+            return federated
         self.candidates.next_round = t + 1
-        has_rival = False
-        with self._outliving_step(t):
-            if plan.blends and progress.summary is None:
+        try:
+            if plan.blends and self.progress.summary is None:
                 self.weigh(model)
             self.alone.train(t + plan.founding.training.fine_tune, *self._tracks)
-            if plan.blends:
-                model, parts, shares = self._blended(model, advice, t)
-            has_rival = True
-        if plan.until is not None:
-            model, parts = self._renewed(model, parts, shares, t)
-        if plan.has_verdict and has_rival:
-            verdict = comparison.with_parts(self._verdict(model), {**parts})
-            progress.verdict = self._with_renewal_warnings(verdict)
-        self._is_rolling = plan.rolls
-        progress.early = None
-        if t >= plan.last:
-            progress.networks = {}
-            progress.rounds = {}
-            progress.findings = {}
-            self.alone.forget()
-        return model
+            return self._blended(model, advice, t) if plan.blends else federated
+        except StepError:
+            if t <= plan.rounds:  # see `_outliving_step`
+                raise
+            return federated._replace(has_rival=False)
 
-    def _blended(
-        self, model: Vector, advice: weights.Advice, t: int
-    ) -> tuple[Vector, Mapping[str, float], Mapping[str, float]]:
-        """Make the blend of the federated `model` [e] of round t. Return the vector [e] to export,
-        the weights of the blend's parts, and the shares of its candidates."""
+    def _compared(self, choice: _Choice) -> Verdict | None:
+        if self._is_uncertain:
+            return comparison.empty_verdict(self._plan, len(self._data.test_y), "nothing")
+        if not choice.has_rival:
+            return None
+        single = None if self.progress.blend is None else self.progress.blend.single
+        return comparison.with_parts(self._verdict(choice.vector), choice.parts, single)
+
+    def _end_period(self, verdict: Verdict | None, t: int) -> None:
+        progress = self.progress
+        progress.verdict = verdict
+        self._is_rolling = self._plan.rolls
+        progress.early = None
+        if t >= self._plan.last:
+            progress.trainings.clear()
+            self.alone.forget()
+
+    def _blended(self, model: Vector, advice: weights.Advice, t: int) -> _Choice:
+        """Make the blend of the federated `model` [e] of round t."""
         # A copy: it may become a part, and an engine writes the result over `model`.
         federated = self._federated(kept(model)).set_aside()
         made = cache(partial(self.candidates.make, federated=federated, track=OWN))
@@ -246,7 +247,7 @@ class BlendStage(FinalStage):
             shares = self.candidates.shares(made, advice)
         else:
             self._train_own_network(t)
-            if advice.own_only or self._fall_back.is_harmed(federated):
+            if advice.own_only or self.alone.model.is_harmed(federated):
                 default = NETWORK
             shares = {default: 1.0}
         if NETWORK in shares and (self._skips_blend or NETWORK in self.alone.shares):
@@ -266,25 +267,23 @@ class BlendStage(FinalStage):
         self.candidates.forget()
         network = network.set_aside()
         self._keep(blend, name, network)
-        return network.vector, blend.weights, shares
+        return _Choice(network.vector, blend.weights, shares)
 
     def _train_own_network(self, t: int) -> None:
         self.alone.train(t + self._plan.founding.training.fine_tune)
 
-    def _renewed(
-        self, model: Vector, parts: Mapping[str, float], shares: Mapping[str, float], t: int
-    ) -> tuple[Vector, Mapping[str, float]]:
-        """Return the vector [e] and the parts of the model that is in use after round t: those
-        given, unless that final model is clearly worse. `shares` are those of its candidates."""
+    def _renewed(self, choice: _Choice, t: int) -> _Choice:
+        if self._is_uncertain:
+            return choice
         progress = self.progress
-        new = FinalModel(self._networks.current(model), progress.blend, parts)
-        old = self._in_use.renew(new, shares, t)
+        new = FinalModel(self._networks.current(choice.vector), progress.blend, choice.parts)
+        old = self._in_use.renew(new, choice.shares, t)
         progress.weighed = {}
         if old is None:
-            return model, parts
+            return choice
         progress.blend = old.blend
         self._turns.lend_to(old.network)
-        return old.network.vector, old.parts
+        return choice._replace(vector=old.network.vector, parts=old.parts)
 
     @property
     def standing(self) -> Standing | None:
@@ -310,9 +309,15 @@ class BlendStage(FinalStage):
         """Return the name of the single network that the validation rows choose."""
         if keeps_initial(shares):
             return INITIAL
+        if shares.get(NETWORK, 0) > 0.5 and not self.alone.has_estimators:
+            return NETWORK
         assert self._choice is not None and self.progress.summary is not None
-        allowed = self.candidates.allowed(made, advice, self.progress.summary)
-        return self._choice.best(allowed, advice.pooled)
+        summary = self.progress.summary
+        is_unlike = self.candidates.is_unlike_others(summary, advice)
+        allowed = self.candidates.allowed(made, advice, summary)
+        if INITIAL in allowed and INITIAL not in shares and len(allowed) > 1:
+            allowed.remove(INITIAL)
+        return self._choice.best(allowed, None if is_unlike else advice.pooled)
 
     def _network(self, name: str, made: Made, t: int) -> Network:
         """Return the network of a candidate of round t, without the site's other own models."""
@@ -364,6 +369,7 @@ class BlendStage(FinalStage):
             kind=kind,
             otherwise=self.alone.tested_otherwise() if brought is None else (),
         )
+        verdict = verdict.model_copy(update={"probes": self.alone.probes()})
         return with_chance(verdict, self._scorer, self._data, ours)
 
     # The final model

@@ -1,9 +1,8 @@
 """Trains a network without the other sites. Every model alone and every tuned form is made here.
 
-A model alone is a federation of one: it has the rounds and the server optimiser of the federated
-network, and its outer momentum where that can help. In the blend of a user's module they are those
-of `auto`, so that a site has one model alone under every method. The method `local` has none of
-these, since it is the user's own loop.
+A model alone is a federation of one: it has the rounds, the fading and the server optimiser of the
+federated network, and its outer momentum where that can help. In the blend of a user's module they
+are those of `auto`, so that a site has one model alone under every method.
 """
 
 from __future__ import annotations
@@ -18,7 +17,8 @@ from peer.base.files.shelf import is_idle_on_disk, unload_pages
 from peer.base.logs import warn_once
 from peer.base.norms import model_norm
 from peer.errors import StepError
-from peer.learning.ending.network import LAST_CHANGE, Network, only_momentum, without_momentum
+from peer.learning.ending.network import LAST_CHANGE, Network, only_momentum
+from peer.learning.fading import model_to_train
 from peer.learning.learner import Learner, Manifest, Vector, after_mean
 from peer.learning.outer_momentum import with_momentum_alone
 from peer.learning.relaxation import relaxation
@@ -36,15 +36,6 @@ def is_turn_alone(manifest: Manifest, t: int) -> bool:
     return t % TURN == 0 or not is_idle_on_disk(4 * manifest.size)
 
 
-def last_round_alone(plan: Plan) -> int:
-    """Return the round with which a model alone ends, by the founding values of a plan.
-
-    A rolling model holds T rounds of learning, so its rival gets T rounds, too.
-    """
-    plan = plan.founding
-    return (plan.rounds if plan.rolls else plan.last) + plan.training.fine_tune
-
-
 def trained_alone(learner: Learner, network: Network, rounds: Iterable[int], plan: Plan) -> Network:
     """Return a model alone after some rounds of a federation's `plan`, with only its outer momentum
     beside it. Raises UserError if the user's code fails.
@@ -57,6 +48,8 @@ def trained_alone(learner: Learner, network: Network, rounds: Iterable[int], pla
     network = Network(network.vector, only_momentum(network.local))
     for t in rounds:
         start = network.vector
+        if t <= plan.last:  # later rounds only tune
+            start = model_to_train(plan, t, learner, start, learner.initial())
         if share := relaxation(plan, t, learner):
             # Alone, the way from its own network is the outer step.
             start = _moved_on(start.copy(), network, share * plan.outer_momentum_in(t))
@@ -65,7 +58,7 @@ def trained_alone(learner: Learner, network: Network, rounds: Iterable[int], pla
         if not _is_sound(trained, learner.manifest, plan):
             network = Network(network.vector, {})
             continue
-        if t <= plan.last:  # later rounds only tune
+        if t <= plan.last:
             trained = after_mean(learner, trained, t)
         network = with_momentum(network, trained, t, plan, learner.manifest.trainable)
     return network
@@ -76,9 +69,7 @@ def with_momentum(before: Network, trained: Vector, t: int, plan: Plan, trainabl
     gets the step of `peer.rounds.rules.outer_step`. Only its `LAST_CHANGE` is beside the result."""
     if t <= plan.last:
         trained = _moved_on(trained, before, plan.outer_momentum_in(t))
-    moves_on = t < plan.last and plan.outer_momentum_in(t + 1)
-    may_be_judged = t >= plan.rounds and (plan.has_verdict or plan.tailors_blend)  # see `smoothed`
-    if not (moves_on or may_be_judged):
+    if not (t < plan.last and plan.outer_momentum_in(t + 1)):
         return Network(trained, {})
     change = np.empty(trainable, np.float16)
     for block in blocks(trainable):
@@ -87,17 +78,6 @@ def with_momentum(before: Network, trained: Vector, t: int, plan: Plan, trainabl
         )
     unload_pages()
     return Network(trained, {LAST_CHANGE: change})
-
-
-def smoothed(network: Network) -> Network | None:
-    """Return the mean of the last two rounds of a model alone; None if they are not known.
-
-    Averaging also removes the noise of the last batches, which takes nobody else's data. How much
-    that does for the model alone is thus luck of training.
-    """
-    if LAST_CHANGE not in network.local:
-        return None
-    return Network(_moved_on(network.vector.copy(), network, -0.5), without_momentum(network.local))
 
 
 def _moved_on(vector: Vector, network: Network, share: float) -> Vector:

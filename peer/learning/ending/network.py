@@ -8,8 +8,8 @@ from peer.base.files.shelf import set_all_aside, set_aside
 from peer.learning.learner import ATTRIBUTES, STEP, THAWED, LocalState, Manifest, Vector
 
 LAST_CHANGE: Final = f"{STEP}outer.change"
-"""w^t - w^{t-1} [trainable] of a model alone, for its outer momentum and its luck of training.
-[choice] It is of float16, since a device writes it with that model."""
+"""w^t - w^{t-1} [trainable] of a model alone, for its outer momentum. [choice] It is of float16,
+since a device writes it with that model."""
 
 
 class Network(NamedTuple):

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from typing import Any
+from collections.abc import Mapping
+from typing import Any, Generic, Protocol, TypeVar
 
 from peer.learning.ending.renewals import Standing, renewal_warnings
 from peer.learning.learner import Vector, Wrapper, step_failure
@@ -11,7 +12,22 @@ from peer.metrics.verdict import Verdict
 from peer.plan import Plan
 
 
-class FinalStage(Wrapper, ABC):
+class Choice(Protocol):
+    """A final model."""
+
+    @property
+    def vector(self) -> Vector:
+        """What the peer exports [e]."""
+
+    @property
+    def parts(self) -> Mapping[str, float]:
+        """The weights of its candidates; none if the plan has no choice."""
+
+
+ChoiceT = TypeVar("ChoiceT", bound=Choice)
+
+
+class FinalStage(Wrapper, ABC, Generic[ChoiceT]):
     """A `Learner` around `whole`, which trains a model alone beside the rounds.
 
     `BlendStage` mixes outputs, and `SelectionStage` chooses one network by the user's own score.
@@ -37,10 +53,38 @@ class FinalStage(Wrapper, ABC):
     def standing(self) -> Standing | None:
         """What is known of the model in use; None unless the plan renews it."""
 
-    @abstractmethod
     def conclude(self, model: Vector, advice: Any, t: int | None = None, /) -> Vector:
         """Make the final model and its verdict, as far as the plan asks for them, of the federated
-        `model` [e] of round t (T if not given). Return the vector [e] to export."""
+        `model` [e] of round t (T if not given). Return the vector [e] to export. The `advice`
+        is what the federation has found of the candidates."""
+        plan = self._plan
+        t = t or plan.rounds
+        self.reopen()
+        choice = self._chosen(model, advice, t)
+        if plan.until is not None:
+            choice = self._renewed(choice, t)
+        verdict = self._compared(choice) if plan.has_verdict else None
+        if verdict is not None:
+            warnings = verdict.warnings | renewal_warnings(self.kept_from, self.step_failure)
+            verdict = verdict.model_copy(update={"parts": {**choice.parts}, "warnings": warnings})
+        self._end_period(verdict, t)
+        return choice.vector
+
+    @abstractmethod
+    def _chosen(self, model: Vector, advice: Any, t: int, /) -> ChoiceT:
+        """Bring the model alone up to round t, and return the best final model of that round."""
+
+    @abstractmethod
+    def _renewed(self, choice: ChoiceT, t: int, /) -> ChoiceT:
+        """Return the model in use after round t: the `choice`, unless that is clearly worse."""
+
+    @abstractmethod
+    def _compared(self, choice: ChoiceT, /) -> Verdict | None:
+        """Compare a final model with the model alone; None if there is nothing to say."""
+
+    @abstractmethod
+    def _end_period(self, verdict: Verdict | None, t: int, /) -> None:
+        """Keep the verdict of round t, and free what only its period has needed."""
 
     @abstractmethod
     def reopen(self) -> None:
@@ -56,10 +100,6 @@ class FinalStage(Wrapper, ABC):
         if t <= self._plan.last:  # later rounds only tune
             self.step_failure = step_failure(self.whole)
         return trained
-
-    def _with_renewal_warnings(self, verdict: Verdict) -> Verdict:
-        warnings = verdict.warnings | renewal_warnings(self.kept_from, self.step_failure)
-        return verdict.model_copy(update={"warnings": warnings})
 
 
 def with_verdict(plan: Plan) -> Plan:

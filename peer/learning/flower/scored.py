@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final
 
 import numpy as np
@@ -19,6 +19,7 @@ from peer.base.logs import warn_once
 from peer.base.names import printable
 from peer.errors import UserError
 from peer.learning.blend.comparison import empty_verdict
+from peer.learning.ending.lead import Lead, Spread
 from peer.learning.ending.network import Network
 from peer.learning.ending.stage import with_verdict
 from peer.learning.flower.learner import flower_in
@@ -32,7 +33,7 @@ from peer.learning.learner import (
     local_state,
     restore,
 )
-from peer.learning.selection.scored import Lead, Scored, Spread
+from peer.learning.selection.scored import Scored
 from peer.learning.selection.stage import SelectionStage
 from peer.learning.selection.verdicts import with_lead
 from peer.metrics.difference import MAX_SCORE
@@ -152,6 +153,8 @@ class ScoredApp(Scored):
             return math.nan
         return self._headline.sign * number if abs(number) <= MAX_SCORE else math.nan
 
+    test_score = score  # an app has one kind of samples
+
     def lead(self, ours: Network, theirs: Network) -> Lead:
         """See `Scored`. An app gives no values of single samples, so there is no spread."""
         return Lead(self.score(ours), self.score(theirs))
@@ -182,7 +185,7 @@ class ScoredApp(Scored):
         return lead._replace(spread=None) if lead.theirs > MOST_BY_CHANCE else lead, examples
 
     def verdict(
-        self, final: Network, alone: Network | None, _runner_up: Network | None, *, is_chosen: bool
+        self, final: Network, alone: Network | None, _last: Sequence[Network], *, is_chosen: bool
     ) -> Verdict | None:
         """See `Scored`. That spread leaves room for the luck of training."""
         if alone is None:
@@ -219,8 +222,7 @@ def with_model_alone(
 ) -> Learner:
     """Return an app's unused learner, in a `SelectionStage` if it needs a verdict or a choice.
 
-    Outside a simulation, a small model gets a verdict unless the plan says otherwise. An app may
-    read new data in any round, so its model alone goes on for as long as the rounds do.
+    Outside a simulation, a small model gets a verdict unless the plan says otherwise.
     """
     if not (is_simulated or plan.traits.is_alone) and learner.manifest.size <= TRAINED_TWICE:
         plan = with_verdict(plan)
@@ -232,5 +234,4 @@ def with_model_alone(
             "the app's evaluation data choose among the federated model, its best round and the "
             "one trained alone, so the score of the chosen one is optimistic"
         )
-    last = plan.last + plan.training.fine_tune
-    return SelectionStage(scored, make, plan, selects=plan.keeps_better, last_alone=last)
+    return SelectionStage(scored, make, plan, selects=plan.keeps_better)

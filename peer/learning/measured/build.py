@@ -21,11 +21,11 @@ from peer.compute.module_step import setting_for, step_of
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.schema import NO_SCHEMA
 from peer.errors import UserError
-from peer.learning.ending.fall_back import WITHOUT_VALIDATION
+from peer.learning.ending.model_alone import WITHOUT_VALIDATION
 from peer.learning.from_samples import Site, read_site, tried_learner
 from peer.learning.learner import Learner, Manifest
 from peer.learning.measured.judge import Judge
-from peer.learning.measured.learner import HeldOut, Measured
+from peer.learning.measured.learner import Divided, Measured
 from peer.learning.measured.measure import Measure
 from peer.learning.measured.parts import divided_for_trial
 from peer.learning.measured.samples import divided, held_for_trial, only_training
@@ -65,11 +65,11 @@ def opaque_learner(site: Site, sources: Sources) -> tuple[Learner, ModelCard]:
             learner.start_from(initial_vector(learner, site.start))
         return learner
 
-    def held_out() -> HeldOut | None:
+    def held_out() -> Divided | None:
         parts = divided_for_trial(
             loaders.train, generator(plan.seed, Purpose.VALIDATION, index=index)
         )
-        return None if parts is None else HeldOut(partial(make, parts[0]), parts[1])
+        return None if parts is None else Divided(partial(make, parts[0]), parts[1])
 
     if site.wants_verdict and not plan.has_verdict:
         plan = site.plan_for(_size_of(make_module()))
@@ -109,10 +109,10 @@ def learner_on_samples(site: Site, sources: Sources) -> tuple[Learner, ModelCard
     make_module = partial(copied_with_base, unused.module(unused.initial()))
     make_judge = partial(Judge, make_module, device=place)
 
-    def held_out() -> HeldOut | None:
+    def held_out() -> Divided | None:
         rest, loader = held_for_trial(plan, index, data, place)
         make_trial = partial(make, plan_of_training(plan), only_training(data, rest))
-        return None if loader is None else HeldOut(make_trial, loader)
+        return None if loader is None else Divided(make_trial, loader)
 
     learner = measured_learner(
         plan, sources, loaders, make_unused, make_judge, held_out=held_out, handed_back=handed_back
@@ -127,7 +127,7 @@ def measured_learner(
     make: Callable[[], Learner],
     make_judge: Callable[[Manifest, Measure], Judge],
     *,
-    held_out: Callable[[], HeldOut | None],
+    held_out: Callable[[], Divided | None],
     handed_back: Callable[[nn.Module], nn.Module] = lambda module: module,
 ) -> Learner:
     """Return a learner in which `sources.evaluate` decides. Raises UserError.

@@ -19,12 +19,12 @@ from peer.compute.frozen_base import placed
 from peer.compute.seeding import generators_left, seeded
 from peer.data.dataset.dataset import Array
 from peer.errors import UserError
+from peer.learning.ending.lead import Lead, Spread
 from peer.learning.ending.network import Network
 from peer.learning.learner import ATTRIBUTES, Manifest
 from peer.learning.measured.measure import Measure, Result
 from peer.learning.measured.parts import jackknives
 from peer.learning.modules.weights import Weights
-from peer.learning.selection.scored import Lead, Spread
 from peer.learning.training.own_step.attributes import Attributes
 from peer.metrics.difference import LEAST_UNITS
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
-from functools import cached_property, partial
+from collections.abc import Callable, Sequence
+from functools import cached_property
 from typing import Any, Final, NamedTuple
 
 import numpy as np
@@ -15,7 +15,7 @@ from peer.base.names import shown
 from peer.errors import EvaluationError, StepError, UserError
 from peer.learning.blend.candidates import INITIAL
 from peer.learning.blend.comparison import empty_verdict
-from peer.learning.ending.alone import last_round_alone
+from peer.learning.ending.lead import Lead
 from peer.learning.ending.network import Network, model_part
 from peer.learning.ending.renewals import UNITS_OF_LEARNING
 from peer.learning.learner import (
@@ -36,8 +36,8 @@ from peer.learning.measured.measure import Measure, Result
 from peer.learning.measured.parts import beginning_of
 from peer.learning.opaque.learner import OpaqueLearner
 from peer.learning.opaque.loaders import Loaders, length_of, samples_in
-from peer.learning.selection.scored import Lead, Scored, Trial
-from peer.learning.selection.verdicts import with_lead
+from peer.learning.selection.scored import HeldOut, Scored
+from peer.learning.selection.verdicts import luck_of_training, with_lead
 from peer.metrics.verdict import Verdict
 from peer.plan import Plan
 from peer.plan.catalog import OWN
@@ -50,7 +50,7 @@ errors. That makes it about as telling as a nat of a classifier."""
 _SCALE: Final = f"{MAKING}scale"
 
 
-class HeldOut(NamedTuple):
+class Divided(NamedTuple):
     """What makes an unused `learner` without some training samples, and a `loader` of these."""
 
     learner: Callable[[], Learner]
@@ -76,7 +76,7 @@ class Measured(Scored):
         loaders: Loaders,
         plan: Plan,
         *,
-        held_out: Callable[[], HeldOut | None],
+        held_out: Callable[[], Divided | None],
     ) -> None:
         self.whole = whole
         self.measure = measure
@@ -169,6 +169,10 @@ class Measured(Scored):
         scores.samples = samples_in(loader)
         return scores
 
+    def test_score(self, network: Network) -> float:
+        """See `Scored`."""
+        return self.judge.result(network, self.loaders.test).merit
+
     def _check_module(self, result: Result, network: Network, loader: Any) -> None:
         if self.ignored.is_open("module"):
             initial = Network(self.initial(), network.local)
@@ -176,7 +180,7 @@ class Measured(Scored):
 
     def check_arguments(self, result: Result, network: Network, loader: Any) -> None:
         """Find out whether `evaluate` has `ignored` the network or the loader of a result, which is
-        the test loader or that `for_choices`. Only the use of the arguments decides that."""
+        the test loader or one for choices. Only the use of the arguments decides that."""
         self._check_module(result, network, loader)
         if self.ignored.is_open("loader"):
             other = self.for_choices if loader is self.loaders.test else self.loaders.test
@@ -203,17 +207,28 @@ class Measured(Scored):
         """See `Scored`."""
         return self.judge.lead(ours, theirs, self.for_choices)
 
-    def trial(self) -> Trial | None:
+    def held_out(self) -> HeldOut | None:
         """See `Scored`."""
-        if self.for_choices is None or (held_out := self._held_out()) is None:
+        if self.for_choices is None or (divided := self._held_out()) is None:
             return None
-        return Trial(held_out.learner, partial(self.judge.lead, loader=held_out.loader))
+
+        def score(network: Network) -> float:
+            result = self.judge.result(network, divided.loader)
+            self.check_arguments(result, network, divided.loader)
+            return math.nan if self.ignored.argument else result.merit
+
+        def lead(ours: Network, theirs: Network) -> Lead:
+            if self.ignored.argument:
+                return Lead(math.nan, math.nan)
+            return self.judge.lead(ours, theirs, divided.loader)
+
+        return HeldOut(divided.learner, score, lead)
 
     def verdict(
         self,
         final: Network,
         alone: Network | None,
-        runner_up: Network | None,
+        last: Sequence[Network],
         *,
         is_chosen: bool,  # noqa: ARG002
     ) -> Verdict | None:
@@ -230,13 +245,14 @@ class Measured(Scored):
             return verdict
         lead = self.judge.lead(final, alone, loader)
         if (brought := self._better_initial(alone, lead.theirs)) is not None:
-            lead, runner_up = self.judge.lead(final, brought, loader), None
+            lead, last = self.judge.lead(final, brought, loader), []
             verdict = verdict.model_copy(update={"alone_model": INITIAL})
         if lead.spread is None or not lead.size:
             self.check_arguments(self.judge.result(final, loader), final, loader)
         luck = 0.0
-        if runner_up is not None and lead.spread is not None and lead.size:
-            luck = abs(self.judge.result(runner_up, loader).merit - lead.theirs)
+        if last and lead.spread is not None and lead.size:
+            scores = [self.judge.result(form, loader).merit for form in last]
+            luck = luck_of_training(lead.theirs, scores)
         verdict = with_lead(verdict, lead, luck, self.measure.to_score)
         if ignored := self.ignored.argument:
             return verdict.model_copy(update={"flaw": f"ignores-{ignored}", "interval": None})
@@ -245,16 +261,16 @@ class Measured(Scored):
         )
 
     def _better_initial(self, alone: Network, merit: float) -> Network | None:
-        """Return w_0 if it clearly beats the model `alone`, which has this test `merit`. Without a
-        validation loader nothing has compared the two, and a verdict would praise a loss."""
+        """Return w_0 if it clearly beats the model `alone`, which has this test `merit`. Few
+        held-out samples may have missed that, and a verdict would praise a loss."""
         initial, loader = alone._replace(vector=self.initial()), self.loaders.test
         try:
-            if self.can_choose or not self.judge.result(initial, loader).merit > merit:
+            if not self.judge.result(initial, loader).merit > merit:
                 return None
             lead = self.judge.lead(initial, alone, loader)
         except UserError:  # the user's code need not work with such weights
             return None
-        return initial if lead.spread is None or lead.size > lead.spread.error else None
+        return initial if lead.is_likely else None
 
     def lead_over_chance(self, network: Network, untrained: Network) -> tuple[Lead, int | None]:
         """See `Scored`. It takes the test loader, or else the validation loader."""
@@ -267,7 +283,7 @@ class Measured(Scored):
 
     def note_alone(self, failure: UserError | None, t: int) -> None:
         """See `Scored`. After round T, a failing step ends no device."""
-        is_passing = isinstance(failure, StepError) and t > last_round_alone(self._plan)
+        is_passing = isinstance(failure, StepError) and t > self._plan.founding.rounds
         if failure is not None and not is_passing:
             raise failure
 

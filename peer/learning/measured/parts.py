@@ -13,7 +13,7 @@ from typing import Any, Final
 import numpy as np
 from torch.utils import data as torch_data
 
-from peer.learning.ending.fall_back import HELD_SHARE
+from peer.learning.ending.model_alone import HELD_SHARE
 from peer.learning.opaque.loaders import is_array, is_dataset, is_keyed, length_of
 from peer.learning.training.step_loaders import Forwarding
 from peer.metrics.difference import LEAST_UNITS

@@ -17,7 +17,7 @@ from peer.data.dataset.dataset import Array
 from peer.data.dataset.lazy_rows import Indices, makes_batches, unread
 from peer.data.dataset.partition import PeerData
 from peer.data.sources.own_module.scan import Scan
-from peer.learning.ending.fall_back import HELD_SHARE
+from peer.learning.ending.model_alone import HELD_SHARE
 from peer.learning.modules.calling import unpacked
 from peer.learning.opaque.loaders import Loaders
 from peer.learning.training.loader_inputs import LoaderInputs, TrainingBatches
@@ -51,7 +51,7 @@ def divided(
 def held_for_trial(
     plan: Plan, index: int, data: PeerData, device: torch.device
 ) -> tuple[Indices, DataLoader[Any] | None]:
-    """Return the samples that the trial network of `peer.learning.ending.fall_back` trains on, and
+    """Return the samples that the trial track of `peer.learning.ending.training` trains on, and
     a loader of the others; None if there are too few."""
     count = len(data.train_y)
     order = generator(plan.seed, Purpose.VALIDATION, index=index).permutation(count)

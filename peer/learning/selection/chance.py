@@ -1,6 +1,7 @@
 """Finds that a site's model is at chance, where only the user's own code sees its answers.
 
 The rule is that of `peer.learning.blend.chance`, with an untrained network for the constant answer.
+Such networks are the same at all sites, so their scores also show equal test samples.
 """
 
 from __future__ import annotations
@@ -10,8 +11,10 @@ from typing import Final
 
 from peer.base.rng import Purpose, generator
 from peer.errors import UserError
+from peer.learning.ending.lead import Spread
 from peer.learning.ending.network import Network
-from peer.learning.selection.scored import Scored, Spread
+from peer.learning.selection.scored import Scored
+from peer.metrics.difference import LEAST_UNITS, MAX_SCORE
 from peer.metrics.verdict import Verdict
 
 SOME_LEAD: Final = 0.3
@@ -30,6 +33,23 @@ def with_chance(verdict: Verdict, scored: Scored, network: Network, seed: int) -
     if lead.spread is not None and is_next_to_nothing(lead.size, lead.spread, samples):
         return verdict.at_chance("it scores no better than an untrained network")
     return verdict
+
+
+def with_probes(verdict: Verdict, scored: Scored, network: Network, seed: int) -> Verdict:
+    """Return the verdict with the scores of w_0 and of an untrained network as its `probes`.
+
+    Two networks that score alike may give a constant answer, which scores alike on any even
+    classes. Those of few samples would tell of them.
+    """
+    if verdict.difference is None or 0 < verdict.rows < LEAST_UNITS:
+        return verdict
+    probed = network._replace(vector=scored.initial()), _untrained(scored, network, seed)
+    try:
+        first, second = map(scored.test_score, probed)
+    except UserError:  # the user's code need not work with such weights
+        return verdict
+    is_telling = first != second and abs(first) + abs(second) <= MAX_SCORE
+    return verdict.model_copy(update={"probes": (first, second)}) if is_telling else verdict
 
 
 def is_next_to_nothing(lead: float, spread: Spread, samples: int | None) -> bool:

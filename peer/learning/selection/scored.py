@@ -1,54 +1,27 @@
 """What `SelectionStage` needs of the user's score. `evaluate`, Lightning and Flower each give it.
 
-A *score* is the number that decides, with the sign that makes larger better. It is NaN where
-nothing could be measured.
+`peer.learning.ending.lead` says what a score is.
 """
 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from peer.errors import UserError
+from peer.learning.ending.lead import Lead
 from peer.learning.ending.network import Network
 from peer.learning.learner import Learner, LocalState, Scores, Vector, Wrapper, local_state
 from peer.metrics.verdict import Verdict
 
 
-class Spread(NamedTuple):
-    """The standard `error` of a figure that is made of so many independent `units`."""
-
-    error: float
-    units: int
-
-    @property
-    def margin(self) -> float:
-        """Half the width of Student's 95 % interval."""
-        from scipy.special import stdtrit
-
-        return float(stdtrit(self.units - 1, 0.975)) * self.error
-
-
-class Lead(NamedTuple):
-    """The scores of two networks on the same samples, and the `spread` of their difference if
-    anything shows it."""
-
-    ours: float
-    theirs: float
-    spread: Spread | None = None
-
-    @property
-    def size(self) -> float:
-        """The difference of the scores; NaN unless both are finite."""
-        return self.ours - self.theirs
-
-
-class Trial(NamedTuple):
-    """For `peer.learning.ending.fall_back`: an unused `learner` that does without some training
-    samples, and what gives the `lead` of one network over another on these."""
+class HeldOut(NamedTuple):
+    """What makes an unused `learner` that does without some training samples, and what gives a
+    network's `score` on these, and the `lead` of one network over another."""
 
     learner: Callable[[], Learner]
+    score: Callable[[Network], float]
     lead: Callable[[Network, Network], Lead]
 
 
@@ -89,16 +62,20 @@ class Scored(Wrapper, ABC):
         """Return the difference of scores that is about as telling as a nat of a classifier."""
 
     @abstractmethod
+    def test_score(self, network: Network) -> float:
+        """Return a network's score on the test samples."""
+
+    @abstractmethod
     def test_scores(self, network: Network) -> Scores:
         """Return all numbers of a network on the test samples."""
 
     @abstractmethod
     def verdict(
-        self, final: Network, alone: Network | None, runner_up: Network | None, *, is_chosen: bool
+        self, final: Network, alone: Network | None, last: Sequence[Network], *, is_chosen: bool
     ) -> Verdict | None:
         """Compare the final network, which `is_chosen` by scores or not, with the model alone on
-        the test samples. The `runner_up` might as well have been that model, and shows the luck of
-        training. None if there is nothing to say without a model alone."""
+        the test samples. The forms of that model's `last` round show the luck of training.
+        None if there is nothing to say without a model alone."""
 
     @abstractmethod
     def lead_over_chance(self, network: Network, untrained: Network) -> tuple[Lead, int | None]:
@@ -110,7 +87,7 @@ class Scored(Wrapper, ABC):
         """Hear whether the model alone could be trained in round t. Raises the `failure` unless the
         rounds are to go on without that model."""
 
-    def trial(self) -> Trial | None:
+    def held_out(self) -> HeldOut | None:
         """Return how to hold out training samples; None if that cannot be done."""
         return None
 

@@ -8,9 +8,8 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable, Iterator
-from functools import cached_property
-from typing import Any, Final
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 
@@ -19,11 +18,12 @@ from peer.errors import UserError
 from peer.learning.blend.blend import under, within
 from peer.learning.blend.candidates import FEDERATED, INITIAL, NETWORK, STOPPED_EARLY
 from peer.learning.blend.taking_turns import with_federated_attributes
-from peer.learning.ending.alone import is_turn_alone, last_round_alone, trained_alone
-from peer.learning.ending.fall_back import is_far_behind
+from peer.learning.ending.alone import is_turn_alone
+from peer.learning.ending.model_alone import ModelAlone
 from peer.learning.ending.network import Network
 from peer.learning.ending.renewals import Standing
 from peer.learning.ending.stage import FinalStage
+from peer.learning.ending.training import OWN, tensors_of, trainings_in
 from peer.learning.learner import (
     MAKING,
     THAWED,
@@ -36,10 +36,11 @@ from peer.learning.learner import (
     local_state,
     restore,
 )
-from peer.learning.selection.chance import with_chance
+from peer.learning.selection.best_round import BestRound
+from peer.learning.selection.chance import with_chance, with_probes
 from peer.learning.selection.in_use import InUse
-from peer.learning.selection.model_alone import BestRound, ModelAlone, tuned_forms
 from peer.learning.selection.scored import Scored
+from peer.learning.selection.site_alone import ScoredSiteAlone, tuned_forms
 from peer.metrics.verdict import Verdict
 from peer.plan import Plan
 
@@ -50,41 +51,49 @@ CHOSEN: Final = "chosen"
 _FEDERATED_PART: Final = "federated/"
 """While a chosen network is exported, the state has the federated one's own part under this."""
 _VERDICT: Final = "verdict"
+_SAMPLES: Final = "own.samples"
 
 
-class SelectionStage(FinalStage):
+class _Choice(NamedTuple):
+    """A `Choice` of a `network`, and the `federated` one that it may be, whose vector is a copy of
+    `model` [e]."""
+
+    network: Network
+    parts: Mapping[str, float]
+    federated: Network
+    model: Vector
+    has_alone: bool
+
+    @property
+    def vector(self) -> Vector:
+        """See `Choice`."""
+        return self.model if self.network is self.federated else self.network.vector
+
+
+class SelectionStage(FinalStage[_Choice]):
     """The `FinalStage` around a `Scored` learner. `make` returns an unused one for the same site.
 
-    It `selects` among candidates if the plan asks for that. The model alone ends with round
-    `last_alone`, by default as the plan says.
+    It `selects` among candidates if the plan asks for that.
     """
 
     whole: Scored
 
     def __init__(
-        self,
-        whole: Scored,
-        make: Callable[[], Learner],
-        plan: Plan,
-        *,
-        selects: bool,
-        last_alone: int | None = None,
+        self, whole: Scored, make: Callable[[], Learner], plan: Plan, *, selects: bool
     ) -> None:
         self.whole = whole
-        self._make = make
         self._plan = plan
         self._selects = selects
-        self._alone_goes_on = last_alone is not None
         self._shares_frozen = False
-        self.alone = ModelAlone(self._unused, whole, plan, last_alone or last_round_alone(plan))
+        self._site = ScoredSiteAlone(whole, plan, make, self._prepared)
+        self.alone = ModelAlone(self._site, plan, {})
         self._best = BestRound()
         self._in_use = InUse(whole, plan)
         self._has_chosen = False  # whether scores have decided which network is exported
-        self._chosen: LocalState | None = None  # its `model_part`, unless it is the federated one
+        self._exported: LocalState | None = None  # its `model_part`, unless it is the federated one
         self._verdict: Verdict | None = None
 
-    def _unused(self, make: Callable[[], Learner] | None = None) -> Learner:
-        learner: Any = (make or self._make)()
+    def _prepared(self, learner: Any) -> Learner:
         if self._shares_frozen:
             learner.share_frozen()
         return learner  # type: ignore[no-any-return]
@@ -97,8 +106,7 @@ class SelectionStage(FinalStage):
             network = scored.network(model)
             self._best.offer(network, scored.score(network))
         trained = self._fit_federated(model, t)
-        waits_for_renewal = is_rolling and not self._alone_goes_on
-        if scored.is_ready_for_alone and is_turn_alone(self.manifest, t) and not waits_for_renewal:
+        if scored.is_ready_for_alone and is_turn_alone(self.manifest, t) and not is_rolling:
             self._train_alone(t)
         return trained
 
@@ -114,40 +122,48 @@ class SelectionStage(FinalStage):
         self.whole.note_alone(None, t)
         return True
 
-    def conclude(self, model: Vector, _advice: object, t: int | None = None) -> Vector:
-        """See `FinalStage`."""
-        plan, scored = self._plan, self.whole
-        t = t or plan.rounds
-        self.reopen()
+    def _chosen(self, model: Vector, _advice: object, t: int) -> _Choice:
+        scored = self.whole
         enter_round(scored, t)
-        has_alone = self._train_alone(t + plan.founding.training.fine_tune)
-        if has_alone and plan.rolls:
-            self.alone.score_anew()
+        has_alone = self._train_alone(t + self._plan.founding.training.fine_tune)
         name = FEDERATED
         network = federated = scored.network(kept(model))
-        has_selected = self._selects and has_alone
-        if has_selected and scored.can_choose:
+        self._has_chosen = self._selects and has_alone
+        if self._has_chosen and scored.can_choose:
             name, network = self._best_candidate(federated, t)
-        elif has_selected and self._is_harmed(federated):
+        elif self._has_chosen and self.alone.is_harmed(federated):
             name, network = NETWORK, self.alone.network()
-        if plan.rolls:  # later renewals are compared with the model in use
-            self._best = BestRound()
-        if plan.until is not None:
-            network, name = self._in_use.renew(network, name, t)
-        if name == NETWORK:
-            log.info("round %d: the model alone is kept", t)
-        self._chosen = None if network is federated else network.local
-        self._has_chosen = has_selected or network is not federated
-        if plan.has_verdict and (verdict := self._verdict_of(network, has_alone=has_alone)):
-            parts = {name: 1.0} if self._selects else {}
-            verdict = verdict.model_copy(update={"parts": parts})
-            verdict = with_chance(self._with_renewal_warnings(verdict), scored, network, plan.seed)
-            self._verdict = verdict
-        return model if network is federated else kept(network.vector)
+        return self._taken(_Choice(network, {}, federated, model, has_alone), network, name)
 
-    def _verdict_of(self, network: Network, *, has_alone: bool) -> Verdict | None:
-        alone = self.alone.network() if has_alone else None
-        return self.whole.verdict(network, alone, self.alone.runner_up, is_chosen=self._has_chosen)
+    def _renewed(self, choice: _Choice, t: int) -> _Choice:
+        name = next(iter(choice.parts), FEDERATED)
+        return self._taken(choice, *self._in_use.renew(choice.network, name, t))
+
+    def _taken(self, choice: _Choice, network: Network, name: str) -> _Choice:
+        """Make the network of a candidate the one to export."""
+        is_other = network is not choice.federated
+        self._exported = network.local if is_other else None
+        self._has_chosen |= is_other
+        if is_other:
+            network = Network(kept(network.vector), network.local)
+        return choice._replace(network=network, parts={name: 1.0} if self._selects else {})
+
+    def _compared(self, choice: _Choice) -> Verdict | None:
+        scored, network = self.whole, choice.network
+        alone = self.alone.network() if choice.has_alone else None
+        last = self.alone.last_forms() if choice.has_alone else []
+        verdict = scored.verdict(network, alone, last, is_chosen=self._has_chosen)
+        if verdict is None:
+            return None
+        verdict = with_probes(verdict, scored, network, self._plan.seed)
+        return with_chance(verdict, scored, network, self._plan.seed)
+
+    def _end_period(self, verdict: Verdict | None, t: int) -> None:
+        self._verdict = verdict
+        if verdict is not None and NETWORK in verdict.parts:
+            log.info("round %d: the model alone is kept", t)
+        if self._plan.rolls:  # later renewals are compared with the model in use
+            self._best = BestRound()
 
     @property
     def verdict(self) -> Verdict | None:
@@ -166,7 +182,7 @@ class SelectionStage(FinalStage):
 
     def reopen(self) -> None:
         """Evaluate the federated model again."""
-        self._chosen = self._verdict = None
+        self._exported = self._verdict = None
         self._has_chosen = False
 
     def _best_candidate(self, federated: Network, t: int) -> tuple[str, Network]:
@@ -198,43 +214,16 @@ class SelectionStage(FinalStage):
             yield STOPPED_EARLY, self._best.network
         if self.whole.validates:  # or the test samples would choose among still more networks
             state = local_state(self.whole.whole)
-            yield from tuned_forms(self._unused, federated, state, t, self._plan)
+            yield from tuned_forms(self._site.unused, federated, state, t, self._plan)
         alone = self.alone.network()
         yield INITIAL if np.array_equal(alone.vector, self.initial()) else NETWORK, alone
 
-    def _is_harmed(self, federated: Network) -> bool:
-        """Apply `peer.learning.ending.fall_back`."""
-        scored = self.whole
-        untrained = federated._replace(vector=self.initial())
-        if (trial := scored.trial()) is None:
-            return False
-        if not is_far_behind(*map(scored.score, (federated, self.alone.network(), untrained))):
-            return False
-        try:
-            lead = trial.lead(self._trial_network, federated)
-            at_start = trial.lead(untrained, untrained).ours
-        except UserError:  # the user's code works only with the user's own loaders
-            return False
-        is_sure = lead.spread is not None and lead.size > lead.spread.error
-        return is_sure or is_far_behind(lead.theirs, lead.ours, at_start)
-
-    @cached_property
-    def _trial_network(self) -> Network:
-        trial = self.whole.trial()
-        assert trial is not None
-        self.whole.rest()
-        learner = self._unused(trial.learner)
-        plan = self._plan.founding
-        rounds = range(1, plan.rounds + 1)
-        model, _ = trained_alone(learner, Network(learner.initial(), {}), rounds, plan)
-        return Network(model, self.whole.model_part(local_state(learner))).set_aside()
-
     def evaluate(self, model: Vector) -> Scores:
         """Return the scores of `model` [e] on the test samples, and the verdict if there is one."""
-        if self._chosen is None:
+        if self._exported is None:
             scores = self.whole.evaluate(model)
         else:
-            scores = self.whole.test_scores(Network(model, self._chosen))
+            scores = self.whole.test_scores(Network(model, self._exported))
         with_verdict = Scores(*scores, scores.named, self._verdict, samples=scores.samples)
         if scores.by_app is not None:  # an app has only one kind of samples to choose and to test
             with_verdict.by_app = "optimistic" if self._has_chosen else scores.by_app
@@ -242,18 +231,21 @@ class SelectionStage(FinalStage):
 
     def frozen_tensors(self) -> LocalState:
         """Return the values of the exported network's frozen tensors."""
-        return frozen_tensors(self.whole) | within(THAWED, self._chosen or {})
+        return frozen_tensors(self.whole) | within(THAWED, self._exported or {})
 
     def local_state(self) -> LocalState:
         """Return the state of `whole`, and under `MAKING` the rest."""
         state = local_state(self.whole)
-        making = self.alone.tensors() | under("best/", self._best.tensors(self.manifest))
+        making = tensors_of(self.alone.trainings, self.manifest)
+        if making:
+            making[_SAMPLES] = np.array([self.samples])
+        making |= under("best/", self._best.tensors(self.manifest))
         if self._has_chosen:
-            making[CHOSEN] = np.array([self._chosen is not None], np.uint8)
-        if self._chosen is not None:
+            making[CHOSEN] = np.array([self._exported is not None], np.uint8)
+        if self._exported is not None:
             federated = self.whole.model_part(state)
             making |= under(_FEDERATED_PART, federated)
-            state = {n: own for n, own in state.items() if n not in federated} | self._chosen
+            state = {n: own for n, own in state.items() if n not in federated} | self._exported
         if self._verdict is not None:
             making[_VERDICT] = np.frombuffer(self._verdict.model_dump_json().encode(), np.uint8)
         return state | under(MAKING, making) | self._in_use.tensors()
@@ -265,16 +257,26 @@ class SelectionStage(FinalStage):
         making = within(MAKING, state)
         self._has_chosen = CHOSEN in making
         is_other = self._has_chosen and bool(making[CHOSEN].item())
-        self._chosen = self.whole.model_part(state) if is_other else None
-        if self._chosen is not None:
-            state = {name: own for name, own in state.items() if name not in self._chosen}
+        self._exported = self.whole.model_part(state) if is_other else None
+        if self._exported is not None:
+            state = {name: own for name, own in state.items() if name not in self._exported}
             state |= within(_FEDERATED_PART, making)
         restore(self.whole, state)
-        self.alone.restore(making)
+        self._restore_alone(making)
         self._best.restore(within("best/", making), self.manifest)
         self._in_use.restore(state)
         text = making.get(_VERDICT)
         self._verdict = None if text is None else Verdict.model_validate_json(text.tobytes())
+
+    def _restore_alone(self, making: LocalState) -> None:
+        """A model alone that has had T rounds of other samples is dropped. Otherwise the site's own
+        new samples would count as a gain of the federation."""
+        alone = self.alone
+        alone.trainings.clear()
+        alone.trainings |= trainings_in(making, self.manifest)
+        has_other_samples = _SAMPLES in making and making[_SAMPLES].item() != self.samples
+        if has_other_samples and alone.rounds_of(OWN) >= self._plan.rounds:
+            alone.trainings.clear()
 
     def share_frozen(self) -> None:
         """See `peer.storage.checkpoint.follow_layout`."""

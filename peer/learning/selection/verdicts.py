@@ -3,17 +3,29 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Sequence
 
-from peer.learning.selection.scored import Lead
+from peer.learning.ending.lead import Lead
 from peer.metrics.difference import MAX_SCORE, student
 from peer.metrics.verdict import Verdict
+
+
+def luck_of_training(alone: float, of_last_round: Sequence[float]) -> float:
+    """Return how far the score of a model `alone` might have been from what it is, by those of its
+    last network and of its running mean.
+
+    [choice] It is what the better of these would have added, and at least half of the way between
+    them, since the mean also lags behind.
+    """
+    best, worst = max(of_last_round), min(of_last_round)
+    return max(best - alone, (best - worst) / 2)
 
 
 def with_lead(verdict: Verdict, lead: Lead, luck: float, to_shown: float) -> Verdict:
     """Return a verdict with the figures of the final network's `lead` over the model alone.
 
-    `luck` is how far that model's score is from its runner-up's. It widens the interval. The factor
-    `to_shown` turns a score into the user's number.
+    The `luck_of_training` widens the interval. The factor `to_shown` turns a score into the user's
+    number.
     """
     interval = None
     if lead.spread is not None and abs(lead.size) + lead.spread.margin <= MAX_SCORE:

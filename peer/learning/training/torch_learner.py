@@ -311,6 +311,12 @@ class TorchLearner:
                 other._plan = self._tailored(with_values(plan, batch))
         return other
 
+    def at_rate(self, factor: float) -> Self:
+        """Return a learner of the same module and data whose rate is so many times as high."""
+        other = copy.copy(self)
+        other._damping = factor * self._damping
+        return other
+
     def holding_out(self) -> Self:
         """Return a learner of the same module that leaves a plan's validation samples out, although
         this one gives a user's step the whole loader."""

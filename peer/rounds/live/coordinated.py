@@ -23,6 +23,7 @@ from peer.errors import (
     UnreachableError,
     UserError,
 )
+from peer.learning.fading import model_to_train
 from peer.learning.learner import Scores, Vector, enter_round, local_state, restore
 from peer.network.security.limits import Allowance
 from peer.network.wire.address import HostPort, key_of, parse_address, shown_address, with_key
@@ -44,7 +45,6 @@ from peer.rounds.live.race import LiveRace
 from peer.rounds.live.snapshots import PATIENCE, RESTING_PATIENCE
 from peer.rounds.permutation import Permutation
 from peer.rounds.result import Result
-from peer.rounds.rules import model_to_train
 from peer.rounds.waiting import missed_renewal
 from peer.storage.checkpoint import Checkpoint, PeerState
 from peer.storage.recorder import Stopwatch

@@ -21,6 +21,7 @@ from peer.plan.adjustment import TUNABLE, changes_text, values_of
 from peer.plan.periods import ENDLESS
 from peer.plan.plan import ADJUSTABLE
 from peer.storage.run_directory import (
+    COMMON,
     METRICS,
     MODELS,
     PLAN,
@@ -146,6 +147,15 @@ class RunWriter:
         with storing(path):
             path.parent.mkdir(exist_ok=True)
             write_atomically(path, tensor_file(tensors, metadata), mode=OWNER_ONLY)
+
+    def write_common(self, index: int, tensors: LocalState) -> None:
+        """Write the weights that a peer has shared in its last round. Raises StateError."""
+        from peer.base.files.tensor_file import tensor_file
+
+        path = self.path / COMMON / f"peer-{index:03}.safetensors"
+        with storing(path):
+            path.parent.mkdir(exist_ok=True)
+            write_atomically(path, tensor_file(tensors, RUN.metadata), mode=OWNER_ONLY)
 
     def write_traffic(self, traffic: Mapping[str, Any]) -> None:
         """Replace traffic.json: nested mappings of byte counts, by direction and message kind."""

@@ -15,9 +15,9 @@ from peer.learning.blend.alone.own_models import OwnModels, residuals
 from peer.learning.blend.blend import Part
 from peer.learning.blend.candidates import CANDIDATES, MEAN, NETWORK
 from peer.learning.blend.estimator import scores_of
-from peer.learning.blend.progress import TRIAL
 from peer.learning.blend.summary import summarise
 from peer.learning.blend.weighing import weights
+from peer.learning.ending.training import TRIAL
 from peer.learning.training.folds import folds
 from peer.learning.training.schedule import Indices
 from peer.plan.tables.data import Scale
@@ -39,26 +39,34 @@ class OwnTableModels(OwnModels):
     """The own models of a table. They take its rows by the site's own encoding, if it has one."""
 
     has_estimators = True
+    _shares: tuple[int, dict[str, float]] | None = None  # by the rounds of the network
 
     @property
     def encoding(self) -> OwnEncoding | None:
         """The site's own encoding; None for arrays, which have no columns."""
         return self._data.own
 
-    @cached_property
+    @property
     def shares(self) -> dict[str, float]:
         """The positive weights of the own models in the blend alone.
 
         [choice] The estimators are weighed on folds. A network for each fold would triple the
         training, so its share beside them comes from the validation rows.
         """
+        if len(self.validation):
+            self.train(min(self.tracks[TRIAL].plan.validated_until, self._plan.rounds), TRIAL)
+        rounds = self.model.rounds_of(self.model.judged or TRIAL)
+        if self._shares is None or self._shares[0] != rounds:
+            self._shares = rounds, self._weighed_shares()
+        return self._shares[1]
+
+    def _weighed_shares(self) -> dict[str, float]:
         usual = {name: 0.5 if name == MEAN else 1.0 for name in self.estimators}
         errors = summarise(self._held_out)
         pull = weights.PRIOR_ROWS * errors.products.diagonal().min()
         found = weights.own_weights(errors, usual, pull)
         pair = {"others": np.empty((0, 1)), NETWORK: np.empty((0, 1))}
         if len(self.validation):
-            self.train(self.tracks[TRIAL].until, TRIAL)
             for name, shares in zip(pair, (found, {NETWORK: 1.0}), strict=True):
                 pair[name] = self.errors(self.blend(shares, TRIAL), self.validation)
         if weights.is_far_worse(*(np.square(pair[name]).sum() for name in (NETWORK, "others"))):
@@ -156,8 +164,6 @@ class OwnTableModels(OwnModels):
         return {}
 
     def _part(self, name: str, track: str) -> Part:
-        if name == NETWORK:
-            return self.network(track)
         if (key := f"{track}/{name}") not in self._fitted:
             recipe = RECIPES[name]
             data = self._view if CANDIDATES[name].is_own else self._data

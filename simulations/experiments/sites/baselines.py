@@ -11,16 +11,14 @@ from peer.base.user_code import user_code_errors
 from peer.data.dataset.dataset import Array, Dataset
 from peer.learning.blend.alone.own_models import OwnModels
 from peer.learning.blend.blend import Blend
-from peer.learning.blend.candidates import CANDIDATES, INITIAL, MEAN, NETWORK
-from peer.learning.blend.progress import OWN
+from peer.learning.blend.candidates import CANDIDATES, INITIAL, MEAN, NETWORK, is_own_estimator
+from peer.learning.ending.training import OWN, TRIAL
 from peer.learning.training.tasks import CLASSIFICATION, Task, unscaled
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM
 
 BEST = "best-alone"
-OWN_ESTIMATORS = [
-    name for name, entry in CANDIDATES.items() if entry.is_own and name not in (NETWORK, MEAN)
-]
+OWN_ESTIMATORS = [name for name in CANDIDATES if is_own_estimator(name) and name != MEAN]
 
 
 class Scored(NamedTuple):
@@ -28,13 +26,15 @@ class Scored(NamedTuple):
 
     A custom task's verdict needs the raw `outputs` of its own rows, which its scores may not tell.
     A user's module alone has its `trainings`: the raw outputs that a device's verdict goes by, and
-    then those after other trainings. A blend alone has the `kind` of model that it is.
+    then those after other trainings. A blend alone has the `kind` of model that it is, and
+    the site's `Verdict.probes`.
     """
 
     scores: Array
     outputs: Array | None = None
     trainings: Sequence[Array] = ()
     kind: str = ""
+    probes: tuple[float, ...] | None = None
 
 
 def alone(
@@ -42,8 +42,10 @@ def alone(
 ) -> dict[str, Scored]:
     """Return the scores of a site's `own` estimators by line, and under `BEST` those of its blend
     alone. They are of its test rows, and then of the inputs `others`."""
+    last = plan.last + plan.training.fine_tune
+    own.train(last, TRIAL)
     if NETWORK in own.shares:
-        own.train(plan.last + plan.training.fine_tune, OWN)
+        own.train(last, OWN)
     trainings = [own.tested(), *own.tested_otherwise()] if plan.tailored else []
     network, kind = own.network(OWN), own.kind
     if trainings and (brought := own.better_initial(trainings[0])) is not None:  # as in the verdict
@@ -55,7 +57,7 @@ def alone(
             scores = task.scores(
                 np.concatenate(outputs if len(others) else outputs[:1]), dataset.target
             )
-        return {BEST: Scored(scores, outputs[0], trainings, kind)}
+        return {BEST: Scored(scores, outputs[0], trainings, kind, own.probes())}
     found = {}
     constant = own.better_constant(trainings[0]) if trainings else None
     kinds = {f"local-{name}": {name: 1.0} for name in OWN_ESTIMATORS if name in own.estimators}
@@ -69,4 +71,4 @@ def alone(
             scores = unscaled(scores[:, 0], dataset.target)
         found[name] = Scored(scores)
     kind = kind if constant is None else MEAN
-    return found | {BEST: found[BEST]._replace(trainings=trainings, kind=kind)}
+    return found | {BEST: found[BEST]._replace(trainings=trainings, kind=kind, probes=own.probes())}

@@ -7,7 +7,6 @@ from dataclasses import replace
 from functools import cached_property
 from typing import Any
 
-from peer.learning.blend.blend import single_in
 from peer.metrics import difference_text, verdict_text
 from peer.metrics.bag_groups import shows_bag_groups
 from peer.metrics.remedy import remedy_lines
@@ -118,28 +117,7 @@ class Findings:
                 continue  # the table has that remedy
             plan = self.results.first.plan_of(method)
             advice += remedy_lines(plan, table.verdicts, is_trial=True)
-        return advice + self._network_costs
-
-    @cached_property
-    def _network_costs(self) -> list[str]:
-        """What one network costs beside a blend, under the first and the recommended method."""
-        trial = self.results.first
-        headline = self.results.headline
-        lines = []
-        for method in dict.fromkeys([self.plan.method, self.best or self.plan.method]):
-            if not trial.plan_of(method).tailors_blend:
-                continue
-            records = (single_in(trial.tensors(method, site)) for site in range(self.plan.n))
-            costs = [own.cost for own in records if own and own.cost.measured_on == "test"]
-            costs = [cost for cost in costs if None not in (cost.network, cost.blend)]
-            if costs:
-                network = headline.text(headline.mean(cost.network for cost in costs))
-                blend = headline.format(headline.mean(cost.blend for cost in costs))
-                lines.append(
-                    f"Under {method}, a site's best single network has {network} and its ensemble "
-                    f"{blend}, in the mean over the sites with seed {self.plan.seed}."
-                )
-        return lines
+        return advice
 
     def _recommendation(self) -> list[str]:
         if not self.tables or self.lacks_measure:

@@ -8,7 +8,8 @@ from dataclasses import replace
 from pathlib import Path
 
 from peer.errors import UserError
-from peer.storage.run_directory import MODELS, PLAN
+from peer.plan import Plan
+from peer.storage.run_directory import COMMON, MODELS, PLAN, find_runs
 from peer.wording import flag
 from simulations.reports.html import PLOTS, SITES_PAGE
 from simulations.running.reuse import INPUTS, StudyFolder, check_open
@@ -64,7 +65,7 @@ class SitesFolder(StudyFolder):
             pending = self.pending(wanted)
         for name in (REPORT, SITES_PAGE, PREDICTIONS, SCORES, VERDICTS, GROUPS):
             (out / name).unlink(missing_ok=True)
-        for folder in (out / MODELS, out / PLOTS, *others, *pending):
+        for folder in (out / MODELS, out / COMMON, out / PLOTS, *others, *pending):
             shutil.rmtree(folder, ignore_errors=True)
         return [run for run in wanted if run not in pending]
 
@@ -72,6 +73,18 @@ class SitesFolder(StudyFolder):
         """Record the inputs of the runs that have ended since the last call."""
         for run in [*filter(is_finished, self._unmade)]:
             self.record(run)
+
+
+def first_run_of_sites(out: Path) -> Path:
+    """Return the run of the plan that an experiment has written to `out`. Raises UserError."""
+    if (out / PLAN).is_file() and (out / CELLS).is_dir():
+        digest = Plan.load(out / PLAN).digest
+        for run in find_runs(out / CELLS):
+            if Plan.load(run / PLAN).digest == digest:
+                return run
+    raise UserError(
+        f"{out} is no run directory", "give the --out of simulate run or simulate sites"
+    )
 
 
 def kept_in(out: Path) -> str:

@@ -22,7 +22,7 @@ from peer.export.model import LearnedModel
 from peer.learning.blend.access import blend_stage_in
 from peer.learning.blend.alone.own_models import OwnModels
 from peer.learning.blend.alone.reuse import Store, reusing
-from peer.learning.blend.progress import TRIAL
+from peer.learning.ending.training import TRIAL
 from peer.learning.learner import LocalState
 from peer.learning.training.scoring import Scorer
 from peer.learning.training.tallied_tasks import task_of_labels
@@ -58,6 +58,8 @@ class Trial(BaseTrial):
     trainings: list[Sequence[Array]] = field(default_factory=list)
     """By site, the `Scored.trainings` of its model alone."""
     chosen: list[str] = field(default_factory=list)
+    probes: list[tuple[float, ...] | None] = field(default_factory=list)
+    """By site, the `Verdict.probes`."""
 
     def run(self, workers_for: WorkersFor, done: Callable[[float, int], None]) -> None:
         """See `BaseTrial`."""
@@ -163,6 +165,7 @@ def _fill(trial: Trial, results: Iterable[_Scores]) -> None:
     scored = {key: part for result in results for key, part in result.items()}
     sites = range(trial.plan.n)
     trial.chosen = [scored[BEST, i].kind for i in sites]
+    trial.probes = [scored[BEST, i].probes for i in sites]
     trial.trainings = [scored[BEST, i].trainings for i in sites]
     for name in dict.fromkeys([*trial.runs, *(name for name, _ in scored)]):
         parts = [scored[name, i] for i in sites]
@@ -234,7 +237,7 @@ def _validation_networks(trial: Trial, store: Store) -> _Scores:
         own = _own_models(trial, index, store)
         if own.estimators:  # the blend alone needs these networks, too, and so `_alone` makes them
             break
-        own.train(trial.plan.last, TRIAL)
+        own.train(min(trial.plan_of(AUTO).validated_until, trial.plan.last), TRIAL)
     return {}
 
 

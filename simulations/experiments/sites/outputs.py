@@ -115,7 +115,9 @@ class OutputResults(Results):
             site = deal(data, plan, index, own=False)
             verdict = compare(scorer, index, site, *pair, kind=kind, otherwise=otherwise)
             verdict = with_chance(verdict, scorer, site, pair[0])
-            verdict = with_parts(verdict, _parts_in(trial.tensors(method, index)))
+            tensors = trial.tensors(method, index)
+            verdict = with_parts(verdict, _parts_in(tensors), single_in(tensors))
+            verdict = verdict.model_copy(update={"probes": trial.probes[index]})
             rows.append(MetricRow(t=plan.rounds, index=index, verdict=verdict))
             if has_pooled and (
                 errors := errors_of(scorer, site, outputs(trial.pooled, index), pair[1])

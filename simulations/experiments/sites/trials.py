@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shutil
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass
@@ -21,7 +22,7 @@ from peer.learning.learner import Learner, LocalState
 from peer.plan import Plan
 from peer.plan.methods import ALONE
 from peer.storage.model_files import read_model_file
-from peer.storage.run_directory import MODELS
+from peer.storage.run_directory import COMMON, MODELS
 from peer.system.files import is_name_of_device
 from simulations.experiments.sites.lines import Lines
 from simulations.running.maker import ComputeOptions, PopulationMaker
@@ -164,11 +165,23 @@ class BaseTrial(ABC):
         """Return the final model of a site by the names of its tensors, once the method has run."""
         return read_model_file(self.folder(method) / MODELS / f"peer-{index:03}.safetensors")[0]
 
+    def shared(self, method: str, index: int) -> dict[str, Array] | None:
+        """Return the weights that a site has shared at last; None unless of a user's module."""
+        file = self._common_file(method, index)
+        return read_model_file(file)[0] if file.exists() else None
+
+    def _common_file(self, method: str, index: int) -> Path:
+        return self.folder(method) / COMMON / f"peer-{index:03}.safetensors"
+
     def export(self, method: str, index: int, model: LearnedModel) -> None:
         """Write a site's model under the site's name."""
         folder = self.out / MODELS / method
         folder.mkdir(parents=True, exist_ok=True)
-        model.export(folder / f"{_file_names(self.plan)[index]}.safetensors", "safetensors")
+        name = f"{_file_names(self.plan)[index]}.safetensors"
+        model.export(folder / name, "safetensors")
+        if (common := self._common_file(method, index)).exists():
+            (self.out / COMMON / method).mkdir(parents=True, exist_ok=True)
+            shutil.copy(common, self.out / COMMON / method / name)
 
     @property
     def can_travel(self) -> bool:

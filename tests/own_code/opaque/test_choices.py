@@ -143,7 +143,7 @@ def test_samplers_may_divide_one_dataset_of_a_datamodule():
     assert loaders(24)[1] is None
 
 
-def test_the_interval_allows_for_the_runner_up_of_the_model_alone():
+def test_the_interval_allows_for_the_luck_of_training_alone():
     population = federation([site(i, train=12, validates=True) for i in range(3)])
     widened = 0
     for learner, scores, model in zip(
@@ -151,10 +151,10 @@ def test_the_interval_allows_for_the_runner_up_of_the_model_alone():
     ):
         choosing = final_stage_in(learner)
         judge, tests = choosing.whole.judge, choosing.whole.loaders.test
-        alone, runner_up = choosing.alone.network(), choosing.alone.runner_up
-        assert choosing.whole.score(runner_up) <= choosing.whole.score(alone)
+        alone = choosing.alone.network()
         lead = judge.lead(choosing.whole.network(model), alone, tests)
-        luck = judge.lead(runner_up, alone, tests).size if lead.size else 0
+        last, mean = (judge.lead(one, alone, tests).size for one in choosing.alone.last_forms())
+        luck = max(last, mean, abs(last - mean) / 2) if lead.size else 0
         low, high = scores.verdict.interval
         assert (high - low) / 2 == pytest.approx(math.hypot(lead.spread.margin, 1.96 * luck))
         widened += luck != 0

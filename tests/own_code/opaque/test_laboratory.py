@@ -34,7 +34,7 @@ def test_a_run_reports_the_measure_and_leaves_the_models(tmp_path, method):
         summary = run_population(plan_for(3, method, rounds=3), tmp_path / "run", maker=maker)
     assert summary["metric"] == "hits"
     assert summary["score_worst"] > 0.7
-    models = sorted((tmp_path / "run").rglob("*.safetensors"))
+    models = sorted((tmp_path / "run").glob("models/*.safetensors"))
     assert [load_file(model)["0.weight"].shape for model in models] == [(16, 8)] * 3
 
 
@@ -67,7 +67,7 @@ def test_a_virtual_run_has_the_bits_of_the_reference(tmp_path, method, train):
 
     def outcome(run):
         rows = {(row.t, row.index): (row.metrics, row.verdict) for row in read_metrics(run)}
-        models = map(load_file, sorted(run.rglob("*.safetensors")))
+        models = map(load_file, sorted(run.rglob("models/*.safetensors")))
         return rows, [{name: own.tobytes() for name, own in model.items()} for model in models]
 
     rows, models = outcome(tmp_path / "virtual")
@@ -134,7 +134,7 @@ def test_the_files_of_a_topology_load_with_their_scores(tmp_path, recwarn, train
     )
     notes = [str(own.message) for own in recwarn if issubclass(own.category, PanmeshWarning)]
     assert sum("load_state_dict takes only" in note for note in notes) == (train is not None)
-    files = sorted(tmp_path.rglob("peer-*.safetensors"))
+    files = sorted(tmp_path.rglob("models/peer-*.safetensors"))
     loaded = [load_model(file, model=Centred).network() for file in files]
     scores = [float(hits(module, own[-1])) for module, own in zip(loaded, sites, strict=True)]
     assert scores == pytest.approx([row["accuracy"] for row in result.rows if row["round"] == 2])

@@ -99,7 +99,8 @@ def test_the_model_alone_is_trained_once_for_all_methods(validates):
 
     sites = three_sites(validates=validates)
     simulate(sites, train=counting, methods=["fedavg", "random"], plan={"final.blend": False})
-    assert len(calls) == len(["local", "alone", "fedavg", "random"]) * 3 * 3
+    of_held_out = 0 if validates else 2  # half of the rounds
+    assert len(calls) == 3 * (len(["local", "alone", "fedavg", "random"]) * 3 + of_held_out)
 
 
 def test_sites_with_one_test_loader_do_not_count_as_independent():

@@ -20,7 +20,10 @@ from peer.learning.blend import stage
 from peer.learning.blend.blend import shares_of
 from peer.learning.blend.weighing import weights
 from peer.learning.blend.weighing.single import NetworkChoice
+from peer.learning.selection.stage import SelectionStage
 from peer.learning.training.prior import PRIOR
+from peer.plan import Plan
+from simulations.experiments.sites.folder import first_run_of_sites
 from simulations.running import workers
 from tests.own_code.made_up import network
 from tests.peer.export.asking import peer
@@ -127,7 +130,7 @@ def test_the_plan_key_gives_the_same_network(shape, tmp_path):
             assert model.network_cost == other.network_cost
     mean = np.mean([model.network_cost.network for model in blended.models.values()])
     for text in (str(blended), str(single), (tmp_path / "out" / "report.html").read_text()):
-        assert f"best single network has accuracy {100 * mean:.1f} %" in text
+        assert f"Single networks: mean accuracy {100 * mean:.1f} %" in text
 
 
 def test_the_best_network_need_not_be_in_the_blend(monkeypatch):
@@ -216,9 +219,7 @@ def test_a_device_exports_its_network_and_a_common_one(method, tmp_path):
     torch.testing.assert_close(*common, rtol=0, atol=2e-3)
 
 
-@pytest.mark.parametrize(
-    "flags", ["a.onnx", "a.safetensors --common", "a.safetensors --threshold 0.2"]
-)
+@pytest.mark.parametrize("flags", ["a.onnx", "a.safetensors --threshold 0.2"])
 def test_a_file_of_weights_holds_nothing_else(flags, tmp_path):
     with pytest.raises(UserError, match="only the weights"):
         peer(f"export --state {tmp_path} --network --out {tmp_path}/{flags}")
@@ -233,3 +234,83 @@ def test_a_call_refuses_a_network_that_it_cannot_write(tmp_path):
         panmesh.run(plan)[0].export(tmp_path / "a.safetensors", network=True)
     assert refused.value.hint == "leave out network=True"
     assert not (tmp_path / "a.safetensors").exists()
+
+
+def few_samples(count=4):
+    """Return sites whose samples are so few that even their federation learns them by heart."""
+    generator = torch.Generator().manual_seed(0)
+
+    def loader(samples):
+        y = torch.arange(samples) % 3
+        x = torch.randn(samples, 40, generator=generator) + 1.5 * nn.functional.one_hot(y, 40)
+        return DataLoader(TensorDataset(x.view(-1, 5, 8), y), 16)
+
+    return {f"s{site}": (loader(45), loader(400)) for site in range(count)}
+
+
+def wide():
+    return nn.Sequential(nn.Flatten(), nn.Linear(40, 64), nn.ReLU(), nn.Linear(64, 3))
+
+
+@pytest.mark.ci
+def test_the_single_network_has_most_of_the_gain_and_the_verdict_shows_it():
+    result = panmesh.simulate_sites(few_samples(), model=wide, methods="auto", rounds=12)
+    verdicts = result.verdicts.values()
+    alone, whole = (np.mean([v["error"][key] for v in verdicts]) for key in ("alone", "federated"))
+    single = np.mean([verdict["network"]["error"] for verdict in verdicts])
+    assert result.verdict["outcome"] == "gain"
+    assert alone - single > (alone - whole) / 2
+    assert "network" not in [model.candidate for model in result.models.values()]
+    assert "Single networks: mean accuracy" in str(result)
+    assert "Single networks: mean accuracy" in result.report
+
+
+def accuracy(module, loader):
+    return torch.cat([module(x).argmax(1) == y for x, y in loader]).float()
+
+
+CODES = {"module": {}, "loop": {"train": step, "evaluate": accuracy, "metric": "accuracy"}}
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("code", CODES)
+def test_every_output_says_that_a_network_is_the_model_alone(code, tmp_path):
+    def model_alone(selection, *_):
+        return "network", selection.alone.network()
+
+    validation = few_samples(3)["s2"][0]
+    sites = {name: (train, validation, test) for name, (train, test) in few_samples(2).items()}
+    keys = {"methods": "auto", "rounds": 4, "out": tmp_path}
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(stage.BlendStage, "_best_network", lambda *_: "network")
+        patch.setattr(SelectionStage, "_best_candidate", model_alone)
+        result = panmesh.simulate_sites(sites, model=wide, **keys, **CODES[code])
+    said = "trained without the federation"
+    for model in result.models["s0"], pickle.loads(pickle.dumps(result.models["s0"])):
+        with pytest.warns(panmesh.PanmeshWarning, match=said):
+            model.network()
+    export = f"export --state {tmp_path}/models/auto/s0.safetensors --model {__name__}:wide"
+    assert said in peer(f"{export} --out {tmp_path}/a.safetensors")
+    assert said in peer(f"{export} --out {tmp_path}/a.safetensors --network")
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("code", CODES)
+def test_a_simulation_gives_the_groups_own_network(code, tmp_path):
+    sites = few_samples(3)
+    result = panmesh.simulate_sites(
+        sites, model=wide, methods="auto", rounds=8, out=tmp_path, **CODES[code]
+    )
+    first, second = (result.common_model(site).network() for site in ("s0", "s1"))
+    torch.testing.assert_close(first.state_dict(), second.state_dict(), rtol=0, atol=0.02)
+    assert accuracy(first, sites["s2"][1]).mean() > 0.55
+    file = tmp_path / "common.safetensors"
+    export = f"export --model {__name__}:wide --out {file} --state"
+    assert "--common" in peer(f"{export} {tmp_path}/models/auto/s0.safetensors")
+    copied = file.rename(tmp_path / "copied.safetensors")
+    assert "--common" not in peer(f"{export} {copied}")
+    with pytest.raises(UserError, match="no common one is stored"):
+        peer(f"{export} {copied} --common")
+    peer(f"{export} {tmp_path}/models/auto/s0.safetensors --common --network")
+    torch.testing.assert_close(load_file(file), first.state_dict())
+    assert Plan.load(first_run_of_sites(tmp_path) / "plan.toml").method == "auto"

@@ -6,11 +6,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from peer.errors import UserError
+from peer.learning.fading import faded
 from peer.learning.training.schedule import learning_rate, validation
 from peer.plan import Plan
 from peer.plan.history import continued
 from peer.plan.periods import ENDLESS, Periods
-from peer.rounds.rules import faded
 
 
 def plan(text=""):

@@ -79,7 +79,7 @@ def test_only_long_work_goes_to_workers(seconds, expected, monkeypatch):
 def test_a_custom_task_has_a_baseline_and_verdicts():
     result = simulate_sites(two_sites(), model=Net, task=Smoothed, methods="auto", rounds=2)
     loss = pd.DataFrame(result.scores).set_index(["method", "site"]).loss
-    assert loss["best-alone"].tolist() == pytest.approx(loss["local"].tolist(), rel=1e-4)
+    assert (loss["best-alone"].to_numpy() <= 1.0001 * loss["local"].to_numpy()).all()
     for site in "01":
         assert result.verdicts[site]["alone"] == pytest.approx(loss["local", site], rel=1e-3)
         assert result.verdicts[site]["federated"] == pytest.approx(loss["auto", site], rel=1e-3)

@@ -20,10 +20,11 @@ from peer.learning.blend.blend import LEAST_PROBABLE, Blend
 from peer.learning.blend.candidates import CANDIDATES, NETWORK, NetworkCandidate
 from peer.learning.blend.network_cost import BRIER, NetworkCost, SingleNetwork
 from peer.learning.blend.networks import Networks
-from peer.learning.blend.progress import TRIAL, Progress
+from peer.learning.blend.progress import Progress
 from peer.learning.blend.summary import ErrorSummary
 from peer.learning.blend.weighing import weights
 from peer.learning.ending.network import Network
+from peer.learning.ending.training import TRIAL
 from peer.learning.learner import Manifest, Vector, columns_of, local_state
 from peer.learning.training.prior import PRIOR
 from peer.learning.training.scoring import Scorer
@@ -124,7 +125,7 @@ class NetworkChoice:
         network = alone.network(TRIAL) if name == NETWORK else candidate.parts[name]
         found = {}
         # The candidate of this name is the blend of all own models, within the label's bounds.
-        if name == NETWORK and (alone.estimators or not self._classifies):
+        if name == NETWORK:
             found[_OWN_NETWORK] = alone.errors(Blend({name: 1.0}, {name: network}), rows)
         if isinstance(network, Network) and not len(self._data.test_y) and self._prior is not None:
             scores = CLASSIFICATION.scores(self._without_prior(network, self._data.train_x[rows]))
@@ -134,7 +135,8 @@ class NetworkChoice:
         return found
 
     def best(self, allowed: Sequence[str], pooled: ErrorSummary | None) -> str:
-        """Return the network among the `allowed` candidates that has the least validation error."""
+        """Return the network among the `allowed` candidates that has the least validation error.
+        The site's own one must be clearly better than all others."""
         own = self._summary
         # Only networks give evidence, so that models from sums do not change the choice.
         networks = [n for n in own.names if isinstance(CANDIDATES.get(n), NetworkCandidate)]
@@ -142,21 +144,33 @@ class NetworkChoice:
         if pooled is not None:
             pooled = pooled.only([name for name in networks if name in pooled.names])
         places = {names.index(self._entry(name)): name for name in networks if name in allowed}
-        return places[weights.best_of(own.only(names), pooled, [*places])]
+        own = own.only(names)
+        federated = [place for place, name in places.items() if name != NETWORK]
+        if not federated:
+            return NETWORK
+        best, alone = weights.best_of(own, pooled, federated), names.index(self._entry(NETWORK))
+        is_alone = alone in places and weights.is_clearly_better(own, pooled, alone, best)
+        return places[alone if is_alone else best]
 
     def record(
         self, name: str, network: Network, blend: Blend, shares: Mapping[str, float]
     ) -> SingleNetwork:
         """Return the record of the chosen network, beside the blend of the candidates' `shares`."""
         bias, returned = self._folded(network)
+        error = None
         if len(self._data.test_y):
-            cost = self._on_tests(returned, blend)
+            outputs = self._without_prior(returned, self._data.test_x)
+            cost = self._on_tests(outputs, blend)
+            errors = comparison.errors_of(self._scorer, self._data, outputs, outputs)
+            error = None if errors is None else errors.federated
         else:
             lacks_prior = self._prior is not None and bias is None
             entry = _WITHOUT_PRIOR + name if lacks_prior else self._entry(name)
             cost = self._on_validation(entry, shares)
         is_whole = [*blend.parts] == [name]
-        return SingleNetwork(candidate=name, cost=cost, is_whole_blend=is_whole, prior_bias=bias)
+        return SingleNetwork(
+            candidate=name, cost=cost, is_whole_blend=is_whole, prior_bias=bias, error=error
+        )
 
     @property
     def _summary(self) -> ErrorSummary:
@@ -183,13 +197,13 @@ class NetworkChoice:
         x = self._data.train_x[checked_samples(self._networks.learner.samples)]
         return fold_prior(self._networks, network, x, self._data.calling)
 
-    def _on_tests(self, network: Network, blend: Blend) -> NetworkCost:
+    def _on_tests(self, outputs: Array, blend: Blend) -> NetworkCost:
         blended = self._alone.scores(blend, self._alone.tests(blend.own))
         if self._classifies:
             blended = np.log(blended.clip(LEAST_PROBABLE))
         return NetworkCost(
             metric=headline_of(self._scorer.plan).name,
-            network=self._test_score(self._without_prior(network, self._data.test_x)),
+            network=self._test_score(outputs),
             blend=self._test_score(blended),
             measured_on="test",
             samples=len(self._data.test_y),

@@ -5,13 +5,15 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
+from typing import Final
 
 import numpy as np
 
 from peer.base.files.shelf import unload_pages
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.partition import PeerData
-from peer.learning.blend.alone.own_models import MOST_SAMPLES, MakeLearner, OwnModels
+from peer.learning.blend.alone.own_models import MakeLearner, OwnModels
+from peer.learning.blend.alone.site_alone import MOST_SAMPLES
 from peer.learning.blend.blend import Blend
 from peer.learning.blend.bounds import Bounds
 from peer.learning.blend.candidates import (
@@ -19,8 +21,11 @@ from peer.learning.blend.candidates import (
     FEDERATED,
     INITIAL,
     NETWORK,
+    SECOND_NETWORK,
+    SOFTENED,
     STOPPED_EARLY,
     TUNED_HEAVILY,
+    TUNED_LIGHTLY,
     UNSPOILED,
     NetworkCandidate,
     summarised,
@@ -41,11 +46,22 @@ from peer.plan.tables.common import LEAST_SHARED
 
 Made = Callable[[str], Blend]
 """Returns the candidate of a name, which has learned from all training rows."""
+_MIXED_ENOUGH: Final = 0.5
+"""[choice] With less weight than this, the model alone is mixed with enough other networks, and its
+second one is not worth its size."""
 
 
 def keeps_initial(shares: Mapping[str, float]) -> bool:
     """Tell whether the initial network is the single one that stands for these `shares`."""
     return shares.get(INITIAL, 0.0) > 0.5
+
+
+def _without_second(alone: Blend) -> Blend:
+    """Return a blend of own models in which the leading network has the weight of both."""
+    shares = {**alone.weights}
+    if second := shares.pop(SECOND_NETWORK, None):
+        shares[NETWORK] += second
+    return replace(alone, weights=shares, parts={name: alone.parts[name] for name in shares})
 
 
 class SiteCandidates:
@@ -93,6 +109,7 @@ class SiteCandidates:
         self._skips_blend = skips_blend
         self.next_round = self._plan.validated_until + 1
         self._heavy: tuple[Network, Network] | None = None  # before and after the tuning
+        self._light: tuple[Network, Network] | None = None
 
     @property
     def gives_rows(self) -> bool:
@@ -116,9 +133,10 @@ class SiteCandidates:
 
     def make(self, name: str, federated: Network, track: str) -> Blend:
         """Return a candidate that has learned from the samples of the `track`."""
+        if name == NETWORK and self._skips_blend:
+            return _without_second(self.alone.blend({NETWORK: 1.0}, track))
         if name == NETWORK:
-            shares = {NETWORK: 1.0} if self._skips_blend else self.alone.shares
-            return self.alone.blend(shares, track)
+            return self.alone.blend(self.alone.shares, track)
         entry = CANDIDATES[name]
         if not isinstance(entry, NetworkCandidate):
             return self.alone.blend({name: 1.0}, track)
@@ -127,14 +145,26 @@ class SiteCandidates:
             early = self.progress.early if name == STOPPED_EARLY else None
             return Blend({name: 1.0}, {name: early or self._networks.initial()})
         plan = plan_of_track(self._plan, track)
-        if entry.tuning == 1 and has_own_step(self._networks.learner):
-            federated = tuned_by_step(self._networks, federated, plan, self.next_round)
-        elif entry.tuning and self._plan.tailors_blend:
-            heavy = self._tuned_heavily(federated, plan)
-            federated = heavy if name == TUNED_HEAVILY else self._halfway(federated, heavy)
+        if name == TUNED_HEAVILY and self._plan.tailors_blend:
+            federated = self._tuned_heavily(federated, plan)
+        elif entry.tuning == 1:
+            lightly = self._tuned_lightly(federated, plan)
+            federated = self._networks.softened(lightly, entry.softening)
         elif entry.tuning:
             federated = tuned(self._networks, federated, plan, entry.tuning)
         return Blend({name: 1.0}, {name: federated})
+
+    def _tuned_lightly(self, federated: Network, plan: Plan) -> Network:
+        """The `SOFTENED` candidates come of it, too, so it is kept until `forget`."""
+        if self._light is None or self._light[0] is not federated:
+            if has_own_step(self._networks.learner):
+                network = tuned_by_step(self._networks, federated, plan, self.next_round)
+            elif self._plan.tailors_blend:
+                network = self._halfway(federated, self._tuned_heavily(federated, plan))
+            else:
+                network = tuned(self._networks, federated, plan, 1)
+            self._light = federated, network.set_aside()
+        return self._light[1]
 
     def _tuned_heavily(self, federated: Network, plan: Plan) -> Network:
         """Return `tuned_heavily`. Two candidates come of it, so it is kept until `forget`."""
@@ -156,7 +186,7 @@ class SiteCandidates:
 
     def forget(self) -> None:
         """Free the networks that only the making of the candidates has needed."""
-        self._heavy = None
+        self._heavy = self._light = None
 
     def further_errors(self, _rows: Indices, /) -> dict[str, Array]:
         """Return the residuals [m, k] of the other candidates on some training rows [m]."""
@@ -205,7 +235,7 @@ class SiteCandidates:
     ) -> dict[str, float]:
         # The summary may be a stored one, of other candidates than the site makes now.
         needless = self._needless(own, advice)
-        is_unlike = weights.is_unlike_others(own, advice.pooled, len(self._all_rows))
+        is_unlike = self.is_unlike_others(own, advice)
         names = [name for name in names if name in own.names and name not in needless]
         own = own.only(names)
         pooled = advice.pooled
@@ -230,10 +260,13 @@ class SiteCandidates:
                 return shares
             allowed = [at for at in allowed if names[at] not in unfit]
 
+    def is_unlike_others(self, own: ErrorSummary, advice: weights.Advice) -> bool:
+        """See `weights.is_unlike_others`."""
+        return weights.is_unlike_others(own, advice.pooled, len(self._all_rows))
+
     def allowed(self, made: Made, advice: weights.Advice, own: ErrorSummary) -> list[str]:
-        """Return the candidates of the site's `own` summary that may get weight."""
-        needless = self._needless(own, advice)
-        names = [name for name in own.names if name not in needless]
+        """Return the candidates of the site's `own` summary that it may end with."""
+        names = [name for name in own.names if name != STOPPED_EARLY or self.progress.early]
         if advice.own_only or self._is_spoiled(made(FEDERATED), own):
             return [name for name in names if name in (NETWORK, weights.SUMS, INITIAL)]
         if own.rows < LEAST_SHARED:
@@ -242,15 +275,19 @@ class SiteCandidates:
         return names
 
     def _needless(self, own: ErrorSummary, advice: weights.Advice) -> set[str]:
-        """Return those of the `UNSPOILED` networks that get no weight. One of them is wanted only
-        where it errs less than every candidate that has had the whole training."""
+        """Return the networks that get no weight. Of the `UNSPOILED` ones, one is wanted only where
+        it errs less than every other candidate. Of the `SOFTENED` ones, one is wanted only where it
+        errs less than the network that it comes of."""
         names = [name for name in own.names if name in CANDIDATES or name == weights.SUMS]
         if self.progress.early is None and STOPPED_EARLY in names:
             names.remove(STOPPED_EARLY)
-        if not own.rows or not set(UNSPOILED).intersection(names):
-            return set(UNSPOILED)
-        best = weights.best_of(own.only(names), advice.pooled, range(len(names)))
-        return set(UNSPOILED) - {names[best]}
+        needless = {*UNSPOILED, *SOFTENED}
+        for wanted, rivals in ((UNSPOILED, names), (SOFTENED, (TUNED_LIGHTLY, *SOFTENED))):
+            places = [place for place, name in enumerate(names) if name in rivals]
+            if own.rows and set(wanted).intersection(names):
+                best = names[weights.best_of(own.only(names), advice.pooled, places)]
+                needless -= {best} & {*wanted}
+        return needless
 
     def _is_spoiled(self, federated: Blend, summary: ErrorSummary) -> bool:
         """Tell whether the federated model has become far worse on the validation rows, although it
@@ -267,6 +304,8 @@ class SiteCandidates:
     def blend(self, made: Made, shares: Mapping[str, float]) -> Blend:
         """Return the blend of the candidates that have a share."""
         found = {name: made(name) for name in shares}
+        if 0 < shares.get(NETWORK, 0) < _MIXED_ENOUGH:
+            found[NETWORK] = _without_second(found[NETWORK])
         weighed: dict[str, float] = defaultdict(float)
         for name, share in shares.items():
             for part, weight in found[name].weights.items():

@@ -230,6 +230,28 @@ def best_of(own: ErrorSummary, pooled: ErrorSummary | None, allowed: Sequence[in
     return alone if is_far_worse(errors[advised], errors[alone]) else advised
 
 
+def is_clearly_better(own: ErrorSummary, pooled: ErrorSummary | None, one: int, other: int) -> bool:
+    """Tell whether the candidate at `one` place clearly errs less than the `other`: far less on the
+    site's own rows, or on those of all sites beyond a level of 5 %. Candidates are measured
+    halfway, so the other must also be `WORSE`.
+
+    Where two answers differ by d, the difference of their squared errors has a variance of at most
+    4 |d|^2 times the squared error of a row.
+    """
+    errors = _evidence(own, None).diagonal()
+    if is_far_worse(errors[other], errors[one]):
+        return True
+    g = _evidence(own, pooled)
+    rows = own.rows
+    if pooled is not None and pooled.basic == own.basic:
+        rows += min(BORROWED, pooled.rows)
+    gain = g[other, other] - g[one, one]
+    distance = g[other, other] - 2 * g[one, other] + g[one, one]
+    variance = 4 * max(distance, 0) * g[one, one] / max(rows, 1)
+    is_beyond_chance = gain > NormalDist().inv_cdf(0.95) * math.sqrt(variance)
+    return bool(is_beyond_chance) and is_worse(g[other, other], g[one, one])
+
+
 def with_initial(
     shares: Mapping[str, float], own: ErrorSummary, pooled: ErrorSummary | None, brought: Brought
 ) -> dict[str, float]:

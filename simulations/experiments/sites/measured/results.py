@@ -16,11 +16,11 @@ from simulations.reports.verdicts import VerdictTable, verdict_table
 _WITH_VALIDATION = {
     AUTO: "averages a site's network with those that help it, and then takes the best of it and "
     "its tuned forms on the validation loader",
-    BEST: 'is "alone": local in its best round on the validation loader, with any help of auto',
+    BEST: 'is "alone": the best network that a site trains by itself, by its validation loader',
 }
 _WITHOUT_VALIDATION = {
     AUTO: "averages a site's network with those that help it on its first training batches",
-    BEST: 'is "alone": without a validation loader, that is the network of local',
+    BEST: 'is "alone": the network of local, unless held-out samples show a better round',
 }
 
 

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
 from typing import ClassVar, NamedTuple, cast
 
 from peer.base.sources import UNMEASURED
+from peer.export.model import LearnedModel
 from peer.learning.blend.access import final_stage_in
 from peer.learning.ending.network import Network
+from peer.learning.ending.training import Training
 from peer.learning.learner import Learner, columns_of
 from peer.learning.measured.learner import Measured
 from peer.learning.opaque.loaders import Loaders, site_loaders
@@ -18,6 +20,7 @@ from peer.learning.selection.stage import SelectionStage
 from peer.metrics.rows import MetricRow
 from peer.plan import Plan
 from peer.plan.methods import ALONE
+from peer.storage.runs.rows import final_rows, read_metrics
 from simulations.experiments.sites.trials import BaseTrial, Progress, WorkersFor
 from simulations.populations.central import CentralPopulation
 from simulations.populations.lockstep import Population
@@ -30,11 +33,11 @@ from simulations.running.workers import Workers
 
 class Baseline(NamedTuple):
     """A site's best `network` alone, a `row` with its scores on the test loader, and the
-    `Alone.runner_up`."""
+    `trainings` that have made it."""
 
     network: Network
     row: MetricRow
-    runner_up: Network | None
+    trainings: dict[str, Training]
 
 
 @dataclass(kw_only=True)
@@ -54,6 +57,14 @@ class MeasuredTrial(BaseTrial):
         """See `BaseTrial`."""
         sites = map(self.loaders, range(self.plan.n)) if self.dataset is None else ()
         return any(site.validation is None and site.train is site.test for site in sites)
+
+    def models(self, method: str) -> Iterator[LearnedModel]:
+        """See `BaseTrial`. Only its verdict tells which network a site has chosen."""
+        verdicts = {row.index: row.verdict for row in final_rows(read_metrics(self.folder(method)))}
+        for index, model in enumerate(super().models(method)):
+            if (verdict := verdicts.get(index)) is not None:
+                model.candidate = next(iter(verdict.parts), None)
+            yield model
 
     def choosing(self, index: int) -> SelectionStage:
         """Return an unused learner of a site, whose model alone serves all lines."""
@@ -119,7 +130,7 @@ def _baseline(trial: MeasuredTrial, index: int) -> Baseline:
     network = choosing.alone.network()
     scores = measured.test_scores(network)
     row = MetricRow(t=plan.rounds, index=index, **columns_of(scores))
-    return Baseline(network, row, choosing.alone.runner_up)
+    return Baseline(network, row, choosing.alone.finished())
 
 
 def _choosing_in(learner: Learner) -> SelectionStage:
@@ -143,5 +154,5 @@ class _WithBaselines(PopulationMaker):
             assert isinstance(population, ReferencePopulation)
             learners = population.learners
         for learner, baseline in zip(learners, self._baselines, strict=False):
-            _choosing_in(learner).alone.take(baseline.network, baseline.runner_up)
+            _choosing_in(learner).alone.trainings |= baseline.trainings
         return population

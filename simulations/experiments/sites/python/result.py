@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import io
 import warnings
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 from peer.base.files.user_files import user_path, write_output
 from peer.base.names import shown
+from peer.compute.surroundings import plain_torch
 from peer.data.encoding.cells import canonical
-from peer.errors import PanmeshWarning
+from peer.errors import PanmeshWarning, UserError
+from peer.export.handing_on import common_network
 from peer.export.model import LearnedModel
+from peer.export.python_terms import in_python_terms
+from peer.learning.learner import LocalState
 from peer.plan import Plan
 from peer.storage.run_directory import PLAN
 from peer.text.characters import harmless
@@ -93,6 +97,22 @@ class SitesResult:
     plan: Plan
     _text: str
     _why_no_groups: str = UNTESTED
+    _shared: dict[str, LocalState | None] = field(default_factory=dict)
+
+    def common_model(self, site: str) -> LearnedModel:
+        """Return the network of a site's group, without the fine-tuning or the class prior of any
+        site. It is what `peer export --common --network` writes, and what a site without data can
+        begin with.
+
+        Raises UserError unless the sites have shared the whole of your own module.
+        """
+        if (shared := self._shared[site]) is None:
+            raise UserError(
+                "there is no common network: the sites have not shared a whole module of yours",
+                "take a site's own model from models",
+            )
+        with plain_torch(), in_python_terms():
+            return common_network(self.models[site], shared)
 
     def __getattribute__(self, name: str) -> Any:
         """Warn only the programs that read `groups`, and keep it a field for all others."""
@@ -139,4 +159,5 @@ def result_of(findings: Findings, audience: Audience) -> SitesResult:
         plan=Plan.load(trial.out / PLAN),
         _text=text.getvalue().strip(),
         _why_no_groups=results.why_no_groups,
+        _shared=_BySite({name: trial.shared(plan.method, i) for i, name in enumerate(names)}),
     )

@@ -12,7 +12,13 @@ from safetensors.numpy import load_file, save_file
 from peer import Plan, load_model
 from peer.errors import UserError
 from peer.learning.blend.access import concluded, summary_of
-from peer.learning.blend.candidates import CANDIDATES, FROM_SUMS, UNSPOILED
+from peer.learning.blend.candidates import (
+    CANDIDATES,
+    FROM_SUMS,
+    SECOND_NETWORK,
+    SOFTENED,
+    UNSPOILED,
+)
 from peer.learning.blend.summary import BASIC, ErrorSummary
 from peer.learning.blend.weighing import weights
 from peer.learning.build import make_learner, rebuild
@@ -66,7 +72,8 @@ def test_it_is_the_weighted_mean_of_its_parts(blended):
     result, new = blended
     model = load_model(result.state)
     assert result.scores.verdict.parts == SHARES | {n: w / 2 for n, w in OWN_SHARES.items()}
-    assert result.scores.verdict.parts.keys() == CANDIDATES.keys() - {*FROM_SUMS, *UNSPOILED}
+    of_modules = {*UNSPOILED, *SOFTENED, SECOND_NETWORK}
+    assert result.scores.verdict.parts.keys() == CANDIDATES.keys() - {*FROM_SUMS, *of_modules}
     assert read_metrics(result.state)[-1].verdict == result.scores.verdict
     blend, whole, mean = model._learner.progress.blend, model.scores(new), 0
     for name, part in blend.parts.items():

@@ -1,7 +1,6 @@
 """What a site does about a user's network that learns its few samples by heart.
 
-Such a classifier is mostly as often right as before, but far too sure. So its outputs are softened,
-and its training is cut short only if that is not enough.
+Such a classifier is mostly as often right as before, but far too sure. So its outputs are softened.
 """
 
 from __future__ import annotations
@@ -19,11 +18,6 @@ from peer.learning.learner import Manifest
 FACTORS: Final = (1.0, 0.8, 0.64, 0.5, 0.4, 0.3, 0.2, 0.1)
 _CAUTION: Final = 1.5
 """[choice] A factor f must lower the error of m samples by the share 1.5 (1 - f)^2 / m."""
-
-
-def checkpoints(rounds: int) -> list[int]:
-    """Return the rounds after which a trial of so many is scored. Each is about twice the last."""
-    return [*checkpoints(math.ceil(rounds / 2)), rounds] if rounds > 1 else [1]
 
 
 def softened(network: Network, manifest: Manifest, head: Collection[str], factor: float) -> Network:
@@ -50,18 +44,13 @@ def best_factor(errors_at: Callable[[float], Array]) -> float:
     return min(FACTORS, key=cautious_error)
 
 
-def is_clearly_worse(errors: Array, earlier: Array, *, is_softened: bool) -> bool:
-    """Tell whether errors [m] exceed those of the same samples at an `earlier` checkpoint, by a
-    paired t test.
-
-    [choice] Its level is 10 %, and 1 % where softening has had its turn: a classifier that is
-    stopped by chance loses right answers, and gains little if it was not.
-    """
+def is_clearly_worse(errors: Array, others: Array, level: float = 0.1) -> bool:
+    """Tell whether errors [m] exceed `others` of the same samples, by a paired t test."""
     from scipy.special import stdtrit
 
-    excess = errors - earlier
+    excess = errors - others
     if len(excess) < 2:
         return False
-    quantile = stdtrit(len(excess) - 1, 0.99 if is_softened else 0.9)
+    quantile = stdtrit(len(excess) - 1, 1 - level)
     margin = quantile * np.std(excess, ddof=1) / math.sqrt(len(excess))
     return bool(excess.mean() > margin)
