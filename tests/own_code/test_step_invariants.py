@@ -137,7 +137,9 @@ def check_method(program, method, folder):
     given = {id(loaders[0]) for loaders in sites.values()}
     got = {id(loader) for loader in GIVEN_TO_STEP}
     if program.measure:
-        assert got == given
+        # Without a validation loader, one training alone does without some samples.
+        validates = all(len(loaders) == 3 for loaders in sites.values())
+        assert got == given if validates else got >= given
         assert not probed
         assert not STRANGE_INPUTS
     else:  # it is also tried on a few batches

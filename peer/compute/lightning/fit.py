@@ -21,6 +21,7 @@ from peer.compute.lightning.trainers import (
     new_trainer,
     set_up,
 )
+from peer.compute.seeding import generators_left, seeded
 from peer.compute.steps import ONLY_MAKES, is_users
 from peer.wording import flag
 
@@ -155,6 +156,11 @@ class Fit:
             self._batches = batches
             loop._data_source.instance = self._source(batches)
             loop._combined_loader = None
+            if t > 1:
+                # A later epoch begins its own pass. This one must draw nothing, or a network's
+                # batches would depend on whether another one has had a turn with another loader.
+                with seeded(0), generators_left(batches):
+                    loop.setup_data()
         self._has_trained = True
         self._losses.clear()
         trainer.training = True

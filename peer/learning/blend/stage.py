@@ -357,8 +357,8 @@ class BlendStage(FinalStage[_Choice]):
 
     def _verdict(self, model: Vector) -> Verdict:
         theirs, kind = self.alone.tested(), self.alone.kind
-        if (brought := self.alone.better_initial(theirs)) is not None:
-            theirs, kind = brought, INITIAL
+        if (plain := self.alone.better_plain_one(theirs)) is not None:
+            theirs, kind = self.alone.tested(plain), next(iter(plain.parts))
         ours = self._tested(model)
         verdict = comparison.compare(
             self._scorer,
@@ -367,7 +367,7 @@ class BlendStage(FinalStage[_Choice]):
             ours,
             theirs,
             kind=kind,
-            otherwise=self.alone.tested_otherwise() if brought is None else (),
+            otherwise=self.alone.tested_otherwise() if plain is None else (),
         )
         verdict = verdict.model_copy(update={"probes": self.alone.probes()})
         return with_chance(verdict, self._scorer, self._data, ours)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import cached_property
 from typing import Any, Final, NamedTuple
 
@@ -13,7 +14,7 @@ from peer.base.contrast import Contrast
 from peer.base.logs import warn_once
 from peer.base.names import shown
 from peer.errors import EvaluationError, StepError, UserError
-from peer.learning.blend.candidates import INITIAL
+from peer.learning.blend.candidates import INITIAL, NETWORK
 from peer.learning.blend.comparison import empty_verdict
 from peer.learning.ending.lead import Lead
 from peer.learning.ending.network import Network, model_part
@@ -243,14 +244,13 @@ class Measured(Scored):
         verdict = verdict.model_copy(update={"shared": has_common_tests or None})
         if loader is None:
             return verdict
-        lead = self.judge.lead(final, alone, loader)
-        if (brought := self._better_initial(alone, lead.theirs)) is not None:
-            lead, last = self.judge.lead(final, brought, loader), []
-            verdict = verdict.model_copy(update={"alone_model": INITIAL})
+        rival, kind = self.best_alone(alone, last[0])
+        lead = self.judge.lead(final, rival, loader)
+        verdict = verdict.model_copy(update={"alone_model": kind})
         if lead.spread is None or not lead.size:
             self.check_arguments(self.judge.result(final, loader), final, loader)
         luck = 0.0
-        if last and lead.spread is not None and lead.size:
+        if rival is alone and lead.spread is not None and lead.size:
             scores = [self.judge.result(form, loader).merit for form in last]
             luck = luck_of_training(lead.theirs, scores)
         verdict = with_lead(verdict, lead, luck, self.measure.to_score)
@@ -260,17 +260,20 @@ class Measured(Scored):
             verdict.model_copy(update={"flaw": "not-finite"}) if math.isnan(lead.size) else verdict
         )
 
-    def _better_initial(self, alone: Network, merit: float) -> Network | None:
-        """Return w_0 if it clearly beats the model `alone`, which has this test `merit`. Few
-        held-out samples may have missed that, and a verdict would praise a loss."""
-        initial, loader = alone._replace(vector=self.initial()), self.loaders.test
-        try:
-            if not self.judge.result(initial, loader).merit > merit:
-                return None
-            lead = self.judge.lead(initial, alone, loader)
-        except UserError:  # the user's code need not work with such weights
-            return None
-        return initial if lead.is_likely else None
+    def best_alone(self, alone: Network, last: Network) -> tuple[Network, str]:
+        """Return the model `alone` with its kind; or its `last` round or w_0, if that is likely to
+        be better on the test loader. Few held-out samples may have missed that, and a verdict would
+        then praise what a site gets without any care."""
+        best, kind = alone, NETWORK
+        if self.loaders.test is None:
+            return best, kind
+        most = self.test_score(best)
+        for plain, name in ((last, NETWORK), (alone._replace(vector=self.initial()), INITIAL)):
+            with suppress(UserError):  # the user's code need not work with such weights
+                score = self.test_score(plain)
+                if score > most and self.judge.lead(plain, best, self.loaders.test).is_likely:
+                    best, kind, most = plain, name, score
+        return best, kind
 
     def lead_over_chance(self, network: Network, untrained: Network) -> tuple[Lead, int | None]:
         """See `Scored`. It takes the test loader, or else the validation loader."""

@@ -10,8 +10,8 @@ import numpy as np
 from peer.base.user_code import user_code_errors
 from peer.data.dataset.dataset import Array, Dataset
 from peer.learning.blend.alone.own_models import OwnModels
-from peer.learning.blend.blend import Blend
-from peer.learning.blend.candidates import CANDIDATES, INITIAL, MEAN, NETWORK, is_own_estimator
+from peer.learning.blend.candidates import CANDIDATES, MEAN, NETWORK, is_own_estimator
+from peer.learning.ending.network import Network
 from peer.learning.ending.training import OWN, TRIAL
 from peer.learning.training.tasks import CLASSIFICATION, Task, unscaled
 from peer.plan import Plan
@@ -47,11 +47,12 @@ def alone(
     if NETWORK in own.shares:
         own.train(last, OWN)
     trainings = [own.tested(), *own.tested_otherwise()] if plan.tailored else []
-    network, kind = own.network(OWN), own.kind
-    if trainings and (brought := own.better_initial(trainings[0])) is not None:  # as in the verdict
-        network, kind, trainings = own.networks(None).initial(), INITIAL, [brought]
+    best, kind = own.blend(own.shares), own.kind
+    if trainings and (plain := own.better_plain_one(trainings[0])) is not None:  # as in the verdict
+        best, kind, trainings = plain, next(iter(plain.parts)), [own.tested(plain)]
     if plan.task.kind == CUSTOM or dataset.is_tallied:  # such scores cannot be blended
-        networks = own.networks(None)
+        networks, (network,) = own.networks(None), best.parts.values()
+        assert isinstance(network, Network)
         outputs = [networks.outputs(network, x) for x in (own.tests().shared, others)]
         with user_code_errors("the task's scores failed"):
             scores = task.scores(
@@ -60,10 +61,9 @@ def alone(
         return {BEST: Scored(scores, outputs[0], trainings, kind, own.probes())}
     found = {}
     constant = own.better_constant(trainings[0]) if trainings else None
-    kinds = {f"local-{name}": {name: 1.0} for name in OWN_ESTIMATORS if name in own.estimators}
-    for name, shares in (kinds | {BEST: own.shares}).items():
-        is_brought = name == BEST and kind == INITIAL
-        blend = Blend({INITIAL: 1.0}, {INITIAL: network}) if is_brought else own.blend(shares)
+    estimators = [name for name in OWN_ESTIMATORS if name in own.estimators]
+    blends = {f"local-{name}": own.blend({name: 1.0}) for name in estimators}
+    for name, blend in (blends | {BEST: best}).items():
         scores = np.concatenate([own.scores(blend, x) for x in (own.tests(), own.behind(others))])
         if name == BEST and constant is not None:  # as in the verdict
             scores[:] = task.scores(constant[None]) if task is CLASSIFICATION else constant

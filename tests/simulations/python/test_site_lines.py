@@ -213,7 +213,7 @@ def test_a_gain_over_a_weak_model_alone_is_doubted(monkeypatch):
     result = simulate_sites(sites, model=knowing, methods="cfl", rounds=1, plan=plan)
     assert result.verdict["outcome"] != "gain"
     assert {verdict["alone_model"] for verdict in result.verdicts.values()} == {"initial"}
-    monkeypatch.setattr(OwnModels, "better_initial", lambda *_: None)
+    monkeypatch.setattr(OwnModels, "better_plain_one", lambda *_: None)
     result = simulate_sites(sites, model=knowing, methods="cfl", rounds=1, plan=plan)
     assert "But cfl does not beat local" in repr(result)
 

@@ -26,6 +26,7 @@ from peer.learning.blend.blend import LEAST_PROBABLE, Blend, Inputs, Part, encod
 from peer.learning.blend.bounds import Bounds, bounds_of
 from peer.learning.blend.candidates import (
     CANDIDATES,
+    INITIAL,
     NETWORK,
     SECOND_NETWORK,
     is_own_estimator,
@@ -251,8 +252,9 @@ class OwnModels:
         own models."""
         blend = blend or self.blend(self.shares)
         has_bounds = self._plan.tailored and self._scorer.task is REGRESSION
-        if not (self.has_estimators or has_bounds or len(blend.parts) > 1):
-            return self._shared.outputs(cast("Network", blend.parts[NETWORK]), self._data.test_x)
+        first, *others = blend.parts.values()
+        if INITIAL in blend.parts or not (self.has_estimators or has_bounds or others):
+            return self._shared.outputs(cast("Network", first), self._data.test_x)
         scores = self.scores(blend, self.tests())
         return np.log(scores.clip(LEAST_PROBABLE)) if self._classifies else scores
 
@@ -268,9 +270,12 @@ class OwnModels:
             mixture, softened = self._mixture(model.best), self._site.softened
             networks = [softened(network, mixture.factor_of_last) for network in networks]
             networks.append(softened(model.best, mixture.factor_of_best))
+        return [self.tested(self._alone_with(network)) for network in networks]
+
+    def _alone_with(self, network: Network) -> Blend:
+        """Return the blend of only one own network."""
         own = encoding_of(NETWORK, self.encoding)
-        singles = [Blend({NETWORK: 1.0}, {NETWORK: one}, own, *self.bounds) for one in networks]
-        return [*map(self.tested, singles)]
+        return Blend({NETWORK: 1.0}, {NETWORK: network}, own, *self.bounds)
 
     def probes(self) -> tuple[float] | None:
         """Return `Verdict.probes`: the mean error of w_0 on the test rows, without the prior. None
@@ -305,21 +310,31 @@ class OwnModels:
             return 0.0
         return float(1 - errors.sum() / of_constant.sum())
 
-    def better_initial(self, outputs: Array) -> Array | None:
-        """Return the outputs [m, k] of w_0 on the test rows, if it knows the task and errs less
-        than the model alone, which has these `outputs`. A site that trains must beat what it has
-        brought, or the verdict would praise a loss."""
-        data, scorer = self._data, self._scorer
-        if not (self._can_judge_initial and len(data.test_y)):
+    def better_plain_one(self, outputs: Array) -> Blend | None:
+        """Return w_0 or the last round alone, if that does better on the test rows than the model
+        alone, which has these `outputs` [m, k]. Few held-out rows may have missed that, and the
+        verdict would then praise what a site gets without any care.
+
+        w_0 must know the task, and the last round must lead beyond chance.
+        """
+        data = self._data
+        if not len(data.test_y) or is_uncertain(data.calling):
             return None
-        brought = self._shared.outputs(self._shared.initial(), data.test_x)
-        errors = row_errors(scorer, data, brought)
-        of_constant = self._errors_of_constant(data)
-        knows_task = of_constant is None or overfitting.is_clearly_worse(
-            of_constant, errors, level=0.01
-        )
-        is_better = knows_task and errors.sum() < row_errors(scorer, data, outputs).sum()
-        return brought if is_better else None
+        errors_of = partial(row_errors, self._scorer, data)
+        better, least = None, errors_of(outputs)
+        if self._plan.tailored and NETWORK in self.shares:
+            last = self._alone_with(self.model.last_forms()[0])
+            if overfitting.is_clearly_worse(least, errors := errors_of(self.tested(last))):
+                better, least = last, errors
+        if may_know_task(self._plan):
+            brought = Blend({INITIAL: 1.0}, {INITIAL: self._shared.initial()})
+            errors, of_constant = errors_of(self.tested(brought)), self._errors_of_constant(data)
+            knows_task = of_constant is None or overfitting.is_clearly_worse(
+                of_constant, errors, level=0.01
+            )
+            if knows_task and errors.sum() < least.sum():
+                better = brought
+        return better
 
     @property
     def _can_judge_initial(self) -> bool:

@@ -197,10 +197,11 @@ class BlendSiteAlone:
     def _as_tests(self) -> PeerData:
         """A regression is validated on runs of neighbours, which may be windows of a series."""
         data, rows = self._data, self.held_out
+        units = data.train_unit if self.judged == TRIAL else None  # a validation loader has none
         return replace(
             data,
             test_y=data.train_y[rows],
-            test_unit=None if data.train_unit is None else data.train_unit[rows],
+            test_unit=None if units is None else units[rows],
             in_time=data.in_time or self._scorer.task is REGRESSION,
         )
 

@@ -127,7 +127,7 @@ def _baseline(trial: MeasuredTrial, index: int) -> Baseline:
     measured = choosing.whole
     assert isinstance(measured, Measured)
     choosing.alone.train(plan.rounds + plan.training.fine_tune)
-    network = choosing.alone.network()
+    network, _ = measured.best_alone(choosing.alone.network(), choosing.alone.last_forms()[0])
     scores = measured.test_scores(network)
     row = MetricRow(t=plan.rounds, index=index, **columns_of(scores))
     return Baseline(network, row, choosing.alone.finished())
