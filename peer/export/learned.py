@@ -32,6 +32,7 @@ from peer.export.answers.printing import (
     network_warning,
     prediction_cells,
     prediction_records,
+    without_federation,
 )
 from peer.export.answers.threshold import checked_threshold
 from peer.export.code_check import (
@@ -462,7 +463,10 @@ class OpaqueModel(LearnedModel):
     def network(self) -> nn.Module:
         """Return a new module of the factory with the trained weights and attributes, in its own
         types, on the CPU and in evaluation mode. Its `to` takes along the attributes that were on
-        the model's GPU. Raises UserError when the factory fails."""
+        the model's GPU. A PanmeshWarning says if it has nothing of the federation. Raises UserError
+        when the factory fails."""
+        if origin := without_federation(self.candidate):
+            warnings.warn(origin, PanmeshWarning, stacklevel=2)
         with self._lock, plain_torch(), in_python_terms():
             return self._opaque.network()
 

@@ -125,11 +125,11 @@ def test_a_step_gets_the_loader_itself_for_one_pass_a_round(kind, caplog):
     assert "give (train, validation, test)" in caplog.text
     GOT.clear()
     federated_model = trained(learner)
-    # The federated network and the one alone. A third does without some samples, for two rounds.
+    # The federated network and the one alone. A third does without some samples.
     assert [len(keys_of(batches)) for loader, batches in GOT if loader is train] == [48] * 2 * 4
     others = [{*keys_of(batches)} for loader, batches in GOT if loader is not train]
-    assert len(others) == 2
-    assert len(others[0] | others[1]) <= 48 - 48 // 5
+    assert len(others) == 4
+    assert len(set().union(*others)) <= 48 - 48 // 5
     assert not learner.validates
     final = learner.conclude(federated_model, Advice())
     assert np.array_equal(final, federated_model)

@@ -32,8 +32,8 @@ def test_only_sites_with_other_samples_gain(name):
 def test_without_an_end_the_model_alone_keeps_up_with_a_slow_loop(kind):
     slow = USUAL._replace(kind=kind, has_end=False, shuffles=False, sites=2, lr=0.005)
     verdict = verdict_of(slow, "copies")
-    assert verdict["alone"] < 1.05 * verdict["federated"]
     assert verdict["outcome"] != "gain"
+    assert verdict["alone"] < 0.9 * verdict_of(slow._replace(has_end=True), "copies")["alone"]
 
 
 @pytest.mark.parametrize("measure", ["task", "evaluate"])

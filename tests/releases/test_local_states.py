@@ -74,12 +74,13 @@ def test_the_name_of_a_chosen_network_becomes_a_flag(chosen, flag):
     assert converted["making/chosen"].tolist() == [flag]
 
 
-@pytest.mark.parametrize(
-    ("findings", "last"), [({"best.round": 2}, None), ({"stop": 2}, 0), ({"last.round": 4}, 4)]
-)
-def test_only_a_trial_that_has_ended_has_a_last_round(findings, last):
-    stored = {f"making/trial.findings/{name}": np.array([t]) for name, t in findings.items()}
-    assert local_states.to_16(stored).get("making/trial.findings/last.round") == last
+def test_trainings_alone_go_on_unless_a_trial_may_have_shortened_them():
+    stored = {"making/own/w": np.ones(2), "making/own.rounds": np.array([3])}
+    converted = local_states.to_16(stored | {"making/own.best/network/w": np.zeros(2)})
+    assert converted.keys() == {*stored, "making/own.best/w", "making/own.findings"}
+    assert converted["making/own.findings"].tolist() == [1, 0, 3, 0]
+    assert local_states.to_16(converted).keys() == converted.keys()
+    assert not local_states.to_16(stored | {"making/trial.findings/stop": np.array([2])})
 
 
 def test_a_matcher_gets_the_lists_that_it_lacked_and_keeps_those_that_it_had():

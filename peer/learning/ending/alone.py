@@ -25,8 +25,8 @@ from peer.learning.relaxation import relaxation
 from peer.plan import Plan
 from peer.plan.methods import AUTO
 
-TURN: Final = 4
-"""[choice] Large networks alone catch up in every fourth round, since each of their states is
+TURN: Final = 8
+"""[choice] Large networks alone catch up in every eighth round, since each of their states is
 written to disk."""
 _LARGEST_CHANGE: Final = float(np.finfo(np.float16).max)
 

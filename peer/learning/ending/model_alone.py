@@ -13,7 +13,6 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final, Protocol
 
-from peer.base.files.shelf import kept
 from peer.errors import UserError
 from peer.learning.ending.lead import Lead
 from peer.learning.ending.network import Network
@@ -80,12 +79,6 @@ class SiteAlone(Protocol):
 
     def lead(self, ours: Network, theirs: Network) -> Lead:
         """Compare two models on the held-out samples."""
-
-
-def last_round_of_trial(plan: Plan) -> int:
-    """Return the round with which the trial track of a user's code ends. [choice] It has half of
-    the rounds: a best round after these would differ little from the last."""
-    return plan.last if plan.rolls else (plan.rounds + 1) // 2
 
 
 class ModelAlone:
@@ -186,7 +179,6 @@ class ModelAlone:
         training = Training(self._site.initial(), rate=rate)
         for _ in range(min(rounds_of_comparison(self._plan)[-1], self._site.last_rounds[track])):
             self._train_round(track, training)
-        training.set_aside()
         return training
 
     def _train_round(self, track: str, training: Training) -> None:
@@ -227,7 +219,7 @@ class ModelAlone:
         score = self._site.score(network)
         most = math.nan if training.best_score is None else training.best_score
         if score >= most or (math.isnan(most) and math.isfinite(score)):
-            training.best = Network(kept(network.vector), network.local)
+            training.best = Network(network.vector.copy(), network.local)
             training.best_score, training.best_round = score, training.rounds
         return score
 

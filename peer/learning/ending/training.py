@@ -69,6 +69,7 @@ class Training:
         """Put it on the disk, if it is large; see `peer.base.files.shelf`."""
         self.network = self.network.set_aside()
         self.mean = None if self.mean is None else set_aside(self.mean)
+        self.best = None if self.best is None else self.best.set_aside()
 
     def tensors(self, track: str, manifest: Manifest) -> LocalState:
         """Return all of it as arrays, whose names begin with that of its `track`."""

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple, cast
 from peer.learning.blend.candidates import TUNED_HEAVILY, TUNED_LIGHTLY
 from peer.learning.ending.alone import trained_alone, tuned
 from peer.learning.ending.lead import Lead
-from peer.learning.ending.model_alone import last_round_of_trial
 from peer.learning.ending.network import Network, model_part, without_momentum
 from peer.learning.ending.training import OWN, TRIAL, Training
 from peer.learning.learner import Learner, LocalState, has_own_step, local_state, rest, restore
@@ -89,7 +88,8 @@ class ScoredSiteAlone:
     def last_rounds(self) -> dict[str, int]:
         """See `SiteAlone`."""
         own = {OWN: self._plan.last + self._plan.training.fine_tune}
-        return own if self._held_out is None else own | {TRIAL: last_round_of_trial(self._plan)}
+        trial = self._plan.last if self._plan.rolls else self._plan.rounds
+        return own if self._held_out is None else own | {TRIAL: trial}
 
     @property
     def judged(self) -> str | None:

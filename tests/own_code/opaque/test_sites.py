@@ -99,7 +99,7 @@ def test_the_model_alone_is_trained_once_for_all_methods(validates):
 
     sites = three_sites(validates=validates)
     simulate(sites, train=counting, methods=["fedavg", "random"], plan={"final.blend": False})
-    of_held_out = 0 if validates else 2  # half of the rounds
+    of_held_out = 0 if validates else 3
     assert len(calls) == 3 * (len(["local", "alone", "fedavg", "random"]) * 3 + of_held_out)
 
 

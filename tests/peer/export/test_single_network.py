@@ -130,7 +130,7 @@ def test_the_plan_key_gives_the_same_network(shape, tmp_path):
             assert model.network_cost == other.network_cost
     mean = np.mean([model.network_cost.network for model in blended.models.values()])
     for text in (str(blended), str(single), (tmp_path / "out" / "report.html").read_text()):
-        assert f"Single networks: mean accuracy {100 * mean:.1f} %" in text
+        assert f"Single networks: mean accuracy {100 * mean:.1f} %" in " ".join(text.split())
 
 
 def test_the_best_network_need_not_be_in_the_blend(monkeypatch):

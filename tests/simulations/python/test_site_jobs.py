@@ -81,7 +81,7 @@ def test_a_custom_task_has_a_baseline_and_verdicts():
     loss = pd.DataFrame(result.scores).set_index(["method", "site"]).loss
     assert (loss["best-alone"].to_numpy() <= 1.0001 * loss["local"].to_numpy()).all()
     for site in "01":
-        assert result.verdicts[site]["alone"] == pytest.approx(loss["local", site], rel=1e-3)
+        assert result.verdicts[site]["alone"] == pytest.approx(loss["best-alone", site], rel=1e-3)
         assert result.verdicts[site]["federated"] == pytest.approx(loss["auto", site], rel=1e-3)
     assert "Verdict of the federation" in repr(result)
 

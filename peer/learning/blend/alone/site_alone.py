@@ -19,7 +19,6 @@ from peer.learning.blend.networks import Networks
 from peer.learning.blend.progress import plan_alone, plan_of_track
 from peer.learning.blend.tuning import tuned_heavily
 from peer.learning.ending.lead import Lead, Spread
-from peer.learning.ending.model_alone import last_round_of_trial
 from peer.learning.ending.network import Network
 from peer.learning.ending.training import OWN, TRIAL, Training
 from peer.learning.learner import has_own_step
@@ -65,7 +64,7 @@ def tracks_of(plan: Plan, *, has_estimators: bool, has_step: bool = False) -> di
     last = plan.rounds if plan.rolls and not is_users else plan.last
     tracks = {OWN: Track(own, last + plan.training.fine_tune, like)}
     if has_trial:
-        tracks[TRIAL] = Track(trial, min(last_round_of_trial(plan), last), like)
+        tracks[TRIAL] = Track(trial, min(trial.validated_until, last), like)
     return tracks
 
 
@@ -90,7 +89,8 @@ class BlendSiteAlone:
         self.needs_trial = data.can_validate
         self.averages = plan.tailored
         self.judged = None
-        if not plan.tailored:
+        may_fall_back = plan.blends and not data.can_validate
+        if not (plan.tailored or may_fall_back):
             if not data.can_validate:
                 self._tracks.pop(TRIAL, None)
         elif is_uncertain(data.calling) or not len(self.held_out):
@@ -100,8 +100,8 @@ class BlendSiteAlone:
             del self._tracks[TRIAL]
         else:
             self.judged = TRIAL
-            if has_step and data.can_validate and not plan.rolls:
-                self._tracks[TRIAL] = _until_tuning(tracks[TRIAL])
+            if has_step and not plan.rolls:
+                self._tracks[TRIAL] = _with_all_rounds(tracks[TRIAL])
         self.last_rounds = {name: track.until for name, track in self._tracks.items()}
         can_compare = self.judged is not None and len(self.held_out) >= LEAST_SHARED
         self.chooses_rate = can_compare and not has_step and hasattr(networks.learner, "at_rate")
@@ -206,9 +206,9 @@ class BlendSiteAlone:
         )
 
 
-def _until_tuning(trial: Track) -> Track:
-    """Return a trial track that has all rounds, and is then tuned. A user's step has no rate to
-    choose, so only that can show what the federated network owes to its further epochs."""
+def _with_all_rounds(trial: Track) -> Track:
+    """Return the trial track of a user's step. Its rate does not fall by panmesh's cosine, so half
+    of the rounds would show neither its best round nor what the site reaches alone."""
     plan = trial.plan
     # A plan holds its validation samples out for half of its rounds.
     holding_out = plan.model_copy(update={"rounds": 2 * (plan.rounds + plan.training.fine_tune)})

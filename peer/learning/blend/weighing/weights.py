@@ -232,8 +232,7 @@ def best_of(own: ErrorSummary, pooled: ErrorSummary | None, allowed: Sequence[in
 
 def is_clearly_better(own: ErrorSummary, pooled: ErrorSummary | None, one: int, other: int) -> bool:
     """Tell whether the candidate at `one` place clearly errs less than the `other`: far less on the
-    site's own rows, or on those of all sites beyond a level of 5 %. Candidates are measured
-    halfway, so the other must also be `WORSE`.
+    site's own rows, or on those of all sites beyond a level of 5 %.
 
     Where two answers differ by d, the difference of their squared errors has a variance of at most
     4 |d|^2 times the squared error of a row.
@@ -248,8 +247,7 @@ def is_clearly_better(own: ErrorSummary, pooled: ErrorSummary | None, one: int, 
     gain = g[other, other] - g[one, one]
     distance = g[other, other] - 2 * g[one, other] + g[one, one]
     variance = 4 * max(distance, 0) * g[one, one] / max(rows, 1)
-    is_beyond_chance = gain > NormalDist().inv_cdf(0.95) * math.sqrt(variance)
-    return bool(is_beyond_chance) and is_worse(g[other, other], g[one, one])
+    return bool(gain > NormalDist().inv_cdf(0.95) * math.sqrt(variance))
 
 
 def with_initial(

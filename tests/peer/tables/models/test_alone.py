@@ -163,11 +163,15 @@ def test_networks_of_changed_rows_are_trained_again(tmp_path):
     card = prepare(PLAN, 0, data=f"{tmp_path}/0.csv")[1]
     data = read_data(f"{tmp_path}/2.csv", PLAN, "number", card=card).dataset()
     wider = prepare(PLAN, ODD, data="", dataset=data)[0]
+
+    def rounds_of(learner):
+        return {track: training.rounds for track, training in learner.progress.trainings.items()}
+
     for learner, rounds in ((same, {"own": 1, "trial": 1}), (wider, {})):
         restore(learner, local_state(before))
-        assert learner.progress.rounds == rounds
+        assert rounds_of(learner) == rounds
     wider.fit(wider.initial(), 2)
-    assert wider.progress.rounds == {"own": 2, "trial": 2}
+    assert rounds_of(wider) == {"own": 2, "trial": 2}
 
 
 def test_a_blend_is_scored_with_its_own_columns_after_rows_have_come(tmp_path):
