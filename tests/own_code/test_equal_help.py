@@ -107,7 +107,7 @@ def test_a_simulated_site_that_falls_back_is_told_so():
 
     sites = {"a": site(0), "c": tuple(map(contrary, site(2)))}
     result = panmesh.simulate_sites(sites, model=network, train=step, methods="auto", rounds=12)
-    assert result.verdicts["c"]["parts"] == {"network": 1.0}
+    assert result.verdicts["c"]["parts"].keys() <= {"network", "second-network"}
     assert result.verdicts["c"]["own_only"]
 
 

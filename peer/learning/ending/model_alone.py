@@ -18,6 +18,7 @@ from peer.learning.ending.lead import Lead
 from peer.learning.ending.network import Network
 from peer.learning.ending.renewals import LONGEST_STAY
 from peer.learning.ending.training import OWN, TRIAL, Training
+from peer.metrics.difference import LEAST_UNITS
 from peer.plan import Plan
 from peer.plan.recipes import rounds_of_comparison
 
@@ -26,6 +27,9 @@ HELD_SHARE: Final = 1 / 4
 user's measure scores them. An accuracy on fewer could not show even a plain conflict."""
 FAR_BEHIND: Final = 0.25
 """[choice] A network is far behind if it lacks this share of all that its rival has learned."""
+_TIE: Final = 0.05
+"""[choice] Within chance, the trial track may lack this share of the federated network's score and
+still win, since only its rival has learned the samples that judge them."""
 WITHOUT_VALIDATION: Final = (
     "the federated network does not stop early, and is the final model unless the others clearly "
     "harm it"
@@ -285,8 +289,7 @@ class ModelAlone:
             lead = site.lead(self.last(TRIAL), federated)
         except UserError:  # the user's code need not work with such weights or loaders
             return False
-        is_level = lead.spread is not None and lead.size >= 0
-        return is_level or _is_far_behind(score, lead.ours, of_untrained)
+        return _is_level(lead) or _is_far_behind(score, lead.ours, of_untrained)
 
     def finished(self) -> dict[str, Training]:
         """Return its trainings without their optimisers, for a learner that trains no further."""
@@ -294,6 +297,13 @@ class ModelAlone:
             track: replace(training, network=self._site.as_model(training.network))
             for track, training in self.trainings.items()
         }
+
+
+def _is_level(lead: Lead) -> bool:
+    if lead.spread is None:
+        return False
+    may_tie = lead.spread.units >= LEAST_UNITS
+    return lead.size >= -may_tie * min(lead.spread.error, _TIE * abs(lead.theirs))
 
 
 def _is_far_behind(score: float, of_rival: float, of_untrained: float) -> bool:
