@@ -195,7 +195,10 @@ def export(
 
     given = run
     if not (run / METRICS).exists():
-        run = first_run_of_sites(given)
+        if (first := first_run_of_sites(given)) is None:
+            hint = "give the --out of simulate run or simulate sites"
+            raise UserError(f"{given} is no run directory", hint)
+        run = first
         print(f"of the runs in {given}, this is that of the first method and seed: {run}")
     if to.value in TABLES:
         file = Path(out) if out else given / f"metrics.{to.value}"

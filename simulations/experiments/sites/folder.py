@@ -75,16 +75,14 @@ class SitesFolder(StudyFolder):
             self.record(run)
 
 
-def first_run_of_sites(out: Path) -> Path:
-    """Return the run of the plan that an experiment has written to `out`. Raises UserError."""
+def first_run_of_sites(out: Path) -> Path | None:
+    """Return the run of the plan that an experiment has written to `out`; None without any."""
     if (out / PLAN).is_file() and (out / CELLS).is_dir():
         digest = Plan.load(out / PLAN).digest
         for run in find_runs(out / CELLS):
             if Plan.load(run / PLAN).digest == digest:
                 return run
-    raise UserError(
-        f"{out} is no run directory", "give the --out of simulate run or simulate sites"
-    )
+    return None
 
 
 def kept_in(out: Path) -> str:
