@@ -60,10 +60,11 @@ def test_the_files_of_simulate_sites_are_as_described(generator, tmp_path):
     assert_describes(runs.sites_verdicts(), verdicts)
     method = verdicts["methods"]["fedavg"]
     rare_counts = "kept_model step_fails by_evaluate without_interval unmeasured optimistic"
+    rare_counts += " networks"  # only a module of the user has them
     assert_describes(devices.verdict_counts(), method["verdicts"], rare=f"{rare_counts} from_sums")
     verdict = method["sites"][0]
     del verdict["site"], verdict["pooled_error"]
-    rare_marks = "measured_by augmented shared flaw by_app"
+    rare_marks = "measured_by augmented shared flaw by_app network"
     assert_describes(devices.site_verdict(), verdict, rare=rare_marks)
     assert_describes(runs.sites_groups(), read_json(tmp_path / "groups.json"))
     assert_describes(runs.sites_prediction(), columns_of(tmp_path / "predictions.csv"))
