@@ -126,12 +126,12 @@ def federation_verdict(verdicts: Sequence[Verdict]) -> dict[str, Any] | None:
 def _have_same_tests(verdicts: Sequence[Verdict]) -> bool:
     """Tell whether the `probes` show that most sites have the same test samples. Among many sites,
     a few have equal ones by chance."""
-    probed = sorted((own.rows, *own.probes) for own in verdicts if own.probes)
+    probed = sorted((verdict.rows, *verdict.probes) for verdict in verdicts if verdict.probes)
     if len(probed) < 2:
         return False
     usual = probed[len(probed) // 2]
     is_equal = partial(math.isclose, rel_tol=1e-6)  # the samples may be summed in another order
-    same = sum(len(own) == len(usual) and all(map(is_equal, own, usual)) for own in probed)
+    same = sum(len(site) == len(usual) and all(map(is_equal, site, usual)) for site in probed)
     return 2 * same > len(verdicts)
 
 

@@ -87,9 +87,9 @@ class ScoredSiteAlone:
     @property
     def last_rounds(self) -> dict[str, int]:
         """See `SiteAlone`."""
-        own = {OWN: self._plan.last + self._plan.training.fine_tune}
+        of_own = {OWN: self._plan.last + self._plan.training.fine_tune}
         trial = self._plan.last if self._plan.rolls else self._plan.rounds
-        return own if self._held_out is None else own | {TRIAL: trial}
+        return of_own if self._held_out is None else of_own | {TRIAL: trial}
 
     @property
     def judged(self) -> str | None:

@@ -274,8 +274,8 @@ class OwnModels:
 
     def _alone_with(self, network: Network) -> Blend:
         """Return the blend of only one own network."""
-        own = encoding_of(NETWORK, self.encoding)
-        return Blend({NETWORK: 1.0}, {NETWORK: network}, own, *self.bounds)
+        encoding = encoding_of(NETWORK, self.encoding)
+        return Blend({NETWORK: 1.0}, {NETWORK: network}, encoding, *self.bounds)
 
     def probes(self) -> tuple[float] | None:
         """Return `Verdict.probes`: the mean error of w_0 on the test rows, without the prior. None
