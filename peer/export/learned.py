@@ -27,12 +27,12 @@ from peer.data.dataset.lazy_rows import makes_batches
 from peer.data.pretrained.base import predicted_tokens
 from peer.errors import PanmeshWarning, UserError
 from peer.export.answers.intervals import LEVEL, bounds
+from peer.export.answers.origin import chosen_in, without_federation
 from peer.export.answers.printing import (
     described,
     network_warning,
     prediction_cells,
     prediction_records,
-    without_federation,
 )
 from peer.export.answers.threshold import checked_threshold
 from peer.export.code_check import (
@@ -53,7 +53,6 @@ from peer.learning.blend.blend import SINGLE, single_in
 from peer.learning.blend.network_cost import NetworkCost
 from peer.learning.learner import (
     ATTRIBUTES,
-    MAKING,
     Learner,
     LocalState,
     WithOutputs,
@@ -63,7 +62,6 @@ from peer.learning.learner import (
 )
 from peer.learning.training.tallied_tasks import task_of_labels
 from peer.learning.training.tasks import task_of
-from peer.metrics.verdict import Verdict
 from peer.plan.catalog import LANGUAGE_MODEL
 from peer.storage.checkpoint import Checkpoint, share_frozen
 from peer.storage.made_alone import MARK
@@ -104,7 +102,7 @@ class LearnedModel:
         self._learner = learner
         self._single = single = single_in(checkpoint.local)
         self._has_probe = True
-        self.candidate = _chosen_in(checkpoint.local) if single is None else single.candidate
+        self.candidate = chosen_in(checkpoint.local) if single is None else single.candidate
         """Which of a site's networks `network()` is, as a verdict's `parts` name them; "network" is
         the model alone. None where nothing has chosen."""
         # A learner loads each network's weights into one module, so it serves one call at a time.
@@ -544,14 +542,6 @@ def learned_model(
     """Return the model of a learner that has a checkpoint's local state. Raises ValueError if that
     has the attributes of another module."""
     return (OpaqueModel if card.is_opaque else LearnedModel)(learner, card, checkpoint, device)
-
-
-def _chosen_in(state: LocalState) -> str | None:
-    """Return the network that the user's own score has chosen, by the verdict in a state."""
-    if (text := state.get(f"{MAKING}verdict")) is None:
-        return None
-    verdict = Verdict.model_validate_json(text.tobytes())
-    return next(iter(verdict.parts), None) if verdict.measured_by == "evaluate" else None
 
 
 @plain_torch()

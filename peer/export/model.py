@@ -14,7 +14,7 @@ from typing import Any
 from peer.base.files.user_files import user_path
 from peer.compute.surroundings import plain_torch
 from peer.errors import PanmeshWarning, UserError
-from peer.export.formats.app_arrays import app_arrays, state_warning, write_arrays
+from peer.export.formats.app_arrays import app_arrays, write_arrays
 from peer.export.formats.endings import FORMATS, format_of
 from peer.export.inputs.kind import kind_of
 from peer.export.inputs.table_tools import Given
@@ -112,9 +112,9 @@ def export_model(
     out = user_path(out)
     if (arrays := app_arrays(user_path(state), only_model=network)) is not None:
         chosen = write_arrays(arrays, out, form)
-        if arrays.of_state:
+        for caveat in arrays.caveats(out, "network=True"):
             # Not `warn_once`: each file needs its own warning, also after the training has warned.
-            warnings.warn(state_warning(out, "network=True"), PanmeshWarning, stacklevel=2)
+            warnings.warn(caveat, PanmeshWarning, stacklevel=2)
         return chosen
     if network:
         if caveats := _export_network(state, out, form, device):

@@ -14,7 +14,8 @@ from peer.base.files.atomic import OWNER_ONLY
 from peer.base.files.user_files import write_output
 from peer.base.user_code import first_line
 from peer.errors import PanmeshWarning, UserError
-from peer.export.answers.printing import beside_network, without_federation
+from peer.export.answers.origin import without_federation
+from peer.export.answers.printing import beside_network
 from peer.export.learned import LearnedModel
 from peer.learning.learner import ATTRIBUTES
 from peer.learning.modules.handing_back import scale_of_hook

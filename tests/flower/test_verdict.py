@@ -10,6 +10,7 @@ from scipy.stats import multinomial
 from bootstrap.cli.status import look_at
 from peer.base.condition import Cause, Condition
 from peer.base.flower_app import FlowerApp
+from peer.errors import PanmeshWarning
 from peer.export.model import export_model
 from peer.learning.blend.access import concluded, reopen
 from peer.learning.flower.build import OpenApp
@@ -240,7 +241,8 @@ async def test_an_unlike_device_of_an_open_fleet_exports_its_model_alone(tmp_pat
 
         t = usable_checkpoint(unlike.state).t
         rows = {row.t: row for row in read_metrics(unlike.state)}
-        export_model(unlike.state, "unlike.npz")
+        with pytest.warns(PanmeshWarning, match="trained without the federation"):
+            export_model(unlike.state, "unlike.npz")
         w, b = np.load("unlike.npz").values()
         x = np.random.default_rng([2, 1]).normal(size=(100, 5))
         accuracy = np.mean((x @ w + b > 0) != (x @ [2, -1, 1, 0, 1] > 0))

@@ -81,7 +81,7 @@ def test_of_arrays_a_part_validates_and_is_never_trained_on(model):
 def test_a_regression_is_measured_in_the_unit_of_its_network():
     def prices(seed):
         x = torch.randn(64, 4, generator=torch.Generator().manual_seed(seed))
-        return TensorDataset(x, 500 + 80 * x[:, 0])
+        return TensorDataset(x, 500 + 80 * x[:, 0] + 5 * x[:, 1].square())
 
     @torch.no_grad()
     def error(module, batches):

@@ -66,10 +66,15 @@ class Results:
         path = self._path(data, name)
         return json.loads(path.read_text())["result"] if path.exists() else None
 
+    def has(self, data: str, name: str, fingerprint: str) -> bool:
+        """Tell whether a result of the same samples is kept under the name."""
+        path = self._path(data, name)
+        return path.exists() and json.loads(path.read_text())["samples"] == fingerprint
+
     def kept_or_made(self, data: str, name: str, fingerprint: str, make: Callable[[], Any]) -> Any:
         """Return a result as JSON has it. It is made unless one of the same samples is kept."""
         path = self._path(data, name)
-        if not path.exists() or json.loads(path.read_text())["samples"] != fingerprint:
+        if not self.has(data, name, fingerprint):
             text = json.dumps({"samples": fingerprint, "result": make()})
             path.parent.mkdir(parents=True, exist_ok=True)
             unfinished = path.with_suffix(".part")

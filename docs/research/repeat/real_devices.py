@@ -8,7 +8,7 @@ import argparse
 import copy
 import warnings
 from collections.abc import Iterable, Mapping, Sequence
-from functools import partial
+from functools import cache, partial
 from itertools import product
 from pathlib import Path
 from statistics import fmean
@@ -61,19 +61,18 @@ def error_of(predictions: Iterable[torch.Tensor], sites: Sites) -> float:
     return 100 * fmean(errors)
 
 
-def simulated(line: str, sites: Sites, seed: int) -> Any:
-    """Return what `simulate_sites` gives for a line."""
+def method_errors(lines: Sequence[str], sites: Sites, seed: int) -> dict[str, dict[str, float]]:
+    """Return the errors of some of panmesh's lines. One simulation trains alone only once for all
+    of them, and no line depends on the others."""
     loaders = {
         name: (DataLoader(TensorDataset(*site.train)), DataLoader(TensorDataset(*site.test)))
         for name, site in sites.items()
     }
-    return panmesh.simulate_sites(
-        loaders, model=module_for(sites), methods=METHODS[line], seeds=seed, plan=PLAN
+    methods = [METHODS[line] for line in lines]
+    result = panmesh.simulate_sites(
+        loaders, model=module_for(sites), methods=methods, seeds=seed, plan=PLAN
     )
-
-
-def method_errors(line: str, sites: Sites, seed: int) -> dict[str, float]:
-    return model_errors(simulated(line, sites, seed).models, sites)
+    return {line: model_errors(result.models_by_method[METHODS[line]], sites) for line in lines}
 
 
 def step_errors(line: str, sites: Sites, seed: int) -> dict[str, float]:
@@ -125,14 +124,27 @@ def prepared(data: str, downloads: Path) -> Sites:
 def measure(data: str, options: argparse.Namespace, results: Results) -> None:
     """Run those lines and seeds of a data set that the results lack."""
     sites = prepared(data, options.downloads)
-    kept_or_made = partial(results.kept_or_made, data, fingerprint=fingerprint(sites))
+    samples = fingerprint(sites)
+    kept_or_made = partial(results.kept_or_made, data, fingerprint=samples)
+
+    @cache
+    def of_methods(seed: int) -> dict[str, dict[str, float]]:
+        lines = [line for line in options.lines if line in METHODS]
+        lacking = [line for line in lines if not results.has(data, run_name(line, seed), samples)]
+        return method_errors(lacking, sites, seed)
+
+    def of_method(line: str, seed: int) -> dict[str, float]:
+        return of_methods(seed)[line]
+
     for line in options.lines:
         if line in BASELINES:
             search = partial(searched, line, sites, has_prior=data in ORDINARY)
             choice = kept_or_made(f"{line}-settings", make=search)
             run = partial(baseline_errors, line, sites, Choice.from_json(choice))
+        elif line in STEP_LINES:
+            run = partial(step_errors, line, sites)
         else:
-            run = partial(step_errors if line in STEP_LINES else method_errors, line, sites)
+            run = partial(of_method, line)
         for seed in options.seeds:
             errors = kept_or_made(run_name(line, seed), make=partial(run, seed))
             print(f"{data}, {line}, seed {seed}: {errors[CHOSEN]:.2f}", flush=True)

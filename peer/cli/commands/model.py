@@ -69,7 +69,7 @@ def export(
     The arrays of a Flower app go to a .npz or .safetensors file, with those of its context.state.
     That state may have samples, and --network leaves it out.
     """
-    from peer.export.formats.app_arrays import app_arrays, state_warning, write_arrays
+    from peer.export.formats.app_arrays import app_arrays, write_arrays
     from peer.export.formats.endings import format_of
     from peer.export.handing_on import common_model, risk_of
     from peer.export.model import read_model
@@ -80,8 +80,8 @@ def export(
         print(f"wrote {out} ({write_arrays(arrays, user_path(out), form)})")
         count = len(arrays.of_model) + len(arrays.of_state)
         print(f"it has the app's {count} arrays, which can reveal what they were trained on")
-        if arrays.of_state:
-            print(state_warning(out, "--network"))
+        for caveat in arrays.caveats(out, "--network"):
+            print(caveat)
         return
     if out.suffix == ".npz" and form is None:
         raise UserError(
@@ -116,7 +116,7 @@ def export(
 
 def _describe_export(learned: LearnedModel, kind: str) -> None:
     """Say how a model's file of a `kind` is used, and what its network is."""
-    from peer.export.answers.printing import without_federation
+    from peer.export.answers.origin import without_federation
     from peer.export.answers.threshold import threshold_text
 
     if kind != "safetensors":

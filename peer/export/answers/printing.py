@@ -12,12 +12,12 @@ from peer.base.user_code import HELD
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Array
 from peer.data.encoding.cells import whole
+from peer.export.answers.origin import without_federation
 from peer.export.inputs.kind import MOST_NAMES, kind_of
 from peer.learning.blend.blend import LEAST, MOST, own_encoding_in, shares_of, single_in
 from peer.learning.blend.candidates import CANDIDATES, NetworkCandidate
 from peer.learning.learner import LocalState
 from peer.learning.training.prior import PRIOR
-from peer.metrics.verdict import WITHOUT_FEDERATION
 from peer.plan.catalog import LANGUAGE_MODEL
 from peer.plan.tables.data import Scale
 
@@ -64,12 +64,6 @@ def beside_network(card: ModelCard, tensors: LocalState) -> str:
         "the bounds of the label": is_in_unit and (LEAST in tensors or MOST in tensors),
     }
     return " and ".join(name for name, is_used in uses.items() if is_used)
-
-
-def without_federation(candidate: str | None) -> str:
-    """Say that the network of a candidate's name has nothing of the federation; "" if it has."""
-    origin = WITHOUT_FEDERATION.get(candidate or "")
-    return "" if origin is None else f"the network is {origin}"
 
 
 def network_warning(card: ModelCard, tensors: LocalState, candidate: str | None) -> str:

@@ -14,6 +14,7 @@ from peer.base.files.atomic import OWNER_ONLY
 from peer.base.files.tensor_file import tensor_file
 from peer.base.files.user_files import write_output
 from peer.errors import UserError
+from peer.export.answers.origin import chosen_in, without_federation
 from peer.learning.flower.arrays import Layout
 from peer.learning.flower.state_arrays import state_arrays
 from peer.learning.learner import LocalState
@@ -23,10 +24,17 @@ from peer.storage.state import MODEL_CARD
 
 
 class AppArrays(NamedTuple):
-    """The arrays that an app exchanges, and those that it keeps in `context.state`."""
+    """The arrays that an app exchanges, and those that it keeps in `context.state`. `candidate`
+    names the network that the app's evaluation has chosen, if any."""
 
     of_model: LocalState
     of_state: LocalState
+    candidate: str | None = None
+
+    def caveats(self, out: Path, remedy: str) -> list[str]:
+        """Say if the file `out` is the model alone, and give any `state_warning`."""
+        origin = without_federation(self.candidate)
+        return [*filter(None, [origin, state_warning(out, remedy) if self.of_state else ""])]
 
 
 def app_arrays(state: Path, *, only_model: bool = False) -> AppArrays | None:
@@ -42,7 +50,7 @@ def app_arrays(state: Path, *, only_model: bool = False) -> AppArrays | None:
         return None
     of_model = layout.arrays(checkpoint.exported, checkpoint.local)
     of_state = {} if only_model else state_arrays(checkpoint.local, layout)
-    return AppArrays(of_model, of_state)
+    return AppArrays(of_model, of_state, chosen_in(checkpoint.local))
 
 
 def state_warning(out: Path, remedy: str) -> str:

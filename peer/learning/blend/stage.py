@@ -309,7 +309,7 @@ class BlendStage(FinalStage[_Choice]):
         """Return the name of the single network that the validation rows choose."""
         if keeps_initial(shares):
             return INITIAL
-        if shares.get(NETWORK, 0) > 0.5 and not self.alone.has_estimators:
+        if [*shares] == [NETWORK] and not self.alone.has_estimators:
             return NETWORK
         assert self._choice is not None and self.progress.summary is not None
         summary = self.progress.summary
@@ -317,7 +317,8 @@ class BlendStage(FinalStage[_Choice]):
         allowed = self.candidates.allowed(made, advice, summary)
         if INITIAL in allowed and INITIAL not in shares and len(allowed) > 1:
             allowed.remove(INITIAL)
-        return self._choice.best(allowed, None if is_unlike else advice.pooled)
+        training_error = partial(self.candidates.training_error, made)
+        return self._choice.best(allowed, None if is_unlike else advice.pooled, training_error)
 
     def _network(self, name: str, made: Made, t: int) -> Network:
         """Return the network of a candidate of round t, without the site's other own models."""

@@ -252,7 +252,7 @@ class Measured(Scored):
         luck = 0.0
         if rival is alone and lead.spread is not None and lead.size:
             scores = [self.judge.result(form, loader).merit for form in last]
-            luck = luck_of_training(lead.theirs, scores)
+            luck = luck_of_training(lead.theirs, scores, self._plan.rounds)
         verdict = with_lead(verdict, lead, luck, self.measure.to_score)
         if ignored := self.ignored.argument:
             return verdict.model_copy(update={"flaw": f"ignores-{ignored}", "interval": None})

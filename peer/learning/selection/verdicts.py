@@ -10,15 +10,15 @@ from peer.metrics.difference import MAX_SCORE, student
 from peer.metrics.verdict import Verdict
 
 
-def luck_of_training(alone: float, of_last_round: Sequence[float]) -> float:
+def luck_of_training(alone: float, of_last_round: Sequence[float], rounds: int) -> float:
     """Return how far the score of a model `alone` might have been from what it is, by those of its
-    last network and of its running mean.
+    last network and of its running mean, after so many `rounds`.
 
-    [choice] It is what the better of these would have added, and at least half of the way between
-    them, since the mean also lags behind.
+    [choice] It is what the better of these would have added, and at least half of what averaging
+    does. A mean that is worse lags by about a fifth of the rounds, and one round's progress counts.
     """
-    best, worst = max(of_last_round), min(of_last_round)
-    return max(best - alone, (best - worst) / 2)
+    last, mean = of_last_round[0], of_last_round[-1]
+    return max(last - alone, mean - alone, (mean - last) / 2, (last - mean) / max(2, rounds / 5))
 
 
 def with_lead(verdict: Verdict, lead: Lead, luck: float, to_shown: float) -> Verdict:

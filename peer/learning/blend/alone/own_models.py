@@ -169,7 +169,8 @@ class OwnModels:
     def _networks_of(self, track: str) -> dict[str, tuple[float, Network]]:
         """Return the networks of a track by name, each with its share; `NETWORK` has the larger."""
         model = self.model
-        last = model.last(model.judged or TRIAL) if track == TRIAL else model.last()
+        # Halfway, a mean would flatter it beside the federated network, whose rate is still high.
+        last = model.last_forms(model.judged or TRIAL)[0] if track == TRIAL else model.last()
         if model.best is None:
             return {NETWORK: (1.0, self._finished(last, track))}
         share, factor_of_best, factor_of_last, is_best_sure = self._mixture(model.best)
@@ -322,10 +323,6 @@ class OwnModels:
             return None
         errors_of = partial(row_errors, self._scorer, data)
         better, least = None, errors_of(outputs)
-        if self._plan.tailored and NETWORK in self.shares:
-            last = self._alone_with(self.model.last_forms()[0])
-            if overfitting.is_clearly_worse(least, errors := errors_of(self.tested(last))):
-                better, least = last, errors
         if may_know_task(self._plan):
             brought = Blend({INITIAL: 1.0}, {INITIAL: self._shared.initial()})
             errors, of_constant = errors_of(self.tested(brought)), self._errors_of_constant(data)
@@ -333,7 +330,11 @@ class OwnModels:
                 of_constant, errors, level=0.01
             )
             if knows_task and errors.sum() < least.sum():
-                better = brought
+                better, least = brought, errors
+        if self._plan.tailored and NETWORK in self.shares:
+            last = self._alone_with(self.model.last_forms()[0])
+            if overfitting.is_clearly_worse(least, errors_of(self.tested(last))):
+                better = last
         return better
 
     @property

@@ -6,7 +6,7 @@ Validation samples choose. Test samples only tell what the choice costs.
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 
 import numpy as np
@@ -134,23 +134,34 @@ class NetworkChoice:
             )
         return found
 
-    def best(self, allowed: Sequence[str], pooled: ErrorSummary | None) -> str:
+    def best(
+        self,
+        allowed: Sequence[str],
+        pooled: ErrorSummary | None,
+        training_error: Callable[[str], float],
+    ) -> str:
         """Return the network among the `allowed` candidates that has the least validation error.
-        The site's own one must be clearly better than all others."""
-        own = self._summary
+        The site's own one must be clearly better than all others. `training_error` returns the mean
+        error of a finished candidate on the site's training samples."""
+        summary = self._summary
         # Only networks give evidence, so that models from sums do not change the choice.
-        networks = [n for n in own.names if isinstance(CANDIDATES.get(n), NetworkCandidate)]
+        networks = [n for n in summary.names if isinstance(CANDIDATES.get(n), NetworkCandidate)]
         names = [*dict.fromkeys([*networks, self._entry(NETWORK)])]
         if pooled is not None:
             pooled = pooled.only([name for name in networks if name in pooled.names])
-        places = {names.index(self._entry(name)): name for name in networks if name in allowed}
-        own = own.only(names)
-        federated = [place for place, name in places.items() if name != NETWORK]
+        summary = summary.only(names)
+        federated = [names.index(name) for name in networks if name in allowed and name != NETWORK]
         if not federated:
             return NETWORK
-        best, alone = weights.best_of(own, pooled, federated), names.index(self._entry(NETWORK))
-        is_alone = alone in places and weights.is_clearly_better(own, pooled, alone, best)
-        return places[alone if is_alone else best]
+        best, alone = weights.best_of(summary, pooled, federated), names.index(self._entry(NETWORK))
+        if NETWORK not in allowed:
+            return names[best]
+        # [choice] Halfway, a federated network is still far from its end. So it gets a margin,
+        # unless it has not even learned the site's samples, as where labels conflict.
+        has_learned = training_error(names[best]) < summary.products[alone, alone]
+        factor = weights.WORSE if has_learned else 1.0
+        is_alone = weights.is_clearly_better(summary, pooled, alone, best, factor=factor)
+        return NETWORK if is_alone else names[best]
 
     def record(
         self, name: str, network: Network, blend: Blend, shares: Mapping[str, float]

@@ -200,6 +200,10 @@ class SiteCandidates:
         errors = self.alone.errors(Blend({FEDERATED: 1.0}, {FEDERATED: federated}), self._all_rows)
         return {weights.ON_ALL: np.full(shape, np.sqrt(np.square(errors).mean()))}
 
+    def training_error(self, made: Made, name: str) -> float:
+        """Return the mean squared error of a finished candidate on the site's samples."""
+        return float(np.square(self.alone.errors(made(name), self._all_rows)).sum(axis=1).mean())
+
     @property
     def _all_rows(self) -> Indices:
         count = len(self._data.train_y)

@@ -230,9 +230,11 @@ def best_of(own: ErrorSummary, pooled: ErrorSummary | None, allowed: Sequence[in
     return alone if is_far_worse(errors[advised], errors[alone]) else advised
 
 
-def is_clearly_better(own: ErrorSummary, pooled: ErrorSummary | None, one: int, other: int) -> bool:
+def is_clearly_better(
+    own: ErrorSummary, pooled: ErrorSummary | None, one: int, other: int, *, factor: float
+) -> bool:
     """Tell whether the candidate at `one` place clearly errs less than the `other`: far less on the
-    site's own rows, or on those of all sites beyond a level of 5 %.
+    site's own rows, or by a `factor` on those of all sites, at a level of 5 %.
 
     Where two answers differ by d, the difference of their squared errors has a variance of at most
     4 |d|^2 times the squared error of a row.
@@ -244,7 +246,7 @@ def is_clearly_better(own: ErrorSummary, pooled: ErrorSummary | None, one: int, 
     rows = own.rows
     if pooled is not None and pooled.basic == own.basic:
         rows += min(BORROWED, pooled.rows)
-    gain = g[other, other] - g[one, one]
+    gain = g[other, other] - factor * g[one, one]
     distance = g[other, other] - 2 * g[one, other] + g[one, one]
     variance = 4 * max(distance, 0) * g[one, one] / max(rows, 1)
     return bool(gain > NormalDist().inv_cdf(0.95) * math.sqrt(variance))
