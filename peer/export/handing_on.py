@@ -14,6 +14,7 @@ from peer.errors import UserError
 from peer.export.inputs.table_tools import table_tools
 from peer.export.learned import LearnedModel, model_of_tensors
 from peer.learning.blend.blend import shares_of, within
+from peer.learning.blend.candidates import NETWORK
 from peer.learning.build import rebuild
 from peer.learning.learner import (
     ATTRIBUTES,
@@ -31,8 +32,8 @@ from peer.storage.run_directory import COMMON, MODELS, PLAN
 from peer.storage.runs.rows import read_metrics
 from peer.storage.sums import HELD
 
-_COMMON = "peer export --common writes the federation's common model alone"
-_AS_NEIGHBOURS_GET_IT = "this site's network as its neighbours get it"
+_COMMON = "with --common, peer export leaves out this site's own parts"
+_AS_NEIGHBOURS_GET_IT = "the federated network as this site has shared it"
 _RISK_OF_NETWORK = "a network can reveal rows that it was trained on"
 
 
@@ -119,12 +120,21 @@ def _model_of(
     return common
 
 
+def unused_by_site(learned: LearnedModel) -> str:
+    """Say that a site's common network does not suit it; "" unless it has preferred its own."""
+    if learned.candidate != NETWORK:
+        return ""
+    return "this site does better with its model alone, so the network may not suit sites like it"
+
+
 def _described(learned: LearnedModel, source: str, remarks: list[str]) -> str:
     if (base := learned.card.base) is not None and base.folder is not None:
         remarks = [*remarks, f"it names the folder of its pretrained model, {base.folder}"]
     if names := _attributes_of(learned):
         lack = f"it lacks {names}, which the step has set here and which stays here"
         remarks = [*remarks, lack]
+    if warning := unused_by_site(learned):
+        remarks = [*remarks, warning]
     what = f"it is the common model, {source}, without this site's own parts"
     return "; ".join([what, *remarks])
 

@@ -35,7 +35,7 @@ from peer.learning.task_check import TASK_METRICS
 from peer.plan.catalog import HUB
 from peer.storage.checkpoint import Checkpoint, completed, follow_layout, usable_checkpoint
 from peer.storage.model_files import read_model_file
-from peer.storage.run_directory import replica_states
+from peer.storage.run_directory import COMMON, MODELS, replica_states
 from peer.storage.state import MODEL_CARD
 from peer.system.files import read_whole
 from peer.wording import either, flag
@@ -55,6 +55,12 @@ def model_in(
 
     checkpoint = usable_checkpoint(state)
     if checkpoint is None:
+        if state.suffix == ".safetensors" and not state.exists():
+            raise UserError(f"there is no file {state}", "check its name")
+        if (state / COMMON).is_dir() or any(state.glob(f"{MODELS}/*/*.safetensors")):
+            raise UserError(
+                f"{state} is the folder of a simulation", f"name a file in {state / MODELS}"
+            )
         if replicas := replica_states(state):
             raise UserError(
                 f"{state} holds {len(replicas)} replicas", f"give one as the state: {replicas[0]}"
@@ -138,7 +144,7 @@ def model_of_export(
         if lacks_factory or card.sources.task not in (*TASK_METRICS, task):
             raise UserError(
                 f"{path} names code of its own, which a file may not run",
-                "use the state directory, or give its class to load_model as the argument model"
+                "name its class: " + either("--model MODULE:CLASS", python="model=Net")
                 if lacks_factory
                 else "if you trust it: "
                 + either("peer predict ", python="")

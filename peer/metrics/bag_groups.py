@@ -138,7 +138,8 @@ def groups_of_bags(
     """Return the groups; None if the method forms none, until two sites have a usable model, or
     while nobody has looked whether two of the groups belong together. `verdicts` are by site."""
     first = max(plan.rounds, _FIRST_SEARCH) if plan.groups_by_gain else plan.rounds
-    settled = sorted(bag for bag in bags if bag.t >= first)
+    of_site = verdicts or {}
+    settled = sorted(_as_ended(plan, bag, of_site.get(bag.site)) for bag in bags if bag.t >= first)
     if not settled or not forms_groups(plan):
         return None
     # Nobody keeps a device that has been away, and that says nothing of its data.
@@ -153,9 +154,15 @@ def groups_of_bags(
     if len(groups) == 1:  # sites can confirm borders and still disagree on where these run
         has_borders = 2 * told.total() > len(settled)
         return BagGroups(plan.method, plan.groups_by_gain, groups, differ if has_borders else None)
-    of_site = verdicts or {}
     gains = tuple(_gain([of_site[i] for i in group if i in of_site]) for group in groups)
     return BagGroups(plan.method, plan.groups_by_gain, groups, differ, gains)
+
+
+def _as_ended(plan: Plan, bag: LastBag, verdict: Verdict | None) -> LastBag:
+    """Without validation samples a site never leaves all partners. But if it has ended with only
+    its model alone, it keeps none of them."""
+    has_fallen_back = plan.groups_by_gain and verdict is not None and verdict.is_own_only
+    return bag._replace(members=()) if has_fallen_back else bag
 
 
 def _gain(verdicts: Sequence[Verdict]) -> str | None:

@@ -32,7 +32,7 @@ STEP_FAILS = "step-fails"
 AT_CHANCE = "at-chance"
 """That of the warning that the test rows show a model to have learned next to nothing."""
 WITHOUT_FEDERATION = {
-    "network": "the model alone, which this site trained without the federation",
+    "network": "the model alone, which the site trained without the federation",
     "initial": "the module as it was brought, without the federation's training",
 }
 """What a single network is that has nothing of the federation, by the name of its candidate."""
@@ -170,6 +170,13 @@ class Verdict(BaseModel):
         """Whether the exported model is a blend of models that were all trained alone."""
         used = {name for name, weight in self.parts.items() if weight > 0}
         return bool(used) and used <= self.own_parts
+
+    @property
+    def is_network_alone(self) -> bool:
+        """Whether the network that the site would deploy is its model alone."""
+        if self.network is not None:
+            return self.network.candidate == "network"
+        return self.measured_by == "evaluate" and "network" in self.parts
 
     @property
     def has_sums(self) -> bool:

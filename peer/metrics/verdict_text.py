@@ -278,7 +278,7 @@ def gain_line(plan: Plan, told: PeerVerdict) -> str:
 
 def warning_lines(plan: Plan, verdicts: Sequence[PeerVerdict]) -> list[str]:
     """Name the peers at chance. Then return the warnings of the first `NAMED` further peers that
-    have some, and name the others."""
+    have some, and name the others, and those whose network is their model alone."""
     at_chance = [told for told in verdicts if told.verdict.is_at_chance]
     warned = [told for told in verdicts if told.verdict.warnings and not told.verdict.is_at_chance]
     found = [_chance_line(plan, at_chance, len(verdicts))] if at_chance else []
@@ -292,6 +292,8 @@ def warning_lines(plan: Plan, verdicts: Sequence[PeerVerdict]) -> list[str]:
             told.index for told in (*at_chance, *others) if kind in told.verdict.warnings
         ]:
             found.append(f"{peer_names(plan, indices)}: {text}")
+    if alone := [told.index for told in verdicts if told.verdict.is_network_alone]:
+        found.append(f"{peer_names(plan, alone)}: the network is {WITHOUT_FEDERATION['network']}")
     return [f"Warning for {text}" for text in found]
 
 

@@ -164,7 +164,7 @@ def _check_choices(plan: Plan, measured: Measured) -> None:
         if measured.for_choices is not None:
             compared = "are compared on the first training batches, if evaluate takes these"
         warn_once(
-            f"without a validation loader, other peers' networks {compared}, "
+            f"without a validation loader, other peers' networks {compared}; "
             f"{WITHOUT_VALIDATION}; to let evaluate choose, {hint}"
         )
 

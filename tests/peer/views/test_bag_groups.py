@@ -139,3 +139,11 @@ def test_status_names_the_remedy_for_the_loss_of_a_bare_method(sites):
 def test_the_remedy_is_one_that_the_plan_allows(keys, remedy):
     (line,) = remedy_lines(own_plan("cfl", **keys), [PeerVerdict(0, LOSS, ())], is_trial=True)
     assert f"With {remedy}, each" in for_python(line, ["methods"])
+
+
+def test_a_site_that_has_fallen_back_and_is_left_out_is_in_no_group():
+    plan = own_plan()
+    members = {0: (1, 2), 1: (0, 2), 2: (0, 1), 3: (0, 1, 2)}
+    bags = [LastBag(site, 100, bag) for site, bag in members.items()]
+    fallen_back = {3: GAIN.model_copy(update={"parts": {"network": 1.0}})}
+    assert groups_of_bags(plan, bags, fallen_back).groups == ((0, 1, 2), (3,))

@@ -13,7 +13,7 @@ from peer.base.names import shown
 from peer.compute.surroundings import plain_torch
 from peer.data.encoding.cells import canonical
 from peer.errors import PanmeshWarning, UserError
-from peer.export.handing_on import common_network
+from peer.export.handing_on import common_network, unused_by_site
 from peer.export.model import LearnedModel
 from peer.export.python_terms import in_python_terms
 from peer.learning.learner import LocalState
@@ -100,17 +100,19 @@ class SitesResult:
     _shared: dict[str, LocalState | None] = field(default_factory=dict)
 
     def common_model(self, site: str) -> LearnedModel:
-        """Return the network of a site's group, without the fine-tuning or the class prior of any
-        site. It is what `peer export --common --network` writes, and what a site without data can
-        begin with.
+        """Return the model of a site's group, without any site's fine-tuning or class prior.
 
+        Its `network()` is what `peer export --common --network` writes, and what a site without
+        data can begin with. A PanmeshWarning says if the site itself does better without it.
         Raises UserError unless the sites have shared the whole of your own module.
         """
         if (shared := self._shared[site]) is None:
             raise UserError(
                 "there is no common network: the sites have not shared a whole module of yours",
-                "take a site's own model from models",
+                "take a site's own model from models; a device can export a table's common one",
             )
+        if warning := unused_by_site(self.models[site]):
+            warnings.warn(warning, PanmeshWarning, stacklevel=2)
         with plain_torch(), in_python_terms():
             return common_network(self.models[site], shared)
 
