@@ -15,10 +15,12 @@ def luck_of_training(alone: float, of_last_round: Sequence[float], rounds: int) 
     last network and of its running mean, after so many `rounds`.
 
     [choice] It is what the better of these would have added, and at least half of what averaging
-    does. A mean that is worse lags by about a fifth of the rounds, and one round's progress counts.
+    does. A mean that is worse lags by about a fifth of the rounds, and half a round's progress
+    counts.
     """
     last, mean = of_last_round[0], of_last_round[-1]
-    return max(last - alone, mean - alone, (mean - last) / 2, (last - mean) / max(2, rounds / 5))
+    of_one_round = (last - mean) / max(1, rounds / 5)
+    return max(last - alone, mean - alone, (mean - last) / 2, of_one_round / 2)
 
 
 def with_lead(verdict: Verdict, lead: Lead, luck: float, to_shown: float) -> Verdict:
