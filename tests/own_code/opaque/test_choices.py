@@ -155,11 +155,8 @@ def test_the_interval_allows_for_the_luck_of_training_alone():
         rival, _ = choosing.whole.best_alone(alone, choosing.alone.last_forms()[0])
         lead = judge.lead(choosing.whole.network(model), rival, tests)
         last, mean = (judge.lead(one, alone, tests).size for one in choosing.alone.last_forms())
-        luck = (
-            max(last, mean, (mean - last) / 2, (last - mean) / 2.4)
-            if lead.size and rival is alone
-            else 0
-        )
+        luck = max(last, mean, (mean - last) / 2, (last - mean) / 2.4)
+        luck *= bool(lead.size) and rival is alone
         low, high = scores.verdict.interval
         assert (high - low) / 2 == pytest.approx(math.hypot(lead.spread.margin, 1.96 * luck))
         widened += luck != 0
