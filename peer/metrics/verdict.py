@@ -172,10 +172,8 @@ class Verdict(BaseModel):
         return bool(used) and used <= self.own_parts
 
     @property
-    def is_network_alone(self) -> bool:
-        """Whether the network that the site would deploy is its model alone."""
-        if self.network is not None:
-            return self.network.candidate == "network"
+    def has_chosen_alone(self) -> bool:
+        """Whether the user's own score has chosen the model alone as the site's network."""
         return self.measured_by == "evaluate" and "network" in self.parts
 
     @property

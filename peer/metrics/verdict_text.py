@@ -278,7 +278,7 @@ def gain_line(plan: Plan, told: PeerVerdict) -> str:
 
 def warning_lines(plan: Plan, verdicts: Sequence[PeerVerdict]) -> list[str]:
     """Name the peers at chance. Then return the warnings of the first `NAMED` further peers that
-    have some, and name the others, and those whose network is their model alone."""
+    have some, and name the others, and those whose `evaluate` has chosen the model alone."""
     at_chance = [told for told in verdicts if told.verdict.is_at_chance]
     warned = [told for told in verdicts if told.verdict.warnings and not told.verdict.is_at_chance]
     found = [_chance_line(plan, at_chance, len(verdicts))] if at_chance else []
@@ -292,7 +292,7 @@ def warning_lines(plan: Plan, verdicts: Sequence[PeerVerdict]) -> list[str]:
             told.index for told in (*at_chance, *others) if kind in told.verdict.warnings
         ]:
             found.append(f"{peer_names(plan, indices)}: {text}")
-    if alone := [told.index for told in verdicts if told.verdict.is_network_alone]:
+    if alone := [told.index for told in verdicts if told.verdict.has_chosen_alone]:
         found.append(f"{peer_names(plan, alone)}: the network is {WITHOUT_FEDERATION['network']}")
     return [f"Warning for {text}" for text in found]
 
@@ -307,11 +307,17 @@ def _chance_line(plan: Plan, at_chance: Sequence[PeerVerdict], total: int) -> st
     return f"{who if count > 1 else peer_title(plan, first.index)}: the model {warning}"
 
 
-def overall_lines(verdicts: Sequence[PeerVerdict], headline: Headline = MIXED) -> list[str]:
+def overall_lines(
+    verdicts: Sequence[PeerVerdict], headline: Headline = MIXED, plan: Plan | None = None
+) -> list[str]:
     """Return the lines above a table of at least one verdict: the federation's, if there is one,
-    and the counts. The `headline` names the number of a user's `evaluate`."""
+    and the counts. The `headline` names the number of a user's `evaluate`, and a `plan` the sites
+    whose single network was made without the federation."""
     counts = count_verdicts(told.verdict for told in verdicts)["verdicts"]
-    return [*_overall(headline, counts), *_network_lines(headline, counts)]
+    networks = {told.index: told.verdict.network for told in verdicts}
+    apart = [index for index, one in networks.items() if one and one.is_without_federation]
+    names = peer_names(plan, apart) if plan is not None and apart else ""
+    return [*_overall(headline, counts), *_network_lines(headline, counts, names)]
 
 
 def summary_lines(headline: Headline, counts: Mapping[str, Any]) -> list[str]:
@@ -331,14 +337,14 @@ def summary_lines(headline: Headline, counts: Mapping[str, Any]) -> list[str]:
     return [*federation, *_network_lines(headline, counts), text]
 
 
-def _network_lines(headline: Headline, counts: Mapping[str, Any]) -> list[str]:
+def _network_lines(headline: Headline, counts: Mapping[str, Any], names: str = "") -> list[str]:
     """Return the mean score of the single networks beside that of the ensembles, if it is known."""
     if not (networks := counts.get("networks")) or counts["federated_mean"] is None:
         return []
     text = f"Single networks: mean {headline.text(networks['mean'])}"
     text += f", where the ensembles have {headline.format(counts['federated_mean'])}"
     if count := networks["without_federation"]:
-        text += f". At {_peers(count)}, the network was made without the federation"
+        text += f". At {names or _peers(count)}, the network was made without the federation"
     return [text]
 
 

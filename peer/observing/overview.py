@@ -181,7 +181,7 @@ def gain_lines(log: FederationLog) -> list[str]:
     plan, summed = log.plan, [verdict_text.summed_line(log.overall)] if log.overall else []
     of_app = app_text.row_lines(map(log.last, log.members))
     if verdicts := log.verdicts():
-        return [*of_app, *(summed or verdict_text.overall_lines(verdicts, log.headline))]
+        return [*of_app, *(summed or verdict_text.overall_lines(verdicts, log.headline, log.plan))]
     if of_app:
         return of_app
     if not plan.has_verdict:

@@ -65,7 +65,7 @@ def verdict_table(
         caption += [group_text.MAY_BE_CHANCE] if partners_may_be_chance(plan) else []
     return VerdictTable(
         verdicts,
-        verdict_text.overall_lines(verdicts, headline_of(plan)),
+        verdict_text.overall_lines(verdicts, headline_of(plan), named),
         verdict_text.warning_lines(named, verdicts),
         intervals.STYLE + intervals.comparison(named, verdicts, pooled=pooled),
         Sheet(" ".join(caption), columns, [], [None] * len(listed)),

@@ -56,7 +56,7 @@ def rows_of(output):
 
 def test_partial_runs_on_a_copy_of_the_source_make_one_table(command, script, monkeypatch):
     assert "samples differ from those on which results.md was measured" in command("--lines auto")
-    monkeypatch.setattr(script("real_devices"), "simulated", None)  # auto must not run again
+    monkeypatch.setattr(script("real_devices"), "method_errors", None)  # auto must not run again
     rows = rows_of(command("--lines auto fedavg alone pooled"))
 
     assert len(rows) == 5

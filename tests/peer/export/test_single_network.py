@@ -292,7 +292,7 @@ def test_every_output_says_that_a_network_is_the_model_alone(code, tmp_path):
     export = f"export --state {tmp_path}/models/auto/s0.safetensors --model {__name__}:wide"
     assert said in peer(f"{export} --out {tmp_path}/a.safetensors")
     assert said in peer(f"{export} --out {tmp_path}/a.safetensors --network")
-    assert "Warning for s0, s1: the network is the model alone" in str(result)
+    assert re.search("s0, s1[:,] the network .* without the federation", str(result))
     of_common = peer(f"{export} --out {tmp_path}/a.safetensors --common")
     assert "does better with its model alone" in of_common
     with pytest.warns(panmesh.PanmeshWarning, match="does better with its model alone"):
