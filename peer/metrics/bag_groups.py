@@ -161,7 +161,10 @@ def groups_of_bags(
 def _as_ended(plan: Plan, bag: LastBag, verdict: Verdict | None) -> LastBag:
     """Without validation samples a site never leaves all partners. But if it has ended with only
     its model alone, it keeps none of them."""
-    has_fallen_back = plan.groups_by_gain and verdict is not None and verdict.is_own_only
+    if not plan.groups_by_gain or verdict is None:
+        return bag
+    # A site that keeps the module which it has brought has shown no conflict.
+    has_fallen_back = verdict.is_own_only and "network" in verdict.parts
     return bag._replace(members=()) if has_fallen_back else bag
 
 

@@ -147,3 +147,6 @@ def test_a_site_that_has_fallen_back_and_is_left_out_is_in_no_group():
     bags = [LastBag(site, 100, bag) for site, bag in members.items()]
     fallen_back = {3: GAIN.model_copy(update={"parts": {"network": 1.0}})}
     assert groups_of_bags(plan, bags, fallen_back).groups == ((0, 1, 2), (3,))
+    brought = GAIN.model_copy(update={"parts": {"initial": 1.0}, "own_parts": {"initial"}})
+    together = [LastBag(site, 100, tuple({0, 1, 2} - {site})) for site in range(3)]
+    assert groups_of_bags(plan, together, dict.fromkeys(range(3), brought)).groups == ((0, 1, 2),)
