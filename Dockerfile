@@ -10,7 +10,7 @@ FROM ${PYTHON_IMAGE} AS libraries
 ARG TORCH_INDEX=https://download.pytorch.org/whl/cpu
 RUN useradd --uid 10001 --no-create-home --home-dir /state panmesh \
     && install --directory --owner panmesh --group panmesh --mode 0700 \
-        /state /federation /authority /packages /project
+        /state /states /federation /authority /packages /project
 ENV PATH=/opt/panmesh/bin:$PATH
 WORKDIR /src
 COPY constraints.txt deploy/image/install-torch.sh deploy/image/tidy.sh ./
@@ -45,7 +45,7 @@ COPY --from=build /requirements.txt /opt/panmesh/requirements.txt
 USER panmesh
 RUN [ ! -s /opt/panmesh/requirements.txt ] || pip install --requirement /opt/panmesh/requirements.txt
 COPY --from=build --chown=panmesh /built/opt/panmesh /opt/panmesh
-COPY --chown=panmesh deploy/image/enter.sh deploy/image/probe.sh /opt/panmesh/
+COPY --chown=panmesh deploy/image/enter.sh deploy/image/hold-state.sh deploy/image/probe.sh /opt/panmesh/
 # One thread a peer: containers share the machine's cores, and one thread repeats bit by bit.
 ENV OMP_NUM_THREADS=1 \
     PYTHONUNBUFFERED=1 \

@@ -2,16 +2,17 @@
 #   docker compose up --build --scale peer=8       (docker-compose 1.29 does as well)
 #   docker compose stop                            stops it, as Ctrl-C does
 #   docker compose start                           resumes it, with its keys and rounds
+#   docker compose down                            removes the containers; the next up resumes
 #   docker compose down --volumes                  ends it and forgets the state
 # With your own module and data, from ./mine/net.py and ./mine/site-0.npz, site-1.npz and so on:
 #   FOLDER=./mine PANMESH_MODEL=net:Net PANMESH_DATA='site-{index}.npz' docker compose up --scale peer=3
 # With a Flower app. Either way, the folder's requirements.txt or pyproject.toml is installed:
 #   FOLDER=./my-app PANMESH_FLOWER=. docker compose up --build --scale peer=8
 # PLAN is any plan file; if it has an n, scale to that. TORCH_INDEX is where the build of the image
-# takes torch from: the CPU build of PyTorch's own index; empty: wherever pip looks anyway. Every
-# container has a state volume of its own: replicas that shared one would take each other for
-# themselves. What lets them trust each other is made once, in volumes: the federation file, which all
-# have, and the secret keys of root and bootstrap node, which no peer sees. More: docs/guides/containers.md.
+# takes torch from: the CPU build of PyTorch's own index; empty: wherever pip looks anyway. Each peer
+# holds a folder of its own in the volume `states`. What lets the containers trust each other is made
+# once, in volumes: the federation file, which all have, and the secret keys of root and bootstrap node,
+# which no peer sees. More: docs/guides/containers.md.
 
 x-contained: &contained
   image: panmesh
@@ -120,8 +121,6 @@ x-own: &own
 
 services:
   # Before anything else starts: can the plan be run, with this code and these data? Then the keys, once.
-  # Replicas can only have volumes without names, which no container mounts again after `down`. This
-  # /state is lost with theirs, and so tells when the node would wait for peers that never return.
   setup:
     <<: *own
     build:
@@ -145,9 +144,9 @@ services:
         [ -e /state/begun ] || find /project -mindepth 1 -delete
         python -I -m bootstrap.cli.packages into-volume
         sh /opt/panmesh/enter.sh python -P -m bootstrap.cli.compose check
-        if [ -e /node/registry.json ] && [ ! -e /state/begun ]; then
-          echo "error: the containers were removed, and the peers' keys and rounds with them" >&2
-          echo "hint: begin anew after docker compose down --volumes; to pause, use stop and start" >&2
+        if [ -e /node/registry.json ] && [ ! -e /state/begun ] && [ ! -e /states/0 ]; then
+          echo "error: the peers' keys and rounds are gone, and the node would wait for them" >&2
+          echo "hint: begin anew after docker compose down --volumes" >&2
           exit 2
         fi
         touch /state/begun
@@ -161,6 +160,7 @@ services:
       - federation:/federation
       - authority:/authority
       - node:/node:ro
+      - states:/states:ro
       - /state
 
   bootstrap:
@@ -205,13 +205,12 @@ services:
         condition: service_completed_successfully
       bootstrap:
         condition: service_started
-    entrypoint: ["sh", "/opt/panmesh/enter.sh", "peer"]
+    entrypoint: ["sh", "/opt/panmesh/enter.sh", "sh", "/opt/panmesh/hold-state.sh", "peer"]
     # Others dial the container's own address on the network of the project, hence advertise auto.
     command:
       - --bootstrap=bootstrap:7700
       - --listen=0.0.0.0:7701
       - --advertise=auto
-      - --state=/state
       - --federation=/federation/federation.toml
     mem_limit: ${MEMORY_LIMIT:-768m}
     restart: on-failure:3
@@ -221,6 +220,7 @@ services:
       - /project
       - packages:/packages:ro
       - federation:/federation:ro
+      - states:/states
       - /state
 
   # This starts when all peers run. It tells their number to the node, or says that the plan has another.
@@ -283,3 +283,4 @@ volumes:
   authority:
   node:
   packages:
+  states:

@@ -6,29 +6,29 @@ and the project's DNS then has an address for each of them.
 
 from __future__ import annotations
 
-import json
 import logging
 import os
 import socket
 import sys
 import time
 from contextlib import suppress
-from hashlib import sha256
 from importlib.metadata import PackageNotFoundError
 from typing import Final
 
 from bootstrap.containers import mounts
+from bootstrap.containers.beginning import changed_since, note_beginning
 from bootstrap.containers.plan import ask_code, needs_count, plan_for, stated_keys, written_keys
 from bootstrap.containers.variables import check_settings, peer_settings
 from bootstrap.registry.last_start import LastStart, check_continues
 from bootstrap.registry.results import plan_in
-from peer.base.files.atomic import write_atomically
+from peer.base.names import shown
 from peer.base.user_code import import_module, with_place
 from peer.cli.process import end_by_exception, run_command
 from peer.errors import MetricError, StateError, UserError
 from peer.network.wire import coding
 from peer.plan import Plan
 from peer.plan.history import adjusted
+from peer.plan.periods import OPEN
 from peer.runtime.start.plan_check import check_plan
 from peer.settings import PeerSettings
 from peer.text.terminal import print
@@ -111,24 +111,22 @@ def _rehearse_app(settings: PeerSettings, plan: Plan) -> None:
 
 
 def _check_resumption(plan: Plan) -> None:
-    """Raise UserError for a plan by which the node cannot go on, and warn of other code or data."""
+    """Raise UserError for a plan, code or data with which the federation cannot go on."""
     last = LastStart.of(mounts.NODE)
-    # Hashes, since a run config may hold a token.
-    given = {name: sha256(os.fsencode(os.getenv(name, ""))).hexdigest() for name in _OF_RESULTS}
     if last is None or not mounts.BEGUN_WITH.exists():
-        write_atomically(mounts.BEGUN_WITH, json.dumps(given))
+        note_beginning(_OF_RESULTS)
     if last is None:
         return
     try:
         check_continues(mounts.NODE, plan_in(mounts.NODE, adjusted(plan, last.plan)))
     except StateError as error:
         raise UserError(error.message, f"give the variables of before, or {_ANEW}") from None
-    before = json.loads(mounts.BEGUN_WITH.read_bytes())
-    if changed := [name for name in given if given[name] != before.get(name)]:
-        print(
-            f"warning: this federation began with another {' and '.join(changed)}, and repeats no "
-            f"round, so its results mix both; if you want a new experiment, {_ANEW}",
-            file=sys.stderr,
+    # Peers that learn without an end take up new samples and code by themselves.
+    if changed := changed_since(_OF_RESULTS, with_files=plan.until != OPEN):
+        raise UserError(
+            f"{shown(changed)} changed since this federation began, and it repeats no round, so "
+            "its results would not be those of the new code or data",
+            f"undo that to go on, or copy the states and {_ANEW}",
         )
 
 

@@ -16,7 +16,7 @@ _REFUSED_FOR: Final = {
         "BOOTSTRAP_ADVERTISE", "BOOTSTRAP_RELAY_LIMIT",
     ),
     "each container has its own address": ("LISTEN", "ADVERTISE", "BOOTSTRAP_LISTEN"),
-    "each container has its own volume": ("STATE", "BOOTSTRAP_STATE"),
+    "each container has its own folder in a volume": ("STATE", "BOOTSTRAP_STATE"),
     "setup makes the keys": ("FEDERATION", "BOOTSTRAP_FEDERATION", "BOOTSTRAP_KEY"),
     "PLAN names the plan": ("PLAN", "BOOTSTRAP_PLAN"),
     "--scale makes the peers, and the node numbers them": ("INDEX", "REPLICAS"),

@@ -2,6 +2,7 @@
 #   probe.sh          exits with 0 unless the peer or node is frozen
 #   probe.sh ready    and only if it has also found a peer, and is not stuck
 state=${PANMESH_STATE:-/state}
+[ ! -L /tmp/state ] || state=${PANMESH_STATE:-/tmp/state}  # see hold-state.sh
 [ ! -d "$state/replica-0" ] || replicas='replica-*'
 
 for file in "$state"/${replicas:-.}/health.json; do

@@ -58,9 +58,9 @@ def test_the_example_of_the_readme_from_no_image_to_results(
     assert float(mean[1]) > 80
     assert "2 groups" in output
     assert warnings_at_start(output) == []
-    project.shell(documented("docs/guides/containers.md", "{}:/state/models"), folder=tmp_path)
+    models = models_in(copied_states(project, tmp_path))
     for index in range(4):
-        tensors = load_file(tmp_path / f"models/peer-{index:03}.safetensors")
+        tensors = load_file(models[f"peer-{index:03}.safetensors"])
         assert tensors["0.weight"].shape == (8, 1, 3, 3)
 
 
@@ -72,10 +72,8 @@ def test_the_demo_finds_its_clusters(image: None, project: Project, tmp_path: Pa
         codes = [state["ExitCode"] for state in project.states(service)]
         assert codes == [0] * (PEERS if service == "peer" else 1), output[-5000:]
 
-    states = tmp_path / "states"
-    states.mkdir()
-    project.shell(documented("docs/guides/containers.md", ":/state states/"), folder=tmp_path)
-    summary = merge(sorted(states.iterdir()), tmp_path / "run")
+    states = copied_states(project, tmp_path)
+    summary = merge(states, tmp_path / "run")
     assert summary["finished"] == PEERS
     assert summary["precision"] == 1.0
     assert summary["clusters_found"] == 2
@@ -92,14 +90,16 @@ def test_the_demo_finds_its_clusters(image: None, project: Project, tmp_path: Pa
         pytest.approx(float(row[2]) / 100, abs=6e-4) for row in rows
     ]
 
-    project.shell(documented("docs/guides/containers.md", "{}:/state/models"), folder=tmp_path)
-    models = sorted(path.name for path in (tmp_path / "models").iterdir())
-    assert models == [f"peer-{i:03}.safetensors" for i in range(PEERS)]
+    assert sorted(models_in(states)) == [f"peer-{i:03}.safetensors" for i in range(PEERS)]
 
-    # What is finished stays so: the same results, and how to begin anew.
+    # What is finished stays so, also without its containers: the same keys, the same results, and
+    # how to begin anew.
+    project.run("down")
     again = project.run("up", "--scale", f"peer={PEERS}", timeout=RUN_SECONDS)
     assert "has finished before; to begin anew" in again
     assert table(again) == table(output)
+    for before, after in zip(states, copied_states(project, tmp_path / "again"), strict=True):
+        assert (after / "identity.pem").read_bytes() == (before / "identity.pem").read_bytes()
 
 
 def test_an_own_module_learns_from_a_file_for_each_peer(
@@ -119,9 +119,9 @@ def test_an_own_module_learns_from_a_file_for_each_peer(
     assert "own step in round 2" in said_by("peer", output)
     worst = next(row for row in table(output) if row[0] == "worst")
     assert float(worst[1]) > 85
-    project.shell(documented("docs/guides/containers.md", "{}:/state/models"), folder=tmp_path)
+    models = models_in(copied_states(project, tmp_path))
     for index in range(3):
-        tensors = load_file(tmp_path / f"models/peer-{index:03}.safetensors")
+        tensors = load_file(models[f"peer-{index:03}.safetensors"])
         assert tensors["mine.0.weight"].shape == (16, 8)
 
 
@@ -144,10 +144,14 @@ def test_a_folder_that_cannot_be_read_ends_before_anything_starts(
 
 
 def copied_states(project: Project, folder: Path) -> list[Path]:
-    """Return copies of the peers' state directories, by the ids of their containers."""
-    (folder / "states").mkdir(parents=True)
-    project.shell(documented("docs/guides/containers.md", ":/state states/"), folder=folder)
+    """Return copies of the peers' state directories."""
+    folder.mkdir(exist_ok=True)
+    project.shell(documented("docs/guides/containers.md", ":/states ."), folder=folder)
     return sorted((folder / "states").iterdir())
+
+
+def models_in(states: list[Path]) -> dict[str, Path]:
+    return {file.name: file for state in states for file in state.glob("models/*")}
 
 
 @pytest.mark.parametrize("method", ["random", "fedavg"])
@@ -163,7 +167,7 @@ def test_a_federation_is_stopped_half_way_and_resumed(
     project.run("up", "--detach", "--scale", "peer=2", timeout=RUN_SECONDS)
 
     def has_begun(container: str) -> bool:
-        command = ["docker", "exec", container, "test", "-s", "/state/metrics.jsonl"]
+        command = ["docker", "exec", container, "test", "-s", "/tmp/state/metrics.jsonl"]
         return not subprocess.run(command, capture_output=True, check=False).returncode
 
     peers = project.containers("peer")
@@ -186,13 +190,9 @@ def test_a_federation_is_stopped_half_way_and_resumed(
         assert rows[: len(kept)] == kept
         assert [row.t for row in rows] == [*range(1, rounds + 1)]
 
-    # `down` loses the peers. The node keeps its state, and is not started with others.
     project.run("down")
-    project.shell(" ".join([*compose_command(), "up", "--scale", "peer=2"]), expected=1)
-    assert "hint: begin anew after docker compose down --volumes" in project.run("logs", "setup")
-    assert all(state["Status"] == "created" for state in project.states("peer"))
-    read = "run --rm --no-deps -T --entrypoint cat bootstrap /state/results.json 2>/dev/null"
-    assert json.loads(project.run(read))["finished"] == 2
+    output = project.run("up", "--scale", "peer=2", timeout=RUN_SECONDS)
+    assert f"2 of 2 peers have finished {rounds} rounds" in output
 
 
 def test_a_plan_that_cannot_be_run_ends_before_anything_starts(
@@ -237,8 +237,7 @@ def test_own_data_a_coordinator_and_one_peer_too_many(
     ]  # fmt: skip
     # Each has its own site. With no cluster of two peers, there is no precision to print.
     assert rows[0] == ["peer", "round", "accuracy"]
-    (tmp_path / "states").mkdir()
-    project.shell(documented("docs/guides/containers.md", ":/state states/"), folder=tmp_path)
+    copied_states(project, tmp_path)
     states = [file.parent for file in tmp_path.glob("states/*/metrics.jsonl")]
     clusters = {(row.index, row.cluster) for state in states for row in read_metrics(state)}
     assert clusters == {(0, 0), (1, 1)}

@@ -207,7 +207,7 @@ def test_three_peers_of_an_app_average_with_all(up):
     assert (served.method, served.matching.k, served.rounds) == ("random", 2, 20)
 
 
-def test_a_finished_federation_takes_more_rounds_and_warns_of_other_data(
+def test_a_finished_federation_takes_more_rounds_but_no_other_data_or_code(
     up, tmp_path, monkeypatch, capsys
 ):
     monkeypatch.setattr(mounts, "NODE", tmp_path / "bootstrap")
@@ -215,8 +215,17 @@ def test_a_finished_federation_takes_more_rounds_and_warns_of_other_data(
     federate(up(2, plan.format(2, 0.1), data="site-{index}.npz"), tmp_path, "site-{}.npz")
     assert up(2, plan.format(4, 0.05)).rounds == 4
     assert "warning" not in capsys.readouterr().err
-    up(2, plan.format(4, 0.05), data="site-2.npz")
-    assert "began with another PANMESH_DATA," in capsys.readouterr().err
+    Path("results.json").write_text("{}")
+    Path("notes.md").write_text("It went well.")
+    for name, other in (("own_net.py", b"# a new idea"), ("site-1.npz", Path("site-2.npz"))):
+        before = Path(name).read_bytes()
+        Path(name).write_bytes(other.read_bytes() if name.endswith("npz") else before + other)
+        with pytest.raises(UserError, match=f"^{name} changed since this federation began"):
+            up(2, plan.format(4, 0.05))
+        Path(name).write_bytes(before)
+    assert up(2, plan.format(4, 0.05)).rounds == 4
+    with pytest.raises(UserError, match=r"^PANMESH_DATA changed since"):
+        up(2, plan.format(4, 0.05), data="site-2.npz")
 
 
 @pytest.mark.parametrize(
