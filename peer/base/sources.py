@@ -58,6 +58,7 @@ class Sources:
             it out, so its keys may hold the ids of objects.
         flower: a Flower app, which takes the place of all other parts.
         evaluate: an import path, or the function evaluate(module, loader).
+        omitted: the columns that the owner has omitted at an earlier start, and not kept since.
         texts: an object's text is its import path, or else a name that no other object ever gets.
             Sources are equal if their texts are.
     """
@@ -70,6 +71,7 @@ class Sources:
     scans: dict[Any, Any] = field(default_factory=dict, compare=False, repr=False)
     flower: FlowerApp | None = None
     evaluate: Any = field(default=None, compare=False, repr=False)
+    omitted: tuple[str, ...] = field(default=(), compare=False, repr=False)
     texts: Texts = field(init=False)
 
     def __post_init__(self) -> None:
@@ -135,6 +137,12 @@ class Sources:
     def with_flower(self, app: FlowerApp | None) -> Sources:
         """Return these sources with a Flower app, if there is one. Raises UserError."""
         return self if app is None else replace(self, flower=app)
+
+    def omitting(self, omitted: tuple[str, ...]) -> Sources:
+        """Return these sources with other columns that are `omitted`."""
+        other = replace(self, omitted=omitted)
+        object.__setattr__(other, "texts", self.texts)
+        return other
 
     def without_data(self) -> Sources:
         """Return the sources for a worker that is sent the data as they were read."""

@@ -10,7 +10,7 @@
 | 6 and 7 | 0.5.0 | `site`, `lacking`, `threshold` |
 | 8 | 0.6.0 | `calling` |
 | 9 | 0.7.0 | `is_opaque`, `calling.keeps_base` |
-| 10 | | two properties in place of `data_version` |
+| 10 | | `buffers`, `site.split`, two properties in place of `data_version` |
 
 Versions 3 to 9 only added keys, whose absence still means what it did, so they need no step. A
 module's card without `calling` has its data read as a built-in model's are. The steps go by the

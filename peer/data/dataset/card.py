@@ -30,10 +30,11 @@ from peer.plan.tables.pretrained import LoraPlan, PretrainedPlan
 Reads = Literal["text", "images"]
 _NOT_STORED = pydantic.Field(exclude=True)
 _STORED_IF_SET = pydantic.Field(exclude_if=operator.not_)
+_STORED_IF_GIVEN = pydantic.Field(exclude_if=lambda value: value is None)
 _NOT_READ = pydantic.BeforeValidator(lambda _: None)
 SHARED: Final = (
     "model", "seed", "task", "schema", "encoding", "statistics", "fields", "labels",
-    "reads_by_position", "calling", "is_opaque",
+    "reads_by_position", "calling", "is_opaque", "buffers",
 )  # fmt: skip
 """The fields of a card without which nobody could tell what inputs and outputs mean."""
 SHARED_OF_BASE: Final = ("name", "digest", "reads", "options", "lora", "columns")
@@ -63,19 +64,33 @@ class BaseCard:
 
 
 @dataclass(frozen=True)
+class ChosenSplit:
+    """The columns of a `subject` and of a `time` by which a site's rows are split, since a random
+    split would have given its test rows away. Either may be empty."""
+
+    subject: str = ""
+    time: str = ""
+
+    def __bool__(self) -> bool:
+        return bool(self.subject or self.time)
+
+
+@dataclass(frozen=True)
 class SiteTable:
     """What a model remembers of one site's own table, by the names that its columns have there
     after all mending. A model for other sites must not have it.
 
     `order`: the columns as the table has them. `ranges`: the least and the largest number that
     is like those of a column's training rows. `binary`: the columns of numbers that had only 0 and
-    1. `codes`: the value label of each code, where the file has stored codes.
+    1. `codes`: the value label of each code, where the file has stored codes. `split` stays as it
+    is, whatever later rows would suggest.
     """
 
     order: tuple[str, ...] = ()
     ranges: dict[str, tuple[float, float]] = field(default_factory=dict)
     binary: tuple[str, ...] = ()
     codes: dict[str, dict[str, str]] = field(default_factory=dict)
+    split: Annotated[ChosenSplit, _STORED_IF_SET] = ChosenSplit()
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -144,6 +159,8 @@ class ModelCard(Preprocessing):
     """The probability from which the second of two classes is the answer, if one is set."""
     is_opaque: Annotated[bool, _STORED_IF_SET] = field(default=False, kw_only=True)
     """Whether only the user's code knows how to call the module. The `schema` is then empty."""
+    buffers: Annotated[tuple[str, ...] | None, _STORED_IF_GIVEN] = field(default=None, kw_only=True)
+    """The plan's `training.buffers` of your own module. None: the vector has all float buffers."""
     own: Annotated[OwnEncoding | None, _NOT_STORED] = field(default=None, kw_only=True)
     """The site's own encoding. It is stored with the blend that uses it, because a card may be
     handed to other sites."""
@@ -170,6 +187,11 @@ class ModelCard(Preprocessing):
         Users' programs read this. Whatever handles standardised labels needs `label_scale`.
         """
         return Scale() if self.network_has_unit else self.label_scale
+
+    @property
+    def shared_buffers(self) -> tuple[str, ...]:
+        """The patterns of the float buffers that the model's vector has."""
+        return ("*",) if self.buffers is None else self.buffers
 
     @property
     def sources(self) -> Sources:

@@ -171,8 +171,9 @@ def rearranged(dataset: Dataset, train: Labels, test: Labels) -> Dataset:
 def keep_sides(dataset: Dataset, stored: Sides | None) -> tuple[Dataset, Sides | None]:
     """Return the data set with known samples on their `stored` side, and the sides to store.
 
-    New samples join the side of their unit, or stay where the draw put them. A split that the user
-    made stays as it is. Warns when the data have changed.
+    New samples join the side of their unit, or stay where the draw or the user put them. Only the
+    boundary of a split in time moves on, since test samples must be later than all that are trained
+    on. Warns when the data have changed.
     """
     fresh = keys_of(dataset)
     if stored is None:
@@ -210,30 +211,47 @@ def _on_stored_sides(dataset: Dataset, fresh: Sides, stored: Sides) -> tuple[Dat
     known, gone = np.isin(copies, earlier), ~np.isin(earlier, copies)
     if gone.any() or not known.all():
         log.warning(
-            "the data have changed: %d samples are new, %d are gone; the "
-            "model keeps its scale%s",
+            "the data have changed: %d samples are new, %d are gone; the model keeps its scale, "
+            "and known samples their side of the split",
             (~known).sum(), gone.sum(),
-            ", and known samples their side of the split" if dataset.drawn else "",
         )  # fmt: skip
-    held = np.arange(len(keys)) >= len(fresh.train)
-    held &= ~np.isin(keys, stored.train)  # a new copy of a training sample is no test
-    held |= np.isin(keys, stored.test) & ~np.isin(keys, stored.train)
-    held[known] = np.isin(copies[known], earlier[len(stored.train) :])
-    if dataset.train_unit is not None and dataset.test_unit is not None:
-        unit = np.concatenate([dataset.train_unit, dataset.test_unit])
-        for side in (True, False):  # training comes last: a unit on both sides is no test
-            held[~known & np.isin(unit, unit[known & (held == side)])] = side
-    if not dataset.drawn:
-        _warn_of_moved(fresh, stored)
-    if not dataset.drawn or held.all():
+    given = np.arange(len(keys)) >= len(fresh.train)
+    was_tested = np.isin(copies, earlier[len(stored.train) :])
+    is_in_time = any(dataset.in_time)
+    held = _held_after_draw(dataset, keys, stored) if dataset.drawn else given.copy()
+    if not is_in_time or (given & known & ~was_tested).any():
+        held[known] = was_tested[known]
+    if dataset.drawn:
+        _join_units(dataset, held, known)
+    if held.all():
         return dataset, fresh
     # The stored order first, so that a restart with the same data draws the same batches.
     order = np.argsort(_ranks(copies, earlier), kind="stable")
+    if not dataset.drawn:
+        order = np.arange(len(keys))
+        if moved := np.count_nonzero(held != given):
+            log.warning("your split has moved %d samples, which stay on their first side", moved)
     train, test = order[~held[order]], order[held[order]]
     # A sample that is gone may come back.
     trained = np.concatenate([keys[train], stored.train[gone[: len(stored.train)]]])
     tested = np.concatenate([keys[test], stored.test[gone[len(stored.train) :]]])
-    return rearranged(dataset, train, test), Sides(trained, tested)
+    if dataset.drawn or (held != given).any():
+        dataset = rearranged(dataset, train, test)
+    return dataset, Sides(trained, tested)
+
+
+def _held_after_draw(dataset: Dataset, keys: Keys, stored: Sides) -> Array:
+    """Return which samples [m] the draw holds out. A copy of a stored sample goes where that is."""
+    held = (np.arange(len(keys)) >= len(dataset.train_y)) | np.isin(keys, stored.test)
+    return np.asarray(held & ~np.isin(keys, stored.train))
+
+
+def _join_units(dataset: Dataset, held: Array, known: Array) -> None:
+    """Give each new sample in `held` [m] the side of the `known` [m] samples of its unit."""
+    if dataset.train_unit is not None and dataset.test_unit is not None:
+        unit = np.concatenate([dataset.train_unit, dataset.test_unit])
+        for side in (True, False):  # training comes last: a unit on both sides is no test
+            held[~known & np.isin(unit, unit[known & (held == side)])] = side
 
 
 def _ranks(keys: Keys, stored: Keys) -> Labels:
@@ -241,16 +259,6 @@ def _ranks(keys: Keys, stored: Keys) -> Labels:
     places = np.argsort(stored)
     nearest = places[np.searchsorted(stored, keys, sorter=places) % len(places)]
     return np.where(stored[nearest] == keys, nearest, len(stored))
-
-
-def _warn_of_moved(fresh: Sides, stored: Sides) -> None:
-    moved = np.isin(fresh.test, stored.train) & ~np.isin(fresh.test, stored.test)
-    if moved.any():
-        log.warning(
-            "your split now tests on %d samples that the model was trained on, so its scores are "
-            "too good; keep each sample on its side, or give the data without a split",
-            moved.sum(),
-        )
 
 
 def renamed(sides: Sides, before: Keys, now: Keys) -> Sides:

@@ -97,7 +97,7 @@ def cell_keys(column: Column, rows: Labels) -> Keys:
     return np.where(np.isnan(values), np.uint64(0), mixed((values + 0.0).view(np.uint64)))
 
 
-def _row_keys(columns: Sequence[Column], rows: Labels) -> Keys:
+def row_keys(columns: Sequence[Column], rows: Labels) -> Keys:
     """Return a sum [m] of the cells of some rows, each times a large number of its column's name.
 
     Numbers count as float32, since some formats store no more.
@@ -145,8 +145,8 @@ def content_of(columns: Sequence[Column], label: Array, rows: Labels) -> Content
     numbers, most = [c for c in used if holds_numbers(c, sample)], max(MANY, len(sample) // 2)
     words = [c for c in used if not holds_numbers(c, sample)]
     texts = [c for c in words if count_of(c.values[sample]) <= most]
-    key, by_numbers = _row_keys(numbers, rows), _chance(numbers, sample)
-    whole, by_all = key + _row_keys(texts, rows), by_numbers * _chance(texts, sample)
+    key, by_numbers = row_keys(numbers, rows), _chance(numbers, sample)
+    whole, by_all = key + row_keys(texts, rows), by_numbers * _chance(texts, sample)
     for own, chance, least in ((key, by_numbers, 100_000), (whole, by_all, 500)):
         if chance * max(least, len(rows)) >= 1 or (chance > 1e-5 and _disagree(own, label)):
             continue

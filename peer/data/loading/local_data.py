@@ -13,7 +13,7 @@ from peer import wording
 from peer.data.dataset.calling import Calling
 from peer.data.dataset.dataset import Array, Dataset
 from peer.data.dataset.schema import Statistics
-from peer.data.dataset.splits import Sides
+from peer.data.dataset.splits import Keys, Sides, keys_of, renamed
 from peer.data.encoding.scales import encoding_of
 from peer.data.encoding.summary import LEAST_ROWS, Summary, merge
 from peer.data.loading.advice import advise
@@ -85,6 +85,24 @@ class LocalData(ABC):
         """Return the `stored` sides of a peer's rows, with the hashes that these have today."""
         return stored
 
+    def rescaled_sides(self, stored: Sides, before: Encoding | None, dataset: Dataset) -> Sides:
+        """Return sides that were `stored` under the encoding of `before`, with the hashes that
+        their samples have in a `dataset` of these data."""
+        now = dataset.encoding
+        if before is None or now is None or before.columns == now.columns:
+            return stored
+        try:
+            of_inputs = {key: getattr(before, key) for key in ("columns", "clip", "double")}
+            old = keys_of(self._encoded(now.model_copy(update=of_inputs)))
+        except UserError:  # a column is gone, so no sample can be recognised
+            return stored
+        return renamed(stored, np.concatenate(old), np.concatenate(keys_of(dataset)))
+
+    def row_keys(self, dataset: Dataset) -> list[Keys]:
+        """Return a key [m] of each sample of a `dataset` of these data, once for each way in which
+        they can be recognised under another path."""
+        return [np.concatenate(keys_of(dataset))]
+
     @abstractmethod
     def _encoded(self, encoding: Encoding) -> Dataset:
         """Return the data set by an encoding."""
@@ -92,6 +110,11 @@ class LocalData(ABC):
     @abstractmethod
     def _unencoded(self, hint: str) -> Dataset:
         """Return the data set of complete numbers as they are; `hint` is for other data."""
+
+    def _without_other_units(self, encoding: Encoding) -> list[Summary] | None:  # noqa: ARG002
+        """Return the `summaries` without the scales of sites that seem to have another unit than
+        their merged `encoding`; None if no site does. A device with such data is refused."""
+        return None
 
     def summary(self) -> Summary | None:
         """Return what this peer tells the others, None where there is nothing to agree on."""
@@ -111,6 +134,9 @@ class LocalData(ABC):
             # The peers of any other partition have the same data, and so no scale to sum.
             is_apart = self.reading.dealt and self.plan.partition.kind == "sites"
             encoding = (encoding_of if is_apart else merge)(summaries, self.plan)
+            # Masked sums need three sites for a scale, and a mixture is better than none.
+            if not self.plan.by_sums and (fitting := self._without_other_units(encoding)):
+                encoding = merge(dict(enumerate(fitting)), self.plan)
         if encoding is not None:
             dataset = self._encoded(encoding)
         elif self.reading.card is not None:

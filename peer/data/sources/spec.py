@@ -175,6 +175,10 @@ def named_by(roles: TablePlan, *keys: str) -> tuple[str, ...]:
 
 
 def omitted_by_owner(request: Request) -> tuple[str, ...]:
-    """Return the columns of the option `omit`."""
-    given = request.options.get("omit")
-    return tuple(map(clean, split_list(given))) if given else ()
+    """Return the columns of the option `omit`, and those that an earlier start has omitted."""
+    return (*listed(request.options, "omit"), *request.sources.omitted)
+
+
+def listed(options: Mapping[str, str], key: str) -> tuple[str, ...]:
+    """Return the columns that an option lists."""
+    return tuple(map(clean, split_list(options[key]))) if options.get(key) else ()

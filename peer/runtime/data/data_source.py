@@ -18,7 +18,7 @@ from peer.data.dataset.classes import MAX_CLASSES
 from peer.data.dataset.dataset import Dataset
 from peer.data.dataset.labels import Classes
 from peer.data.dataset.schema import NO_SCHEMA, Schema, difference
-from peer.data.dataset.splits import Sides, keep_sides
+from peer.data.dataset.splits import Keys, Sides, keep_sides
 from peer.data.encoding.summary import Summary
 from peer.data.sources.unreadable import UnreadableSampleError
 from peer.errors import StateError, UserError
@@ -146,11 +146,10 @@ class DataSource:
         is_bound = card is not None and _binds_data(card)
         if spec == "own" or not (self.is_own or is_bound):
             return None  # `prepare` loads them, once for all peers of the process
-        local = self._read(spec, index, card, is_new=checkpoint is None)
+        self._local = local = self._read(spec, index, card, is_new=checkpoint is None)
         self._splits_by_row = local.reading.is_private and local.reading.splits_by_row
         summary = local.summary()
         if summary is None and checkpoint is None and (classes := self._open_classes(local)):
-            self._local = local
             self.classes = classes
             if len(classes.counts) > 1:  # or else there is no model until others bring more
                 with blaming_data():
@@ -164,7 +163,6 @@ class DataSource:
             with blaming_data():
                 self._sides = settled_sides(local, self._sides)
         elif checkpoint is None:
-            self._local = local
             summary = within_head(summary, local.reading, self._state.path)
         else:
             raise StateError(
@@ -299,11 +297,18 @@ class DataSource:
 
     def take(self) -> tuple[Dataset | None, Sides | None]:
         """Return the data set, None where `prepare` loads it, and the sides to store."""
-        dataset, self.dataset, self._local = self.dataset, None, None
-        self.classes = None
+        dataset, local = self.dataset, self._local
+        self.dataset = self._local = self.classes = None
         if dataset is None or not (self.is_own or dataset.has_plain_split):
             return dataset, None
-        return keep_sides(dataset, self._sides or carried_sides(self._state.path))
+        assert local is not None
+        return keep_sides(dataset, self._sides or carried_sides(self._state.path, local, dataset))
+
+    def row_keys(self) -> list[Keys]:
+        """Return `LocalData.row_keys` of the device's own data, before `take`; none of others."""
+        if self._local is None or self.dataset is None or not self._local.reading.is_private:
+            return []
+        return self._local.row_keys(self.dataset)
 
     def store_size(self) -> None:
         """Note in the state that the last reading is learned from. Raises StateError."""

@@ -88,7 +88,7 @@ def are_known(state: Path, spec: str | None) -> bool:
 class FunctionWatch:
     """Tells when sources that `can_grow` must be read again. Use it in the thread that reads.
 
-    A function is called at least once in `renewal` rounds, however long it takes. `look` tells
+    All samples are looked at once in `renewal` rounds, however long that takes. `look` tells
     whether the data have changed, in place of a glance at their samples.
     """
 
@@ -98,9 +98,10 @@ class FunctionWatch:
         self._sources = sources
         path = reader_of(sources)[1].argument
         self._differs = look or partial(has_other_samples, sources, path)
+        self._differs_at_all = look or partial(has_other_samples, sources, path, is_whole=True)
         self._is_function = callable(sources.data) or not is_object(sources.data)
         self._renewal = renewal
-        self._rounds = 0  # since the last call
+        self._rounds = 0  # since the last look at all samples
         self._due = time.monotonic() + LEAST_REST
         if watch(sources):  # under an earlier plan, and the new one may be for a new class
             self._look()
@@ -120,10 +121,12 @@ class FunctionWatch:
 
     def _look(self) -> bool:
         began = time.monotonic()
-        has_changed = self._differs()
+        is_whole = self._rounds >= self._renewal
+        has_changed = self._differs_at_all() if is_whole else self._differs()
         now = time.monotonic()
         self._due = now + max(LEAST_REST, REST_PER_SECOND * (now - began))
-        self._rounds = 0
+        if is_whole or has_changed:
+            self._rounds = 0
         if has_changed:
             self.forget()
         return has_changed

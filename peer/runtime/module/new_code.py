@@ -10,10 +10,12 @@ from collections.abc import Collection
 from dataclasses import replace
 from enum import Enum, auto
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from peer.base.names import shown
 from peer.base.sources import Sources
 from peer.data.dataset.card import ModelCard
+from peer.data.dataset.dataset import Dataset
 from peer.data.dataset.splits import Sides
 from peer.errors import OtherCodeError, OtherModuleError, StateError, UserError
 from peer.learning.learner import Learner, LocalState, Vector, local_state, restore
@@ -23,8 +25,11 @@ from peer.plan.digests import digest_of
 from peer.storage.checkpoint import keep_tensors, newest_checkpoint, stored_tensors
 from peer.storage.generations import earlier_models
 from peer.storage.module_files import CARRIED, Layout
-from peer.storage.state import stored_sides
+from peer.storage.state import stored_card, stored_sides
 from peer.wording import flag
+
+if TYPE_CHECKING:
+    from peer.data.loading.local_data import LocalData
 
 log = logging.getLogger(__name__)
 
@@ -125,11 +130,14 @@ def carry_over(state: Path, before: Plan | None, plan: Plan) -> None:
         (state / CARRIED).unlink(missing_ok=True)
 
 
-def carried_sides(state: Path) -> Sides | None:
-    """Return the split of the network that is carried over, if there is one. The new model must
-    not be tested on samples that its tensors were trained on."""
+def carried_sides(state: Path, data: LocalData, dataset: Dataset) -> Sides | None:
+    """Return the split of the network that is carried over, if there is one, for a new `dataset`
+    of some `data`. The new model must not be tested on samples that its tensors were trained on."""
     earlier = earlier_models(state) if (state / CARRIED).exists() else []
-    return stored_sides(earlier[-1]) if earlier else None
+    if not earlier or (sides := stored_sides(earlier[-1])) is None:
+        return None
+    card = stored_card(earlier[-1])
+    return data.rescaled_sides(sides, card.encoding if card else None, dataset)
 
 
 def with_fitting(

@@ -18,13 +18,13 @@ from peer.data.encoding.column import Column, Rows, is_yes_no
 from peer.data.encoding.summary import LEAST_ROWS
 from peer.errors import UserError
 from peer.plan.tables.data import ColumnEncoding, Encoding, TablePlan
-from peer.tables.checks import label, names, numbers
+from peer.tables.checks import label, leaks, names, numbers
 from peer.tables.checks.clipping import range_notes
 from peer.tables.checks.left_out import UNSHARED, why_left_out
 from peer.tables.checks.notes import MOST_COLUMNS, Note, Wording, adding, quoted, sampled, tell
 from peer.tables.checks.numbers import zero_notes
 from peer.tables.checks.sides import check_no_side_lacks, side_notes
-from peer.tables.checks.units import has_no_scale, scaleless_notes, unit_notes
+from peer.tables.checks.units import OTHER_UNIT, has_no_scale, scaleless_notes, unit_notes
 from peer.tables.encoding.columns import as_numbers
 from peer.tables.files.rules import rules_of
 from peer.tables.files.table import Table
@@ -44,7 +44,6 @@ def check_tables(source: str, sites: Sequence[Site], roles: TablePlan) -> None:
     """Warn of what the sites' tables show by themselves; `source` names all of them."""
     notes: list[Note] = []
     notes += side_notes(sites, roles)
-    times = {}
     for site in {id(site.labels): site for site in sites}.values():
         table, where = site.table, site.table.source
         features = [column for column in site.features if column.name not in site.identifiers]
@@ -58,12 +57,8 @@ def check_tables(source: str, sites: Sequence[Site], roles: TablePlan) -> None:
             notes += label.kind_notes(where, column_of(table, roles.labels[0]), site.labels)
         if features:
             notes += label.leak_notes(source, where, features, site.labels)
-        times[id(site.labels)] = list(filter(label.is_time, site.features[:MOST_COLUMNS]))
     for site in sites if roles.split_column is None and not roles.split_by_time else ():
-        if found := times[id(site.labels)]:
-            notes += label.time_notes(_where(site), found, site.labels, _rows(site))
-        if site.evidence is not None and not site.evidence.column:
-            notes += label.subject_notes(_where(site), site, _rows(site), roles.keep)
+        notes += leaks.leak_notes(_where(site), site, (*roles.keep, *roles.categorical))
     tell(notes)
 
 
@@ -75,12 +70,14 @@ def check_fit(
     *,
     is_new: bool = False,
     by_sums: bool = False,
+    guards_scale: bool = False,
 ) -> None:
     """Warn of the sites' columns and labels that do not fit the federation's encoding and classes.
 
     Raises UserError for a column that a table seems to have under another name, and where a site
     that `is_new` has only labels of its own, which would all count as negative. An encoding
-    that was agreed `by_sums` lacks rare categories on purpose, and the notes say so.
+    that was agreed `by_sums` lacks rare categories on purpose, and the notes say so. A device
+    that `guards_scale` is refused while a column seems to be in another unit.
     """
     why = _THREE_SITES * by_sums
     notes = list(_column_notes(sites, roles, encoding, why))
@@ -118,7 +115,36 @@ def check_fit(
             y, scale = site.labels.values[rows, 0], encoding.target
             logs = encoding.log_target
             notes += unit_notes(where, at, roles.labels[0], y, scale, model=_FEDERATED, logs=logs)
+    if guards_scale:
+        _check_units(notes, sites[0].table)
     tell(notes)
+
+
+def _check_units(notes: Sequence[Note], table: Table) -> None:
+    """Raise UserError for the first note on a unit whose column the owner has given no rule."""
+    converted = {name_key(rule.column) for rule in rules_of(table.dialect) if rule.key == "convert"}
+    for note in notes:
+        if note.kind == OTHER_UNIT and name_key(note.column) not in converted:
+            confirm = mending_option("convert", (note.column, "1"))
+            raise UserError(
+                f"{note.where}: {quoted(note.column)} seems to be in another unit than the others'",
+                "the " + note.text + "; if the unit is the same, add " + confirm,
+            )
+
+
+def in_other_units(site: Site, roles: TablePlan, encoding: Encoding) -> set[str]:
+    """Return the `name_key` of each column, and of the label, that a site seems to have in another
+    unit than an encoding."""
+    rows, notes = sampled(_rows(site)), []
+    for wanted in encoding.columns[:MOST_COLUMNS] if encoding.clip else ():
+        column = site.table.find(wanted.name)
+        if column is not None and column.kind == wanted.kind == "number":
+            notes += unit_notes("", "", wanted.name, column.values[rows], wanted, model="")
+    if encoding.target is not None and len(roles.labels) == 1:
+        y = site.labels.values[rows, 0]
+        notes += unit_notes("", "", roles.labels[0], y, encoding.target, model="")
+    is_telling = len(rows) >= _TELLING
+    return {name_key(note.column) for note in notes if note.kind == OTHER_UNIT and is_telling}
 
 
 def _column_notes(

@@ -1,4 +1,4 @@
-"""Labels of the wrong kind, columns that reveal the label, labels that follow time or subjects."""
+"""Labels of the wrong kind, and columns that reveal the label."""
 
 from __future__ import annotations
 
@@ -8,17 +8,14 @@ from collections.abc import Iterator, Sequence
 import numpy as np
 
 from peer.base.logs import warn_once
-from peer.base.names import name_key, printable, shown
+from peer.base.names import printable, shown
 from peer.data.dataset.classes import MANY_CLASSES
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.labels import Classes
-from peer.data.dataset.splits import mixed
-from peer.data.dataset.units import count_of, words_of
 from peer.data.encoding.cells import is_numeric
 from peer.data.encoding.column import MANY, Column, Rows
-from peer.tables.checks.notes import MOST_COLUMNS, SAMPLE, Note, quoted, sampled
-from peer.tables.checks.numbers import code_notes, is_dated
-from peer.tables.encoding.subjects import CATEGORY
+from peer.tables.checks.notes import MOST_COLUMNS, Note, quoted, sampled
+from peer.tables.checks.numbers import code_notes
 from peer.tables.sources.labels import RowLabels, bounds_hint
 from peer.tables.sources.mending import mending_option
 from peer.tables.sources.sites import Site
@@ -30,12 +27,10 @@ _GLANCE = 16
 """Rows that rule out most columns as copies of the label."""
 _LEFT = 0.05
 """[choice] A column reveals the label if it leaves this share of the majority rule's errors."""
-_LEAST_SUBJECTS = 20
 _NO_LABEL = re.compile(
     r"(?i)unk(nown)?|missing|refused|no (answer|data)"
     r"|(not|don.?t) (known?|recorded|assessed|done|tested|stated|available|applicable)"
 )
-_TIME_NAME = re.compile(r"(?i)t|time|day|date|week|period|step")
 
 
 def kind_notes(where: str, column: Column, labels: RowLabels) -> Iterator[Note]:
@@ -106,7 +101,7 @@ def leak_notes(
     rows = np.flatnonzero(labels.present)
     y = labels.strata if labels.names else labels.values[:, 0]
     copies, rows = _warn_of_copies(source, features, labels, rows), sampled(rows)
-    ranks = _ranks(y := y[rows])
+    ranks = ranks_of(y := y[rows])
     told: dict[str, int] = {}
     parted: dict[str, int] = {}
     for column in features[:MOST_COLUMNS] if len(rows) >= 30 else ():
@@ -120,8 +115,8 @@ def leak_notes(
             if count := _told(_cut(x, y), y):
                 parted[name] = count
         elif (there := ~np.isnan(x)).sum() >= 30:
-            own = ranks if there.all() else _ranks(y[there])
-            told[name] = int(there.sum()) * (abs(_correlation(_ranks(x[there]), own)) > 0.995)
+            own = ranks if there.all() else ranks_of(y[there])
+            told[name] = int(there.sum()) * (abs(correlation(ranks_of(x[there]), own)) > 0.995)
     # [choice] Classes that three measurements part, each by itself, are simply far apart.
     for name, count in (told | (parted if len(parted) < 3 else {})).items():
         if count and name not in copies:
@@ -156,18 +151,20 @@ def _cut(x: Array, y: Array) -> Array:
         return x
     there = ~np.isnan(x)
     counts = np.bincount(y[there])
-    means = np.bincount(y[there], _ranks(x[there])) / np.maximum(counts, 1)
+    means = np.bincount(y[there], ranks_of(x[there])) / np.maximum(counts, 1)
     ends = np.sort(x[there])[np.cumsum(counts[np.argsort(means)]).clip(1) - 1]
     return np.where(there, np.searchsorted(ends, x), -1)
 
 
-def _ranks(values: Array) -> Array:
+def ranks_of(values: Array) -> Array:
+    """Return the ranks [m] of values [m]; equal ones share their mean rank."""
     _, places, counts = np.unique(values, return_inverse=True, return_counts=True)
     ranks: Array = (np.cumsum(counts) - counts / 2)[places]
     return ranks
 
 
-def _correlation(one: Array, other: Array) -> float:
+def correlation(one: Array, other: Array) -> float:
+    """Return the correlation of two arrays [m]; 0 if one is constant."""
     return float(np.corrcoef(one, other)[0, 1]) if np.ptp(one) and np.ptp(other) else 0.0
 
 
@@ -200,78 +197,3 @@ def _warn_of_copies(
                 + " leaves a column out"
             )
     return equal + coded
-
-
-def _label_ranks(labels: RowLabels, rows: Rows) -> Array:
-    """Return the ranks [m] of some rows' numbers, or of their largest class against the others."""
-    y = labels.strata[rows] if labels.names else labels.values[rows, 0]
-    return _ranks(y == np.bincount(y).argmax() if labels.names else y)
-
-
-def subject_notes(where: str, site: Site, rows: Rows, keep: Sequence[str]) -> list[Note]:
-    """Return a note of a column that behaves like a subject's, although its name does not say so.
-
-    [choice] It has 20 values or more. The labels of equal values correlate by over 0.8, or by 0.3
-    if they are texts of few rows each, and twice as much as those of neighbouring values. Rows
-    that stay on one side anyway do not count.
-    """
-    some, found = np.sort(rows)[:SAMPLE], {}  # a subject's rows tend to follow each other
-    if len(some) < 2 * _LEAST_SUBJECTS:
-        return []
-    y, unit = _label_ranks(site.labels, some), some if site.unit is None else site.unit[some]
-    kept = set(map(name_key, keep))
-    for column in (own for own in site.features[:MOST_COLUMNS] if name_key(own.name) not in kept):
-        x = column.values[some]
-        if column.kind == "date" or (x > np.floor(x)).any() or is_time(column):
-            continue
-        order = np.lexsort([mixed(some), x])  # the file's order may be that of the label
-        gaps, is_free = np.diff(x[order]), np.diff(unit[order]) != 0
-        equal, steps = np.flatnonzero((gaps == 0) & is_free), np.flatnonzero(gaps > 0)
-        if min(len(equal), len(steps) + 1) < _LEAST_SUBJECTS or 4 * len(equal) < len(x):
-            continue
-        within, between = (_correlation(y[order[at]], y[order[at + 1]]) for at in (equal, steps))
-        is_likely = column.kind == "text" and len(equal) <= 10 * len(steps)
-        least = max(0.3 if is_likely else 0.8, 4 / np.sqrt(len(equal) + 5))
-        if within > max(least, 2 * between) and not CATEGORY.search(words_of(column.name)):
-            found[column.kind == "text", len(steps)] = column
-    if not found:
-        return []
-    column = found[max(found)]
-    text = (
-        f"rows repeat a value of {quoted(column.name)}, mostly with a similar label; if it "
-        "names a patient or another subject, the scores hold for known subjects only, unless "
-        "you add " + option("subject", printable(column.name))
-    )
-    repeated = len(rows) - count_of(column.values[rows])
-    return [Note("subjects", where, column.name, repeated, len(rows), text)]
-
-
-def time_notes(where: str, times: Sequence[Column], labels: RowLabels, rows: Rows) -> list[Note]:
-    """Return a note if rows that follow each other in one of the `times` have similar labels: a
-    drawn test row then lies between training rows that give its label away.
-
-    [choice] The labels must correlate by over 0.3 with the time, or with the labels that follow.
-    Few rows need more, since they correlate by chance.
-    """
-    y = _label_ranks(labels, some := sampled(rows))
-    for column in times:
-        order = np.argsort(moments := column.values[some])
-        # Rows of one moment are in the file's order, which may be that of the label.
-        steps = np.flatnonzero(np.diff(moments[order]) > 0)
-        least = max(0.3, 4 / np.sqrt(len(steps) + 1))
-        trend = abs(_correlation(y[order[steps]], steps)) if least < 1 else 0
-        if least < 1 and max(trend, _correlation(y[order[steps]], y[order[steps + 1]])) > least:
-            text = (
-                f"rows are split at random, but neighbours in {quoted(column.name)} have "
-                "similar labels, so scores promise too much for later rows; to test on "
-                "those, add " + option("split_by_time", printable(column.name))
-            )
-            return [Note("time", where, column.name, len(rows), len(rows), text)]
-    return []
-
-
-def is_time(column: Column) -> bool:
-    """Tell whether a column seems to say when a row was recorded."""
-    named = column.kind == "number" and _TIME_NAME.fullmatch(column.name)
-    dated = column.kind == "date" or named or is_dated(column)
-    return bool(dated) and not re.search(r"(?i)birth|born|dob", column.name)

@@ -11,7 +11,8 @@ from peer.base.names import printable, shown
 from peer.data.encoding.cells import is_missing
 from peer.data.encoding.column import MANY, Column
 from peer.data.encoding.summary import LEAST_ROWS
-from peer.tables.encoding.summarising import summarise
+from peer.tables.encoding.subjects import may_name_persons
+from peer.tables.encoding.summarising import summary_for_others
 from peer.tables.files.spellings import is_value
 from peer.tables.files.table import Table
 from peer.tables.sources.mending import mending_option
@@ -25,11 +26,16 @@ def why_left_out(column: Column, site: Site) -> str:
     """Return why a column without a role is no feature."""
     if column.name in site.identifiers:
         return "an identifier (" + option("keep", "COLUMN") + " keeps one)"
-    (summary,), _ = summarise([column], site.train, identifiers=(), keep=())
+    subjects = site.subjects_of(site.train)
+    (summary,), _ = summary_for_others([column], site.train, subjects, identifiers=(), keep=())
     if summary.kind == "identifier":
         return "an identifier or free text"
     if summary.kind == "category" and not summary.categories:
-        return f"no value has {LEAST_ROWS} training rows at a site"
+        is_frequent = np.bincount(column.values[site.train]).max() >= LEAST_ROWS
+        if is_frequent and may_name_persons(column, site.train):
+            return "it may name persons (" + option("keep", "COLUMN") + " lets its values leave)"
+        unit = "training rows" if subjects is None else "subjects"
+        return f"no value has {LEAST_ROWS} {unit} at a site"
     return "empty" if summary.kind == "empty" else UNSHARED
 
 

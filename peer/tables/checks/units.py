@@ -46,6 +46,8 @@ _SHARES = (0, 1 / 8, 1 / 6, 1 / 5, 1 / 4, 1 / 3, 2 / 5, 1 / 2, 2 / 3, 3 / 4)
 """Shares of a scale's sites that may have had this site's unit."""
 _ORDERS = 1.2
 """[choice] The deviation of the logarithms from which values span orders of magnitude."""
+OTHER_UNIT = "units"
+"""The kind of a note on values that a known conversion would make fit."""
 _FEW = 10
 """Of fewer values, the deviation says nothing."""
 
@@ -86,13 +88,14 @@ def unit_notes(
     means = f"(mean {_short(own.mean)} against {_short(scale.centre)})"
     count = int(np.isfinite(values).sum())
     # Any small factor brings numbers near 0, and the scale of a constant is a made-up 1.
-    is_of_zeros = scale.centre == 0
+    is_of_zeros, kind = scale.centre == 0, "scales"
     if not is_of_zeros and (guess := _guess(name, own, scale, len(seen), len(np.unique(seen)))):
         units, factor, offset, share = guess
         rule = (name, f"{factor:.6g}", *[f"{offset:.6g}"] * bool(offset))
         text = f"do not fit the scale of {model} {means}; is it another unit? "
         text += f"If they are {units}, " + adding(mending_option("convert", rule, site=site))
         text += ", unless the other half of the sites converts" * (share == 1 / 2)
+        kind = OTHER_UNIT
     elif (far.mean() > 0.3 and is_telling) or (tiny and len(seen) >= _FEW and own.deviation):
         if not tiny:
             count = int((np.abs(values - scale.centre) > CLIP * scale.scale).sum())
@@ -105,7 +108,7 @@ def unit_notes(
             text += "; are they in the same unit? If not, " + adding(option)
     else:
         return []
-    return [Note("scales", where, name, count, len(values), f"values of {quoted(name)} " + text)]
+    return [Note(kind, where, name, count, len(values), f"values of {quoted(name)} " + text)]
 
 
 def _fits_as_long_tail(values: Array, scale: Scale, logs: LogScale | None) -> bool:

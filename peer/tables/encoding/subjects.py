@@ -10,14 +10,26 @@ import numpy as np
 from peer.data.dataset.dataset import Labels
 from peer.data.dataset.splits import Keys, mixed
 from peer.data.dataset.units import ID_WORDS, SUBJECT, Content, cell_keys, count_of, words_of
-from peer.data.encoding.column import MANY, Column
+from peer.data.encoding.column import MANY, Column, distinct
 
 _DEVICE = re.compile(f"(machine|device|engine|sensor|vehicle)( ?{ID_WORDS})?|id")
+_PERSON = re.compile(
+    r"((first|last|full|family|given|sur|fore|nach|vor) ?)?name|nom|nombre|nome|naam"
+    r"|(.* )?(e ?mail( address)?|(tele)?phone (no|nr|number))"
+)
+_KIND_OF_THING = re.compile("subject|animal|account|client|machine|device|engine|sensor|vehicle")
+"""Names of columns whose few words may be kinds, such as the subjects of a school."""
+_SPELLS_A_PERSON = re.compile(r"\S+@\S+|[^\W\d_][^\d,]*,? [^\d,]+")
 CATEGORY = re.compile(
     r"\b(shop|store|product|item|article|sku|category|type|class|brand|model|region|country|state"
     r"|county|city|location|site|hospital|clinic|ward|department|branch|school|status|diagnosis)"
 )
 """The words in a column's name that say that its many values are categories, and no subjects."""
+_THING = re.compile(r"\b(neighbou?rhood|district|zip|postal|occupation|job|title|breed|make)")
+
+LEAST_SUBJECTS = 5
+ROWS_A_SUBJECT = 11
+"""[choice] The most rows that the values of a column have on average, if that suggests subjects."""
 
 Subjects = tuple[Column, Keys] | tuple[None, None]
 """The column that names the subjects of some rows, if one does, and its `cell_keys` [m]."""
@@ -34,24 +46,63 @@ def subject_among(
     found: dict[tuple[bool, int], Subjects] = {}
     for column in (column for column in columns if column.kind != "date"):
         name = words_of(column.name)
-        is_named = bool(SUBJECT.fullmatch(name) or _DEVICE.fullmatch(name))
+        is_named = any(words.fullmatch(name) for words in (SUBJECT, _PERSON, _DEVICE))
         if not is_named and (column.name not in identifiers or CATEGORY.search(name)):
             continue
         values = column.values[rows]
         if (
-            (count := count_of(values)) < 5
+            (count := count_of(values)) < LEAST_SUBJECTS
             or count == len(rows)
             or (values > np.floor(values)).any()
         ):
             continue
-        if column.kind == "text" and count <= MANY and not re.search(r"\d", "".join(column.levels)):
-            continue  # such as the subjects of a school
+        has_few_words = count <= MANY and not re.search(r"\d", "".join(column.levels))
+        if column.kind == "text" and has_few_words and _KIND_OF_THING.fullmatch(name):
+            continue
         keys = cell_keys(column, rows)
         there = np.flatnonzero(keys)
         apart = keys[there] + content.key[there] if content.key is not None else there
         if len(there) and count_of(apart) > count_of(keys[there]):
             found[not is_named, count] = column, keys
     return found[min(found)] if found else (None, None)
+
+
+def names_things(column: Column) -> bool:
+    """Tell whether a column's name says that its values are places or kinds."""
+    return any(words.search(words_of(column.name)) for words in (CATEGORY, _THING))
+
+
+def may_name_persons(column: Column, rows: Labels) -> bool:
+    """Tell whether the cells of some rows [m] may name their subjects, although neither the
+    column's name nor the labels show that.
+
+    [choice] They are many, with a few rows each and none that is common. Or nearly all of them are
+    spelled as names or addresses are.
+    """
+    if column.kind != "text" or names_things(column):
+        return False
+    cells, places = distinct(column, rows)
+    if len(cells) < LEAST_SUBJECTS:
+        return False
+    is_spread = len(rows) <= ROWS_A_SUBJECT * len(cells) and 5 * np.bincount(places).max() < len(
+        rows
+    )
+    if len(cells) >= MANY and is_spread:
+        return True
+    return sum(map(_is_spelled_as_person, cells)) > 0.9 * len(cells)
+
+
+def _is_spelled_as_person(cell: str) -> bool:
+    has_capitals = cell[:1].isupper() and cell.rpartition(" ")[2][:1].isupper()
+    return bool(_SPELLS_A_PERSON.fullmatch(cell)) and (has_capitals or "@" in cell)
+
+
+def subjects_behind(places: Labels, subjects: Keys) -> Labels:
+    """Return how many different `subjects` [m] have each of the `places` [m], from 0 on."""
+    order = np.lexsort([subjects, places])
+    is_first = np.ones(len(order), bool)
+    is_first[1:] = (np.diff(places[order]) != 0) | (np.diff(subjects[order]) != 0)
+    return np.bincount(places[order[is_first]])
 
 
 def tied(content: Content, subjects: Keys | None) -> Keys | None:

@@ -1,4 +1,4 @@
-"""Describes a site's training rows, without any single row's value and without rare categories."""
+"""Describes a site's training rows, without any value or category that belongs to few subjects."""
 
 from __future__ import annotations
 
@@ -8,6 +8,8 @@ from collections.abc import Collection, Sequence
 
 import numpy as np
 
+from peer.data.dataset.dataset import Array
+from peer.data.dataset.splits import Keys
 from peer.data.encoding.column import MANY, Column, Rows, category_name, distinct, is_yes_no
 from peer.data.encoding.moments import LARGE, SMALL, moments_of
 from peer.data.encoding.summary import (
@@ -15,14 +17,78 @@ from peer.data.encoding.summary import (
     MOST_CATEGORIES,
     ColumnSummary,
     Kind,
+    Moments,
     category_key,
 )
 from peer.plan.tables.data import MAX_NAME
 from peer.tables.encoding.columns import as_numbers
+from peer.tables.encoding.subjects import may_name_persons, subjects_behind
 from peer.tables.files.table import map_blocks
 
 _BLOCK = 1 << 16
 """Cells that are worked on together."""
+
+
+def summary_for_others(
+    columns: Sequence[Column],
+    rows: Rows,
+    subjects: Keys | None,
+    *,
+    identifiers: Collection[str],
+    keep: Collection[str],
+    least_gaps: int = 1,
+) -> tuple[tuple[ColumnSummary, ...], bool]:
+    """Return what `summarise` does, as it may leave the site: `LEAST_ROWS` of the rows' `subjects`
+    [m] stand behind each category and each number. None says that each row is one subject.
+
+    A column that may name persons has no categories, unless it is in `keep`.
+    """
+    summaries, far = summarise(
+        columns, rows, identifiers=identifiers, keep=keep, least_gaps=least_gaps
+    )
+    told = []
+    for column, summary in zip(columns, summaries, strict=True):
+        categories, moments = summary.categories, summary.moments
+        if categories and column.name not in keep and may_name_persons(column, rows):
+            categories = ()
+        if categories and subjects is not None:
+            categories = _of_enough_subjects(categories, column, rows, subjects)
+        if moments is not None and subjects is not None:
+            moments = moments_for_others(moments, as_numbers(column, rows)[0], subjects)
+        told.append(summary._replace(categories=categories, moments=moments))
+    return tuple(told), far
+
+
+def _of_enough_subjects(
+    categories: Sequence[str], column: Column, rows: Rows, subjects: Keys
+) -> tuple[str, ...]:
+    cells, places = distinct(column, rows)
+    keys = [category_key(category_name(cell, none=True) or "") for cell in cells]
+    names, of_cell = np.unique(keys, return_inverse=True)
+    counts = dict(zip(names.tolist(), subjects_behind(of_cell[places], subjects), strict=True))
+    return tuple(name for name in categories if counts[category_key(name)] >= LEAST_ROWS)
+
+
+def moments_for_others(moments: Moments, values: Array, subjects: Keys) -> Moments | None:
+    """Return the `moments` of values [m] by the rule of `moments_of`, with their `subjects` [m]
+    counted in place of the rows.
+
+    All that a site of fewer subjects sends is about these few. It gives the scale of a column
+    that varies within them, but not that of a trait such as their age.
+    """
+
+    def count(chosen: Array) -> int:
+        return len(np.unique(subjects[chosen]))
+
+    there = ~np.isnan(values)
+    if (everybody := len(np.unique(subjects))) < LEAST_ROWS:
+        varies = moments.deviation and len(np.unique(values[there])) > everybody
+        return moments if varies and count(there) == everybody else None
+    usual = float(np.quantile(values[there], 0.5, method="lower"))
+    varies = moments.deviation and count(there & (values != usual)) >= LEAST_ROWS - 1
+    if varies and count(there) >= LEAST_ROWS:
+        return moments
+    return Moments(usual, 0.0) if count(values == usual) >= LEAST_ROWS else None
 
 
 def summarise(

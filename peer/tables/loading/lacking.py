@@ -7,7 +7,7 @@ from peer.data.loading.reading import Reading
 from peer.errors import UserError
 from peer.plan.tables.data import ColumnEncoding, Encoding
 from peer.tables.checks.notes import quoted
-from peer.tables.encoding.summarising import summarise
+from peer.tables.encoding.summarising import summary_for_others
 from peer.tables.sources.labels import near
 from peer.tables.sources.mending import mending_option
 from peer.tables.sources.sites import Site
@@ -48,7 +48,9 @@ def spare_columns(site: Site, encoding: Encoding) -> list[ColumnSummary]:
     found = (site.table.find(wanted.name) for wanted in encoding.columns)
     used = {column.name for column in found if column is not None}
     unused = [column for column in site.features if column.name not in used]
-    summaries, _ = summarise(unused, site.train, identifiers=site.identifiers, keep=())
+    summaries, _ = summary_for_others(
+        unused, site.train, site.subjects_of(site.train), identifiers=site.identifiers, keep=()
+    )
     return [summary for summary in summaries if summary.moments or summary.categories]
 
 

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from peer.data.dataset.card import SiteTable
+from peer.data.dataset.card import ChosenSplit, SiteTable
 from peer.data.dataset.dataset import Array
 from peer.plan.tables.data import ColumnEncoding
 from peer.tables.checks.notes import MOST_COLUMNS, sampled
@@ -48,7 +48,7 @@ def site_table_of(site: Site, columns: Sequence[ColumnEncoding], *, ranges: bool
         if is_binary and values.any():
             binary.append(wanted.name)
         limits[wanted.name] = (0.0, 1.0) if is_binary and values.any() else _range_of(values)
-    return SiteTable(order, limits, tuple(binary), codes)
+    return SiteTable(order, limits, tuple(binary), codes, site.chosen or ChosenSplit())
 
 
 def _range_of(values: Array) -> tuple[float, float]:

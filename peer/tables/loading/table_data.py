@@ -17,6 +17,7 @@ from peer.data.dataset.dataset import Array, Dataset
 from peer.data.dataset.labels import Classes, is_comparison
 from peer.data.dataset.schema import plan_line
 from peer.data.dataset.splits import Keys, Sides
+from peer.data.dataset.units import count_of, row_keys
 from peer.data.encoding.column import Column, Rows
 from peer.data.encoding.layout import with_optional
 from peer.data.encoding.moments import moments_of
@@ -28,14 +29,15 @@ from peer.data.sources.spec import SPLITTING, named_by
 from peer.errors import UserError
 from peer.plan.catalog import CUSTOM
 from peer.plan.tables.data import Encoding
-from peer.tables.checks.check import check_fit, check_tables
+from peer.tables.checks.check import check_fit, check_tables, in_other_units
 from peer.tables.checks.clipping import clipping_notes, without_repeats
 from peer.tables.checks.left_out import warn_of_lost_values
 from peer.tables.checks.notes import Note, tell
 from peer.tables.checks.numbers import is_dated
 from peer.tables.encoding.columns import dates_of, is_identifier
 from peer.tables.encoding.inputs import as_they_are, cells_of, check_complete, inputs_of
-from peer.tables.encoding.summarising import summarise
+from peer.tables.encoding.subjects import subjects_behind
+from peer.tables.encoding.summarising import moments_for_others, summary_for_others
 from peer.tables.encoding.tails import Tails
 from peer.tables.files.table import Table
 from peer.tables.loading.disclosure import TableDisclosure
@@ -120,7 +122,7 @@ class TableData(LocalData):
         site = self.sites[0]
         names = site.labels.names
         numbers = Classes(dataset.classes, dataset.class_names, self.roles.positive).numbers(names)
-        rows = np.bincount(site.labels.values[np.concatenate([site.train, site.test])])
+        rows = _behind_labels(site, np.concatenate([site.train, site.test]))
         counts = {names[at]: int(rows[at]) for at in np.flatnonzero(rows) if numbers[at] < 0}
         if not counts:
             return None
@@ -133,6 +135,12 @@ class TableData(LocalData):
     def known_sides(self, stored: Sides | None) -> Sides | None:
         """See `LocalData`."""
         return None if stored is None else mended_sides(self.sites[0].table, self.reading, stored)
+
+    def row_keys(self, dataset: Dataset) -> list[Keys]:
+        """See `LocalData`. The cells themselves outlast a change of the encoding."""
+        table = self.sites[0].table
+        columns = [column for column in table.columns if column.name not in table.index]
+        return [*super().row_keys(dataset), row_keys(columns, np.arange(len(table)))]
 
     def _sites(self, table: Table, name: str) -> Iterator[Site]:
         labels = self._row_labels(table)
@@ -243,11 +251,24 @@ class TableData(LocalData):
         """The summary of each site that has training rows."""
         return [self._summary(site) for site in self.sites if len(site.train)]
 
+    def _without_other_units(self, encoding: Encoding) -> list[Summary] | None:
+        """See `LocalData`."""
+        sites = [site for site in self.sites if len(site.train)]
+        odd = [in_other_units(site, self.roles, encoding) for site in sites] if self._apart else []
+        if not any(odd):
+            return None
+        odd[0] -= set.intersection(*odd)  # where all suspect each other, the first site counts
+        return [
+            _without_scales(summary, keys, self.roles.labels[0])
+            for summary, keys in zip(self.summaries, odd, strict=True)
+        ]
+
     def public_summary(self) -> Summary:
         """Return the summary of a table that is no secret. Each row counts, and so often that no
         category or class is too rare to be named."""
         (site,) = self.sites
-        rows = np.sort(np.concatenate([site.train, site.test]))
+        rows = np.flatnonzero(site.labels.present)
+        site = site._replace(subjects=None)
         once, often = (self._summary(site._replace(train=rows.repeat(n))) for n in (1, LEAST_ROWS))
         pairs = zip(once.columns, often.columns, strict=True)
         columns = tuple(own if own.kind == "identifier" else more for own, more in pairs)
@@ -256,9 +277,10 @@ class TableData(LocalData):
     def _described(self, site: Site) -> tuple[tuple[ColumnSummary, ...], bool]:
         keep = _names(site.table, (*self.roles.keep, *self.roles.categorical))
         least_gaps = LEAST_ROWS if self.plan.averages else 1  # as for a category
-        return summarise(
+        return summary_for_others(
             site.features,
             site.train,
+            site.subjects_of(site.train),
             identifiers=site.identifiers,
             keep=keep,
             least_gaps=least_gaps,
@@ -278,6 +300,15 @@ class TableData(LocalData):
         if self.targets == "number":
             (target,) = moments_of(site.labels.values[site.train].T)
         tails = self._tails_of(site) if self.plan.adaptive and not self.plan.has_noise else Tails()
+        if (subjects := site.subjects_of(site.train)) is not None:
+            if target is not None:
+                target = moments_for_others(target, site.labels.values[site.train, 0], subjects)
+            varying = {name_key(c.name) for c in columns if c.moments and c.moments.deviation}
+            told = (
+                own if name_key(own.name) in varying else own._replace(logs=None)
+                for own in tails.columns
+            )
+            tails = tails._replace(columns=tuple(told))
         return Summary.model_construct(
             columns=columns,
             classes=self._labels(site, least=1 if shared else 2),
@@ -290,14 +321,17 @@ class TableData(LocalData):
         )
 
     def _labels(self, site: Site, least: int) -> tuple[str, ...]:
-        """Return the labels of `least` rows or more, where the classes depend on them."""
+        """Return the labels of `least` subjects or more, where the classes depend on them."""
         positive = self.roles.positive
         given = is_comparison(positive) if positive else self.plan.class_names is not None
         if self.targets != "classes" or given:
             return ()
         whole = self.plan.partition.kind != "sites"  # a shard knows the classes of its file
-        rows = site.labels.present if whole else np.concatenate([site.train, site.test])
-        counts = np.bincount(site.labels.values[rows])
+        rows = np.concatenate([site.train, site.test])
+        if whole and (least == 1 or site.subjects is None):
+            counts = np.bincount(site.labels.values[site.labels.present])
+        else:
+            counts = _behind_labels(site, site.subjects[0] if whole and site.subjects else rows)
         return tuple(site.labels.names[place] for place in np.flatnonzero(counts >= least))
 
     def _encoded(self, encoding: Encoding) -> Dataset:
@@ -335,7 +369,15 @@ class TableData(LocalData):
         by_sums = self.plan.averages and not self.plan.encoding.columns
         lacking = lacking_columns(self.sites[0], encoding, self.reading)
         readable = with_optional(encoding, lacking)
-        check_fit(self.sites, self.roles, readable, classes, is_new=is_new, by_sums=by_sums)
+        check_fit(
+            self.sites,
+            self.roles,
+            readable,
+            classes,
+            is_new=is_new,
+            by_sums=by_sums,
+            guards_scale=self._open and not self.reading.dealt,
+        )
         is_adapted = self.plan.adaptive and not (self.plan.has_noise or self.plan.encoding.columns)
         notes: list[Note] = []
         for site in self.sites:
@@ -446,7 +488,7 @@ class TableData(LocalData):
             dialect=first.dialect,
             labels=labels,
             lacking=lacking,
-            drawn=self.roles.split_column is None and not self.roles.split_by_time,
+            drawn=self.roles.split_column is None and not any(site.in_time for site in self.sites),
         )  # fmt: skip
         if not encoding.columns:
             return dataset
@@ -501,6 +543,25 @@ class TableData(LocalData):
                 raise UserError(found, hint)
             warn_once(f"{found}; left out {len(lost)} of {len(rows)} rows; " + hint)
         return y
+
+
+def _without_scales(summary: Summary, keys: set[str], label: str) -> Summary:
+    """Return a summary without the numbers of the columns and the `label` that have some `keys`."""
+    columns = (c._replace(moments=None) if name_key(c.name) in keys else c for c in summary.columns)
+    tails = (tail for tail in summary.tails if name_key(tail.name) not in keys)
+    update: dict[str, object] = {"columns": tuple(columns), "tails": tuple(tails)}
+    if name_key(label) in keys:
+        update |= {"target": None, "log_target": None}
+    return summary.model_copy(update=update)
+
+
+def _behind_labels(site: Site, rows: Rows) -> Rows:
+    """Return how many subjects of some rows [m] have each label. A site of only a few subjects
+    counts its rows, or it could name no class."""
+    labels, subjects = site.labels.values[rows], site.subjects_of(rows)
+    if subjects is None or count_of(subjects) < LEAST_ROWS:
+        return np.bincount(labels)
+    return subjects_behind(labels, subjects)
 
 
 def _names(table: Table, names: Sequence[str | None]) -> set[str]:

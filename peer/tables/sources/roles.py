@@ -49,7 +49,7 @@ def roles_in(request: Request) -> TablePlan:
         roles = TablePlan.model_validate(request.roles.model_dump() | given)
     except ValidationError as error:
         raise UserError(f"{request.text}: {describe(error)}") from None
-    omit = dict.fromkeys((*roles.omit, *_omitted_by_plan(request, roles)))
+    omit = dict.fromkeys((*roles.omit, *request.sources.omitted, *_omitted_by_plan(request, roles)))
     return roles.model_copy(update={"omit": tuple(omit)})
 
 
@@ -110,7 +110,7 @@ def check_not_omitted(table: Table, request: Request, names: Collection[str], ro
     if not omitted or not (wanted := omitted & _spelled(table, names)):
         return
     name = printable(min(wanted))
-    hint = "ask the operator for a plan without it, or take it out of " + option("omit")
+    hint = "ask the operator for a plan without it, or name it in " + option("keep") + " instead"
     if role == "encoding" and request.encoding is None:  # the others have agreed on it already
         hint = "ask the operator to run bootstrap change again, while this device is running"
     elif role in SPLITTING:

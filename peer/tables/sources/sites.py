@@ -11,7 +11,9 @@ import numpy as np
 
 from peer.base.logs import warn_once
 from peer.base.names import natural, printable
+from peer.data.dataset.card import ChosenSplit
 from peer.data.dataset.labels import one_spelling
+from peer.data.dataset.splits import Keys
 from peer.data.dataset.units import Evidence
 from peer.data.encoding.cells import canonical, first_padded, is_missing
 from peer.data.encoding.column import Column, Rows, distinct
@@ -31,7 +33,9 @@ class Site(NamedTuple):
     `features` are the columns without another role, `identifiers` names some of them. Rows with
     an equal `unit` [rows of the table] belong together, as those of one subject; None if no rows
     do. `in_time`: `train` and `test` are in the order of time, and the test rows come last.
-    `evidence` is what the notes on the split are made of.
+    `evidence` is what the notes on the split are made of. `subjects` has the site's rows in
+    ascending order, and a key of each one's subject; None if each row is a subject of its own.
+    `chosen` has the columns by which the checks have split the rows; None if they had no say.
     """
 
     name: str
@@ -44,6 +48,15 @@ class Site(NamedTuple):
     unit: Rows | None = None
     in_time: bool = False
     evidence: Evidence | None = None
+    subjects: tuple[Rows, Keys] | None = None
+    chosen: ChosenSplit | None = None
+
+    def subjects_of(self, rows: Rows) -> Keys | None:
+        """Return the key of the subject of some of the site's rows [m]; None as for `subjects`."""
+        if self.subjects is None:
+            return None
+        known, keys = self.subjects
+        return keys[np.searchsorted(known, rows)]
 
 
 def file_names(paths: Sequence[str]) -> list[str]:

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from difflib import get_close_matches
-from functools import reduce
+from functools import partial, reduce
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -16,7 +16,7 @@ from peer.base.names import name_key, printable, shown
 from peer.data.dataset.dialect import DIALECT, Dialect
 from peer.data.encoding.cells import is_missing
 from peer.data.encoding.column import Column, distinct, is_yes_no
-from peer.data.sources.spec import SPLITTING, Request, fraction, named_by, omitted_by_owner
+from peer.data.sources.spec import SPLITTING, Request, fraction, listed, named_by
 from peer.errors import UserError
 from peer.plan.tables.data import MAX_NAME, Encoding, TablePlan
 from peer.tables.encoding.columns import as_numbers
@@ -26,6 +26,7 @@ from peer.tables.files.rules import rules_of, with_rules
 from peer.tables.files.table import Table, ValueLabels
 from peer.tables.sources.by_cell import CellReader
 from peer.tables.sources.mending import check_sites, mending_option
+from peer.tables.sources.omitted import Read, with_omitted
 from peer.tables.sources.roles import check_roles, roles_in, skipped
 from peer.wording import either, option
 
@@ -62,10 +63,9 @@ def read_tables(request: Request, *, quiet: bool = False) -> Tables:
     numbers = [name for name in quantities(request.encoding) if name not in answers]
     numbers += () if quiet or request.targets == "classes" else roles.labels
     reading = _reading(request, roles)
-    tables = [
-        read_table(path, expect=expect, numbers=numbers, answers=answers, **reading)
-        for path in named_files(request.parts)
-    ]
+    reading.update(expect=expect, numbers=numbers, answers=answers)
+    reads = [partial(read_table, path, **reading) for path in named_files(request.parts)]
+    tables = _read(reads, request, roles, quiet=quiet)
     if quiet:
         tables = [replace(table, notes=()) for table in tables]
     return Tables(_checked(tables, request, roles), roles)
@@ -75,7 +75,9 @@ def read_frames(request: Request, frames: Sequence[Any], labels: Sequence[Any] =
     """Read a data frame, or one to train and one to test. `labels` are an array [m] or [m, labels]
     for each, unless a column holds them. Raises UserError."""
     roles = roles_in(request)
-    tables = [from_frame(frame, request.text, **_reading(request, roles)) for frame in frames]
+    reading = _reading(request, roles)
+    reads = [partial(from_frame, frame, request.text, **reading) for frame in frames]
+    tables = _read(reads, request, roles)
     for place, y in enumerate(labels):
         table, count = tables[place], len(frames[place])
         if y.ndim not in (1, 2) or len(y) != count or not y.size:
@@ -116,7 +118,8 @@ def read_site_frames(
         )
     tables = []
     for name, frames in sites.items():
-        parts = [from_frame(frame, name, **_reading(request, roles)) for frame in frames]
+        reads = [partial(from_frame, frame, name, **_reading(request, roles)) for frame in frames]
+        parts = _read(reads, request, roles, quiet=quiet)
         notes = () if quiet else tuple(note for part in parts for note in part.notes)
         table = replace(joined(parts), source=name, notes=notes)
         if isinstance(table, JoinedTable):
@@ -173,6 +176,16 @@ def _reading(request: Request, roles: TablePlan) -> dict[str, Any]:
     }
 
 
+def _read(
+    reads: Sequence[Read], request: Request, roles: TablePlan, *, quiet: bool = False
+) -> list[Table]:
+    """Return the tables. Under noise, no row may decide by which column the others are split."""
+    tables = [read() for read in reads]
+    if quiet or request.by_cell or request.infers_task:
+        return tables
+    return with_omitted(tables, reads, skipped(request, roles))
+
+
 def _tell_notes(tables: Sequence[Table]) -> None:
     """Warn of what was found in reading. A rule for all sites need match a cell at only one."""
     notes = [(note, note.removeprefix(own.source)) for own in tables for note in own.notes]
@@ -222,7 +235,7 @@ def _check_listed(tables: Sequence[Table], request: Request, roles: TablePlan) -
         given = getattr(roles, role) if role in request.options else ()
         planned = () if given else getattr(roles, role)
         if role == "omit":
-            given, planned = omitted_by_owner(request), request.roles.omit
+            given, planned = listed(request.options, "omit"), request.roles.omit
         if names := (*given, *planned):
             there = {name_key(name) for table in tables for name in table.header}
             for name in (name for name in names if name_key(name) not in there):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
@@ -10,6 +9,7 @@ import numpy as np
 
 from peer.base.logs import warn_once
 from peer.base.names import name_key, printable
+from peer.data.dataset.card import ChosenSplit
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.dialect import FORMS
 from peer.data.dataset.splits import (
@@ -33,7 +33,6 @@ from peer.data.dataset.units import (
     known,
     words_of,
 )
-from peer.data.encoding.cells import is_missing
 from peer.data.encoding.column import Column, Rows, distinct
 from peer.data.loading.by_row import held_by_row
 from peer.data.loading.reading import Reading
@@ -43,17 +42,14 @@ from peer.errors import UserError
 from peer.plan.tables.data import TablePlan
 from peer.tables.checks.notes import column_option
 from peer.tables.encoding.inputs import cells_of, inputs_of
-from peer.tables.encoding.subjects import Subjects, subject_among, tied
 from peer.tables.files.rules import Rule, factor_and_offset, rules_of
-from peer.tables.files.spellings import month_number
 from peer.tables.files.table import Table
 from peer.tables.loading.split.by_row import held_from, units_by_row
+from peer.tables.loading.split.choice import Ties, future_of, with_subjects
+from peer.tables.loading.split.in_time import latest_of_groups, order_in_time
 from peer.tables.sources.forms import tables_again
 from peer.tables.sources.sites import SIDES, Site
-from peer.tables.sources.tables import JoinedTable, column_of, joined
-
-_CALENDAR = ("year", "quarter", "month", "week", "day", "hour")
-_TIME = re.compile(rf"\b({'|'.join(_CALENDAR)}|yr|date|time|timestamp|period|wave)\b")
+from peer.tables.sources.tables import column_of, joined
 
 
 def split_site(
@@ -74,33 +70,23 @@ def split_site(
     for place, name in enumerate(sorted(groups)):
         group[groups[name]] = place
     rows = np.flatnonzero(group >= 0)
-    group, content = group[rows], _content(site, rows, roles)
-    column, subjects = _subjects(site, rows, roles, content)
-    unit, share = tied(content, subjects), roles.test or DEFAULT_TEST
+    site, ties = with_subjects(site, rows, _content(site, rows, roles), roles, reading)
+    held = None
+    if (future := future_of(site, ties, groups, roles, reading)) is not None:
+        time, late, is_used = future
+        site = site._replace(chosen=replace(site.chosen or ChosenSplit(), time=time))
+        roles = roles.model_copy(update={"split_by_time": (time,)})
+        ties, held = ties.among(is_used), late[is_used]
+    rows, content, column, subjects, unit = ties
+    group = group[rows]
     if reading.splits_by_row:
         unit = units_by_row(site, rows, input_keys(site, rows), subjects if roles.subject else None)
     has_ties = unit is not None and count_of(unit) < len(unit)
-    if roles.split_column is not None:
-        held = _marked(table, roles.split_column, rows).astype(bool)
-    elif roles.test_from:
-        held = held_from(table, roles, rows)
-    elif roles.split_by_time:
-        latest = [_latest(table, roles.split_by_time, own, share) for own in groups.values()]
-        held = np.isin(rows, np.concatenate(latest))
-    elif reading.splits_by_row:
-        assert unit is not None
-        held = held_by_row(unit, share, reading.plan.seed)
-    elif len(rows) == 1:
-        held = np.zeros(1, dtype=bool)
-    else:
-        held = drawn(unit, site.labels.strata[rows], group, share, reading)
-        held &= has_ties or np.bincount(group)[group] > 1
-        # Numbers stay a feature: a user's model may be written for exactly these columns.
-        if column is not None and column.kind == "text":
-            site = site._replace(identifiers=site.identifiers | {column.name})
+    if held is None:
+        held = _held(site, ties._replace(unit=unit), groups, group, roles=roles, reading=reading)
     train = _thinned(unit if has_ties else None, held, group, roles, reading)
     test = np.flatnonzero(held)
-    if (times := _times(site, rows, held, roles)) is not None:
+    if (times := order_in_time(site, rows, held, roles)) is not None:
         train, test = (own[np.lexsort(times[::-1, own])] for own in (train, test))
         is_free = not reading.plan.epsilon
         if is_free and unit is not None and subjects is not None and known(held, subjects):
@@ -116,6 +102,33 @@ def split_site(
     return site._replace(
         train=rows[train], test=rows[test], unit=units, in_time=times is not None, evidence=evidence
     )
+
+
+def _held(
+    site: Site,
+    ties: Ties,
+    groups: dict[str, Rows],
+    group: Rows,
+    *,
+    roles: TablePlan,
+    reading: Reading,
+) -> Array:
+    """Return which rows [m] are for testing. `group` [m] is the place of each one's group."""
+    table, rows, unit, share = site.table, ties.rows, ties.unit, roles.test or DEFAULT_TEST
+    if roles.split_column is not None:
+        return _marked(table, roles.split_column, rows).astype(bool)
+    if roles.test_from:
+        return held_from(table, roles, rows)
+    if roles.split_by_time:
+        return latest_of_groups(table, roles.split_by_time, groups, rows, share)
+    if reading.splits_by_row:
+        assert unit is not None
+        return held_by_row(unit, share, reading.plan.seed)
+    if len(rows) == 1:
+        return np.zeros(1, dtype=bool)
+    held = drawn(unit, site.labels.strata[rows], group, share, reading)
+    has_ties = unit is not None and count_of(unit) < len(unit)
+    return held if has_ties else held & (np.bincount(group)[group] > 1)
 
 
 def _thinned(
@@ -135,7 +148,7 @@ def _thinned(
     return train
 
 
-def _of(unit: Keys | None, chosen: Rows) -> Keys | None:
+def _of(unit: Keys | None, chosen: Array) -> Keys | None:
     return None if unit is None else unit[chosen]
 
 
@@ -173,59 +186,6 @@ def _rounded(column: Column, rule: Rule | None) -> Column:
     return column
 
 
-def _subjects(site: Site, rows: Rows, roles: TablePlan, content: Content) -> Subjects:
-    """Return the subjects by the column that the roles name, else by one that looks so."""
-    if roles.subject is not None:
-        named = column_of(site.table, roles.subject)
-        return named, cell_keys(named, rows)
-    taken = {
-        name_key(name) for name in (*roles.labels, *roles.keep, *roles.text, roles.group or "")
-    }
-    free = [column for column in site.table.columns if name_key(column.name) not in taken]
-    return subject_among(free, site.identifiers, rows, content)
-
-
-def _times(site: Site, rows: Rows, held: Array, roles: TablePlan) -> Array | None:
-    """Return what orders the rows in time [columns, m], if the `held` [m] ones are the last.
-
-    [choice] A split column marks the last rows if a date or the columns of a calendar say so of
-    all but 2 % of them. In a table without either, the order of the file may say so.
-    """
-    table = site.table
-    if roles.split_by_time:
-        return _moments(table, roles.split_by_time, rows)
-    if roles.split_column is None or not 2 <= held.sum() <= len(held) - 8:
-        return None
-    named = {words_of(c.name): c for c in table.columns if c.name not in roles.labels}
-    timed = {n: c for n, c in named.items() if c.kind == "date" or _TIME.search(n)}
-    timed = {name: c for name, c in timed.items() if _numbered_months(c).kind != "text"}
-    dates = [[c.name] for c in timed.values() if c.kind == "date"]
-    calendar = [timed[name].name for name in _CALENDAR if name in timed]
-    sides = [np.flatnonzero(side) for side in (~held, held)]
-    train, test = (side[:: 1 + len(side) // 5000] for side in sides)
-    for names in filter(None, (*dates, calendar, *([c.name] for c in timed.values()))):
-        moments = _moments(table, names, rows[np.concatenate([train, test])])
-        past, future = np.split(
-            np.unique(moments, axis=1, return_inverse=True)[1].ravel(), [len(train)]
-        )
-        begin = np.quantile(future, 0.02, method="higher")
-        if np.mean(past > begin) <= 0.02 and np.mean(past < begin) > 0.5:
-            return _moments(table, names, rows)
-    is_last = sides[0][-1] < sides[1][0] and not dates and "year" not in timed
-    return rows[None] if is_last and _has_own_order(site, rows, sides[0]) else None
-
-
-def _has_own_order(site: Site, rows: Rows, train: Rows) -> bool:
-    """Tell whether the order of a site's rows [m] may be that of time: it is not that of several
-    files or folders, or that of the labels of the places `train`."""
-    table, labels = site.table, site.labels
-    if table.unit == "image" or (isinstance(table, JoinedTable) and np.ptp(table.owners[rows])):
-        return False
-    y = labels.values[rows[train]].reshape(len(train), -1)[:, 0]
-    steps = np.diff(y)
-    return bool(np.count_nonzero(steps) >= count_of(y) if labels.names else (steps < 0).any())
-
-
 def _marked(table: Table, name: str, rows: Rows) -> Rows:
     """Return 1 for each of the rows [m] that a column marks as test, 0 for train."""
     cells, places = distinct(column_of(table, name), rows)
@@ -238,48 +198,6 @@ def _marked(table: Table, name: str, rows: Rows) -> Rows:
             "a split column holds one of these two words in every row",
         )
     return sides
-
-
-def _in_time(values: Array) -> Array:
-    """Return what orders values [m] in time: months written 01.2024 were read as numbers."""
-    month, year = np.divmod(np.rint(values * 10_000), 10_000)
-    dated = (month >= 1) & (month <= 12) & (year >= 1900) & (year <= 2100)
-    return 12 * year + month if (dated | np.isnan(values)).all() else values
-
-
-def _numbered_months(column: Column) -> Column:
-    """Return a column of months' names as numbers, and any other as it is."""
-    named = (month_number(cell) > 0 or is_missing(cell) for cell in column.levels)
-    if column.kind != "text" or not all(named):
-        return column
-    months = np.array([month_number(cell) for cell in column.levels], dtype=np.float64)
-    return Column(column.name, "number", months[column.values])
-
-
-def _moments(table: Table, names: Sequence[str], rows: Rows) -> Array:
-    """Return what orders rows in time [names, m]; those without a time come first."""
-    columns = [_numbered_months(column_of(table, name)) for name in names]
-    for column in columns:
-        if column.kind == "text":
-            raise UserError(
-                f"{table.source}: the column {printable(column.name)!r} holds no dates or numbers",
-                "a split by time takes a date, a number, or several such as year, month, day",
-            )
-    times = np.stack([_in_time(column.values[rows]) for column in columns])
-    times[:, np.isnan(times).any(axis=0)] = -np.inf
-    return times
-
-
-def _latest(table: Table, names: Sequence[str], rows: Rows, share: float) -> Rows:
-    """Return the last share of the rows in time. Rows of one moment stay together, and rows
-    without a time are for training."""
-    times = _moments(table, names, rows)
-    order = np.lexsort(times[::-1])
-    times = times[:, order]
-    cuts = 1 + np.flatnonzero((times[:, 1:] != times[:, :-1]).any(axis=0))
-    if not len(cuts):
-        return rows[:0]
-    return rows[order[cuts[np.abs(cuts - (1 - share) * len(rows)).argmin()] :]]
 
 
 def warn_of_split(source: str, sites: Sequence[Site], roles: TablePlan, reading: Reading) -> None:
@@ -307,10 +225,21 @@ def warn_of_split(source: str, sites: Sequence[Site], roles: TablePlan, reading:
                 + column_option("keep", column)
                 + " makes the column a plain feature"
             )
-    for name in roles.omit if not any(own.column for own in found) else ():
+    for time in dict.fromkeys(site.chosen.time for site in sites if site.chosen):
+        if time:
+            warn_once(
+                f"{source}: neighbours in {printable(time)!r} have similar labels, so the last "
+                "rows are for testing, unless their subject is known; "
+                + column_option("split_by_time", time)
+                + " ends this note, and "
+                + column_option("keep", time)
+                + " draws them at random"
+            )
+    is_unread = reading.request.by_cell and not any(own.column for own in found)
+    for name in roles.omit if is_unread else ():
         if SUBJECT.fullmatch(words_of(name)):
             warn_once(
-                f"{source}: the omitted column {printable(name)!r} is not read; if it "
+                f"{source}: under noise, the omitted column {printable(name)!r} is not read; if it "
                 "repeats, " + column_option("subject", name) + " keeps a subject's rows on one side"
             )
 

@@ -171,15 +171,16 @@ def test_other_codes_and_another_unit_of_the_label_are_warned_of(caplog):
     encoding = local(clinic(0), "label=cost", targets="number").dataset().encoding
     assert "unit" not in caplog.text
     other = clinic(1).eval("cost = cost / 1000").assign(ward=[1, 2] * 40)
-    local(other, "label=cost", targets="number").dataset(encoding)
+    local(other, "label=cost&convert=cost:1", targets="number").dataset(encoding)
     assert "1,000 times too small, add #convert=cost:1000" in caplog.text
     assert "80 of 80 cells of 'ward' hold categories that the federated model" in caplog.text
 
 
-def test_a_site_in_another_unit_is_warned(caplog):
+def test_a_site_in_another_unit_is_refused():
     encoding = local(clinic(0)).dataset().encoding
-    local(clinic(1).eval("age = age * 365")).dataset(encoding)
-    assert "80 of 80 values of 'age' do not fit the scale of the federated model" in caplog.text
+    with pytest.raises(UserError, match="'age' seems to be in another unit") as refusal:
+        local(clinic(1).eval("age = age * 365")).dataset(encoding)
+    assert "values of 'age' do not fit the scale of the federated model" in refusal.value.hint
 
 
 def test_under_privacy_only_the_plan_gives_the_encoding():

@@ -95,7 +95,16 @@ def live(count, told):
     devices = [read(f"s{site}.csv") for site in range(count)]
     encoding = merge({at: own.summary() for at, own in enumerate(devices)}, devices[0].plan)
     told()
-    return [device.dataset(encoding, quiet=True) and told() for device in devices]
+    return [notes_of(device, encoding, told) for device in devices]
+
+
+def notes_of(device, encoding, told):
+    """A device in a known other unit is refused, and its hint stands for its notes."""
+    try:
+        device.dataset(encoding, quiet=True)
+    except UserError as error:
+        return [f"refused: {error.hint}"]
+    return told()
 
 
 def option_in(note):
@@ -130,8 +139,10 @@ def test_labels_that_would_all_count_as_negative_are_refused(told):
 def test_zeros_for_missing_values_hide_no_unit(told):
     first = alone(patients(0))
     late = patients(1).assign(chol=lambda f: every(4, "chol", 0)(f) / 38.67)
-    alone(late).dataset(merge({0: first.summary()}, first.plan))
-    assert [*map(option_in, told())] == ["#missing=chol:0", "#convert=chol:38.67"]
+    encoding = merge({0: first.summary()}, first.plan)
+    assert [*map(option_in, notes_of(alone(late), encoding, told))] == ["#convert=chol:38.67"]
+    notes = notes_of(alone(late, "#convert=chol:38.67"), encoding, told)
+    assert {*map(option_in, notes)} == {"#missing=chol:0"}
 
 
 def test_a_measurement_that_is_0_in_every_row_gets_a_note(told):
@@ -214,7 +225,7 @@ def test_a_subject_of_any_name_is_found_by_its_labels(names, label, told):
     frame = patients(0).assign(case=np.repeat(names, 5), y=np.repeat(people.y.to_numpy(), 5))
     alone(frame)
     (note,) = told()
-    assert ("200 of 250 rows repeat" in note, option_in(note)) == (True, "#subject=case")
+    assert ("names 50 subjects in 250 rows" in note, option_in(note)) == (True, "#subject=case")
     for option in ("#subject=case", "#keep=case"):
         alone(frame, option)
         assert told() == []
@@ -314,14 +325,25 @@ def test_a_label_of_the_other_kind_gets_a_note(label, hints, told):
 )
 def test_only_the_site_in_another_unit_is_told_the_rule(change, rule, count, told):
     frames = [patients(0).eval(change), *map(patients, range(1, count))]
-    simulated(frames)
+    name = rule.partition(":")[0]
+    (scale,) = (own for own in simulated(frames).encoding.columns if own.name == name)
+    assert scale.centre == pytest.approx(patients(1)[name].mean(), rel=0.15)
     (note,) = told()
     assert note.startswith("s0: 250 of 250 values of")
     assert option_in(note) == f"#convert={rule}@s0"
     (own,), *others = live(count, told)
     assert (option_in(own), others) == (f"#convert={rule}", [[]] * (count - 1))
+    assert own.startswith("refused")
     simulated(frames, option_in(note))
     assert told() == []
+
+
+def test_an_owner_can_confirm_a_unit_that_seems_to_be_another(told):
+    first = alone(patients(0))
+    encoding, tall = merge({0: first.summary()}, first.plan), patients(1).eval("age = age * 10")
+    (refusal,) = notes_of(alone(tall), encoding, told)
+    assert refusal.endswith("if the unit is the same, add #convert=age:1")
+    assert alone(tall, "#convert=age:1").dataset(encoding).encoding == encoding
 
 
 @pytest.mark.parametrize(

@@ -96,9 +96,11 @@ def test_a_category_or_a_kept_column_names_no_subjects(name, ids, options, caplo
     assert "subjects" not in caplog.text
 
 
-def test_an_omitted_subject_is_named(caplog):
-    read(visits(range(30)), "omit=patient_id")
-    assert "if it repeats, #subject=patient_id" in caplog.text
+def test_an_omitted_subject_still_keeps_its_rows_together():
+    frame = visits(range(30))
+    train, test = sides(frame, "omit=patient_id")
+    assert not set(train.patient_id) & set(test.patient_id)
+    assert "patient_id" not in read(frame, "omit=patient_id").summary().model_dump_json()
 
 
 def test_a_subject_has_one_side_at_all_sites_and_rows_without_one_are_alone(caplog):

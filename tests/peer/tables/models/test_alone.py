@@ -200,9 +200,9 @@ def test_the_federations_inputs_are_the_same_from_the_cells_of_both(tmp_path):
 
 @pytest.fixture(scope="module")
 def live(tmp_path_factory):
-    """Live peers, of which the odd one has Fahrenheit, codes and a column of its own."""
+    """Live peers, of which the odd one has codes and a column of its own."""
     folder = tmp_path_factory.mktemp("odd")
-    write(folder, lambda rows: ODDITIES["coded"](ODDITIES["fahrenheit"](with_lactate(rows))))
+    write(folder, lambda rows: ODDITIES["coded"](with_lactate(rows)))
     return folder, federate(PLAN, folder, str(folder / "{}.csv"))
 
 
