@@ -51,6 +51,7 @@ from peer.export.own_code import remember_code, with_code
 from peer.export.python_terms import in_python_terms
 from peer.learning.blend.blend import SINGLE, single_in
 from peer.learning.blend.network_cost import NetworkCost
+from peer.learning.idle import idle_in, without_idle
 from peer.learning.learner import (
     ATTRIBUTES,
     Learner,
@@ -66,6 +67,7 @@ from peer.plan.catalog import LANGUAGE_MODEL
 from peer.storage.checkpoint import Checkpoint, share_frozen
 from peer.storage.made_alone import MARK
 from peer.storage.model_files import attributes_apart
+from peer.wording import flag
 
 if TYPE_CHECKING:
     from torch import nn
@@ -114,18 +116,45 @@ class LearnedModel:
     def __reduce__(self) -> tuple[Any, ...]:
         """Pickle what an export holds. The learner itself cannot be copied: its weights are views
         of one vector, and pickle would give each a memory of its own."""
+        # The machine that loads the pickle may have no GPU.
+        return _unpickled, self._packed("cpu" if self.device == "cpu" else "auto")
+
+    def _packed(self, device: str) -> tuple[bytes, dict[str, str], dict[str, Any]]:
         remember_code(self.card)
         checkpoint = self.checkpoint
         manifest = self._learner.manifest
-        tensors = save(_in_c_order(manifest.named(checkpoint.exported, checkpoint.local)))
+        named = manifest.named(checkpoint.exported, checkpoint.local)
+        if self.idle:
+            named = without_idle(named, self._learner, self.idle)
+        tensors = save(_in_c_order(named))
         facts = {
             "index": checkpoint.index,
             "frozen": manifest.frozen_digest,
             "is_made_alone": self.is_made_alone,
-            # The machine that loads the pickle may have no GPU.
-            "device": "cpu" if self.device == "cpu" else "auto",
+            "device": device,
         }
-        return _unpickled, (tensors, self._marks(), facts)
+        return tensors, self._marks(), facts
+
+    @cached_property
+    def idle(self) -> list[str]:
+        """The attributes and buffers that training has left on your module, and that no prediction
+        reads. They may be samples, so exports and pickles lack them."""
+        if self.card.factory is None:
+            return []
+        with self._lock, plain_torch():
+            return idle_in(self._learner, self.checkpoint.local)
+
+    def without_idle(self) -> LearnedModel:
+        """Return the model as its files have it: without what is `idle`."""
+        if not self.idle:
+            return self
+        warn_once(
+            f"the file lacks what training has left in {shown(self.idle)}, which no prediction "
+            "reads and which may be samples; " + flag("with_state", True) + " keeps it"
+        )
+        lean = _unpickled(*self._packed(self.device))
+        lean._has_probe = self._has_probe
+        return lean
 
     def _marks(self) -> dict[str, str]:
         """Return the `export_marks`, with the probe of a user's module."""
@@ -390,7 +419,7 @@ class LearnedModel:
         around = self.around(predicted, inputs=inputs) if interval else None
         yield from prediction_records(self.card, predicted, scores, around)
 
-    def export(self, out: Path | str, form: str | None = None) -> None:
+    def export(self, out: Path | str, form: str | None = None, *, with_state: bool = False) -> None:
         """Write the model as safetensors, torch (torch.export) or onnx, or a LoRA adapter as the
         folder of peft. Without a `form`, the ending of `out` names it. Raises UserError.
 
@@ -399,8 +428,12 @@ class LearnedModel:
         `cells`, and that of a regression answers in the label's unit. Beside the card, a module
         lists its `columns`, and under `cells` their kinds and categories: as JSON, in the extra
         files columns.json and cells.json, or in ONNX's metadata. A `threshold` stands there, too,
-        for the caller to apply, since a module gives logits.
+        for the caller to apply, since a module gives logits. What is `idle` is written only
+        `with_state`.
         """
+        if self.idle and not with_state:
+            self.without_idle().export(out, form, with_state=True)
+            return
         out = user_path(out)
         form = format_of(out, form, adapter=self.has_adapter)
         writers: dict[str, Callable[[Path], None]] = {

@@ -23,6 +23,7 @@ from peer.export.loading import model_in, model_of_export
 from peer.export.python_terms import in_python_terms
 from peer.learning.training.tasks import Task
 from peer.storage.generations import directory_in_use, warn_if_unfinished
+from peer.wording import for_python
 
 # Stored pickles name `_unpickled` as a function of this module.
 __all__ = [
@@ -92,15 +93,17 @@ def export_model(
     *,
     device: str = "cpu",
     network: bool = False,
+    with_state: bool = False,
 ) -> str:
     """Write the model of a state directory to `out`; return the format, by the ending if not given.
 
-    The network is built on `device`. A Flower app's arrays go to safetensors or npz, with those of
-    its `context.state`. These may have samples, so a PanmeshWarning says when the file holds any.
+    The network is built on `device`. A Flower app's arrays go to safetensors or npz. Its
+    `context.state`, and what a step has left on a module that no prediction reads, may be samples.
+    They are written only `with_state`.
 
-    `network` does what `peer export --network` does. Of a Flower app, it writes only the model's
-    arrays. Of your own module, it writes one network as safetensors, for its `load_state_dict`, and
-    a PanmeshWarning says how that differs from the whole model. Any other model refuses it.
+    `network` does what `peer export --network` does. Of your own module, it writes one network as
+    safetensors, for its `load_state_dict`, and a PanmeshWarning says how that differs from the
+    whole model. It changes nothing for a Flower app, and any other model refuses it.
 
     Raises UserError.
 
@@ -110,25 +113,27 @@ def export_model(
         'safetensors'
     """
     out = user_path(out)
-    if (arrays := app_arrays(user_path(state), only_model=network)) is not None:
+    if (arrays := app_arrays(user_path(state), with_state=with_state)) is not None:
         chosen = write_arrays(arrays, out, form)
-        for caveat in arrays.caveats(out, "network=True"):
+        for caveat in arrays.caveats(out):
             # Not `warn_once`: each file needs its own warning, also after the training has warned.
-            warnings.warn(caveat, PanmeshWarning, stacklevel=2)
+            warnings.warn(for_python(caveat, ["with_state"]), PanmeshWarning, stacklevel=2)
         return chosen
     if network:
-        if caveats := _export_network(state, out, form, device):
+        if caveats := _export_network(state, out, form, device, with_state=with_state):
             warnings.warn(f"{out}: {'; '.join(caveats)}", PanmeshWarning, stacklevel=2)
         return "safetensors"
     if out.suffix:  # a mistake here is told before a large model is loaded
         format_of(out, form)
     learned = load_model(state, device=device)
     chosen = format_of(out, form, adapter=learned.has_adapter)
-    learned.export(out, chosen)
+    learned.export(out, chosen, with_state=with_state)
     return chosen
 
 
-def _export_network(state: Path | str, out: Path, form: str | None, device: str) -> list[str]:
+def _export_network(
+    state: Path | str, out: Path, form: str | None, device: str, *, with_state: bool
+) -> list[str]:
     """Write the single network of a state's model, and return its caveats. Raises UserError."""
     from peer.export.network_file import write_network
 
@@ -138,7 +143,8 @@ def _export_network(state: Path | str, out: Path, form: str | None, device: str)
                 "network=True writes only the weights of this site's network",
                 "name a .safetensors file",
             )
-        return write_network(read_model(state, device=device), out)
+        learned = read_model(state, device=device)
+        return write_network(learned if with_state else learned.without_idle(), out)
 
 
 def predict_file(

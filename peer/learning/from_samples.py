@@ -28,7 +28,7 @@ from peer.learning.training.budget import Budget
 from peer.learning.training.recipe import SiteRecipe
 from peer.learning.training.tasks import output_count, task_for, task_of
 from peer.learning.trial import initial_vector, try_learner
-from peer.plan import Plan
+from peer.plan import Plan, TrainingPlan
 from peer.plan.catalog import CUSTOM, LANGUAGE_MODEL, model_of
 from peer.wording import either, flag
 
@@ -153,8 +153,16 @@ def card_of(plan: Plan, dataset: Dataset, sources: Sources) -> ModelCard:
         dataset.left_out,
         task=sources.texts.task or plan.task.kind,
         code=sources.code(),
+        buffers=plan.training.buffers if plan.model == CUSTOM else None,
         **prepared,
     )
+
+
+def plan_of_card(card: ModelCard) -> Plan:
+    """Return a plan under which a learner has the layout of a card's model."""
+    training = TrainingPlan(buffers=card.shared_buffers)
+    model = {} if card.buffers is None else {"model": CUSTOM}
+    return Plan.model_validate({"n": 2, "seed": card.seed, "training": training, **model})
 
 
 _FACTORIES_SEEN: set[tuple[object, ...]] = set()
@@ -285,7 +293,7 @@ def rebuilt(card: ModelCard, state: Iterable[str], device: str) -> Learner:
         calling=card.calling,
         is_blank=True,
     )
-    plan, make = Plan(n=2, seed=card.seed), partial(_learner, card, 0, device=device)
+    plan, make = plan_of_card(card), partial(_learner, card, 0, device=device)
     if any(name.startswith((FINAL, MAKING)) for name in state):
         return BlendStage(
             make(plan, data), plan, 0, data, task=task_of(card.sources.task), make=make

@@ -38,10 +38,14 @@ FINAL = "final/"
 """Prefix of the tensors of a `LocalState` that panmesh adds to a model: prior and blend."""
 MAKING = "making/"
 """Prefix of those that a blend and a verdict are made of, and that are no part of a model."""
+FEDERATED_PART = "federated/"
+"""Prefix within `MAKING` of the federated network's state, while another network is in use."""
 STEP = "step/"
 """Prefix of the state of the optimisers that a user's training step keeps."""
 ATTRIBUTES = f"{STEP}attributes"
 """The bytes of what that step has set on the module beside its tensors."""
+APP_CONTEXT = f"{STEP}flower.context"
+"""The tensor that has a Flower app's `context.state`, as Flower's protobuf."""
 TRAINED_TWICE = 1 << 22
 """[choice] Values of the largest model that is trained alone, too, without being asked for."""
 THAWED = f"{STEP}thawed/"
@@ -352,8 +356,9 @@ class AppLearner(ABC):
         these tensors are a whole model."""
 
     @abstractmethod
-    def exported(self, model: Vector, state: LocalState) -> LocalState:
-        """Return the tensors of a `model` [e] and a local `state`, as the app has them."""
+    def exported(self, model: Vector, state: LocalState, *, with_state: bool) -> LocalState:
+        """Return the tensors of a `model` [e] and a local `state`, as the app has them. What the
+        app keeps beside its model is among them only `with_state`."""
 
     @abstractmethod
     def settle_training(self) -> LocalState:
@@ -497,7 +502,7 @@ def frozen_tensors(learner: Learner) -> LocalState:
 def tensors_of(learner: Learner, model: Vector) -> LocalState:
     """Return all tensors of a peer's model by name: those of `model` [e], and what it keeps."""
     if (app := app_in(learner)) is not None:
-        return app.exported(model, local_state(learner))
+        return app.exported(model, local_state(learner), with_state=True)
     return model_tensors(learner, model, local_state(learner))
 
 

@@ -48,7 +48,7 @@ _PRIVACY: Final = "decides what may leave a device"
 _FIXED: Final = {
     **dict.fromkeys(("model", "classes", "class_names", "lora"), _LAYOUT),
     **dict.fromkeys(("training.personal", "training.prior", "training.statistics"), _LAYOUT),
-    **dict.fromkeys(("share", "epsilon", "privacy"), _PRIVACY),
+    **dict.fromkeys(("share", "epsilon", "privacy", "training.buffers"), _PRIVACY),
     **dict.fromkeys(("data", "task", "table", "encoding"), "decides what a model learns from"),
     "rounds": "can only be raised",
 }

@@ -47,11 +47,14 @@ _KEYS_BY_EFFECT: Final = {
         "test_per_peer",
         central="clusters fraction redraws quorum quantisation",
         cfl="rule eps1 eps2 scale gamma contrast level level_both patience min_half permute",
+        final="with_state",
         defence="clip rule byzantine radius steps",
         network="staleness precision quantisation history request_timeout round_timeout "
         "probe_interval probe_timeout suspicion linger norm_limit ban_score",
     ),
-    Effect.LEVEL: dotted_keys("share epsilon", privacy="noise clip delta epsilon repeatable"),
+    Effect.LEVEL: dotted_keys(
+        "share epsilon", privacy="noise clip delta epsilon repeatable", training="buffers"
+    ),
     Effect.GROUPS: dotted_keys(final="groups"),
     Effect.COLUMNS: dotted_keys(
         "start data classes class_names",

@@ -9,7 +9,6 @@ from typing import Any
 
 import numpy.typing as npt
 
-from peer.base.files.user_files import user_path
 from peer.errors import UserError
 from peer.learning.learner import Scores, Vector, columns_of
 from peer.learning.trial import APP_HINT, SCALE_HINT
@@ -62,16 +61,24 @@ class Result:
 
         return load_model(self.state, device=self.device).predict(inputs)
 
-    def export(self, out: Path | str, form: str | None = None, *, network: bool = False) -> None:
+    def export(
+        self,
+        out: Path | str,
+        form: str | None = None,
+        *,
+        network: bool = False,
+        with_state: bool = False,
+    ) -> None:
         """Write the model for use elsewhere: .safetensors, .pt2 (torch.export) or .onnx.
 
-        A Flower app's arrays go to .safetensors or .npz, with those of its `context.state`, which
-        may have samples. `network` leaves that state out; `export_model` says what it does for
-        other models.
+        A Flower app's arrays go to .safetensors or .npz. `export_model` says what `network` and
+        `with_state` do.
         """
         from peer.export.model import export_model
 
-        export_model(self.state, user_path(out), form, device=self.device, network=network)
+        export_model(
+            self.state, out, form, device=self.device, network=network, with_state=with_state
+        )
 
 
 def check_trained(results: Sequence[Result]) -> None:

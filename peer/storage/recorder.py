@@ -13,15 +13,8 @@ from typing import Any, Protocol
 from peer.base.recipe import TRAINING
 from peer.data.dataset.card import ModelCard, card_text, read_card
 from peer.data.dataset.schema import Schema
-from peer.learning.learner import (
-    AppLearner,
-    Learner,
-    Manifest,
-    Scores,
-    Vector,
-    columns_of,
-    tensors_of,
-)
+from peer.learning.idle import tensors_for_file
+from peer.learning.learner import AppLearner, Learner, Manifest, Scores, Vector, columns_of
 from peer.learning.training.budget import Budget, SharedBudget
 from peer.learning.trial import APP_HINT, SCALE_HINT
 from peer.metrics.difference import Overall
@@ -318,7 +311,11 @@ class Recorder:
         if self.plan.pace and self.plan.tailors_blend and can_be_loaded:
             shutil.rmtree(path / MODELS, ignore_errors=True)  # an old one would pass for the newest
         else:
-            self._writer.write_model(self.index, tensors_of(learner, model), self._marks())
+            self._writer.write_model(
+                self.index,
+                tensors_for_file(learner, model, with_state=self.plan.final.with_state),
+                self._marks(),
+            )
 
     def _marks(self) -> dict[str, str]:
         """Return the metadata by which `load_model` opens the file of a user's module."""

@@ -16,6 +16,7 @@ from bootstrap.methods.exchanges import Answers, Exchange, drive, new_method
 from peer.errors import UserError
 from peer.learning.blend.access import summary_of
 from peer.learning.blend.summary import ErrorSummary, pool
+from peer.learning.idle import tensors_for_file
 from peer.learning.learner import (
     Learner,
     LocalState,
@@ -25,7 +26,6 @@ from peer.learning.learner import (
     enter_round,
     local_state,
     restore,
-    tensors_of,
 )
 from peer.learning.training.budget import spent_by
 from peer.metrics.rows import TrueClusters, precision_and_recall_of_counts
@@ -186,7 +186,9 @@ class CentralPopulation(Population):
 
     def tensors(self, i: int, model: Vector) -> LocalState:
         """Return all tensors of a `model` [e] of peer i by name."""
-        return tensors_of(self.clients.learners[i], model)
+        return tensors_for_file(
+            self.clients.learners[i], model, with_state=self.plan.final.with_state
+        )
 
     def saved(self) -> Saved:
         """Return the coordinator's state, and what each peer keeps beside its model."""

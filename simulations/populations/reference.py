@@ -13,8 +13,9 @@ from peer.base.sources import Sources
 from peer.data.dataset.dataset import Dataset
 from peer.learning.blend.access import summary_of
 from peer.learning.from_samples import Site
+from peer.learning.idle import tensors_for_file
 from peer.learning.kinds.kind import kind_of
-from peer.learning.learner import Learner, LocalState, Scores, Vector, enter_round, tensors_of
+from peer.learning.learner import Learner, LocalState, Scores, Vector, enter_round
 from peer.learning.training.budget import spent_by
 from peer.matching.abilities import runs_algorithm
 from peer.matching.accounts import Account
@@ -130,7 +131,7 @@ class ReferencePopulation(Lockstep):
 
     def tensors(self, i: int, model: Vector) -> LocalState:
         """Return all tensors of a `model` [e] of peer i by name."""
-        return tensors_of(self.learners[i], model)
+        return tensors_for_file(self.learners[i], model, with_state=self.plan.final.with_state)
 
     def saved(self) -> Saved:
         """Return what each peer would have in its checkpoint, and the bases of its partners."""

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from peer.base.files.atomic import write_atomically
 from peer.base.logs import warn_once
 from peer.errors import UserError
-from peer.learning.learner import tensors_of
+from peer.learning.idle import tensors_for_file
 from peer.metrics.rows import MetricRow
 from peer.plan.digests import digest_of
 from peer.plan.methods import METHODS
@@ -104,7 +104,11 @@ def run_scenario(
             for peer in federation.peers:
                 if peer.index in last:
                     learner = learning.learners[peer.index]
-                    writer.write_model(peer.index, tensors_of(learner, peer.model), marks)
+                    writer.write_model(
+                        peer.index,
+                        tensors_for_file(learner, peer.model, with_state=plan.final.with_state),
+                        marks,
+                    )
         sent = sum(peer.sent for peer in federation.peers)
         received = sum(peer.received for peer in federation.peers)
         ends = final_rows(last.values())

@@ -1,7 +1,6 @@
-"""`context.state` is in an export unless left out, and is stored before a trained model leaves."""
+"""`context.state` is in a file only on request, and is stored before a trained model leaves."""
 
 import sys
-import warnings
 
 import numpy as np
 import pytest
@@ -11,16 +10,14 @@ from typer.testing import CliRunner
 from panmesh import PanmeshWarning, export_model
 from panmesh import run as _  # noqa: F401 - this import lets `hosted.run` start coordinators
 from peer.base.flower_app import FlowerApp
-from peer.base.logs import warn_once
 from peer.base.sources import Sources
 from peer.cli.main import app as peer_app
 from peer.learning.flower.running import import_flower
-from peer.learning.flower.state_arrays import CONTEXT, SCORES_REST_ON_THEM
-from peer.learning.learner import app_in, local_state, tensors_of
+from peer.learning.learner import APP_CONTEXT, app_in, local_state, tensors_of
 from peer.plan import Plan
+from peer.plan.adjustment import with_values
 from peer.storage.checkpoint import file_name_of, newest_round
 from peer.storage.last_training import LAST_TRAINING
-from peer.storage.runs.merging import merge
 from peer.storage.runs.rows import read_metrics
 from simulations.running.maker import ComputeOptions, PopulationMaker
 from simulations.running.run import run_population
@@ -37,9 +34,9 @@ from tests.support.simulator.world import World
 pytestmark = pytest.mark.ci
 NODE_CONFIG = {"name": "node{index}", "rows": 200, "is-opposed": False}
 PLAN = Plan(n=3, rounds=4, method="fedavg", model="flower", task={"metric": "accuracy"})
-HOLDS_STATE = (
-    "holds the arrays of the app's context.state, as state/RECORD/NAME, and they may have samples"
-)
+WITH_STATE = with_values(PLAN, {"final.with_state": True})
+HOLDS_STATE = "holds the app's context.state, which may have samples"
+LACKS_STATE = "the arrays in the app's context.state, which may be samples"
 
 
 @pytest.fixture
@@ -61,60 +58,57 @@ def assert_has_score(arrays, index, reported):
 @pytest.mark.parametrize("backend", ["laboratory", "virtual"])
 def test_the_models_of_a_simulation_have_the_reported_scores(counting, tmp_path, caplog, backend):
     compute = ComputeOptions(sources=Sources(flower=FlowerApp.of(counting, None, NODE_CONFIG)))
-    run = tmp_path / "run"
-    if backend == "virtual":
-        run_scenario(Scenario(plan=PLAN), run, compute=compute)
-    else:
-        run_population(PLAN, run, maker=PopulationMaker(compute))
-    last = {row.index: row for row in read_metrics(run) if row.t == PLAN.rounds}
+    for plan, run in ((WITH_STATE, tmp_path / "asked"), (PLAN, tmp_path / "usual")):
+        assert LACKS_STATE not in caplog.text
+        if backend == "virtual":
+            run_scenario(Scenario(plan=plan), run, compute=compute)
+        else:
+            run_population(plan, run, maker=PopulationMaker(compute))
+    assert caplog.text.count(LACKS_STATE) == 1
+    last = {row.index: row for row in read_metrics(tmp_path / "asked") if row.t == PLAN.rounds}
     for index in range(PLAN.n):
-        assert_has_score(load_file(run / f"models/peer-{index:03}.safetensors"), index, last[index])
-    assert caplog.messages.count(SCORES_REST_ON_THEM) == 1
+        file = f"models/peer-{index:03}.safetensors"
+        assert_has_score(load_file(tmp_path / "asked" / file), index, last[index])
+        assert [*load_file(tmp_path / "usual" / file)] == ["0"]
 
 
-def test_the_exports_of_a_peer_have_the_reported_score(counting, tmp_path, monkeypatch, caplog):
-    result = hosted.run(PLAN, flower=counting, node_config=NODE_CONFIG)[1]
-    with pytest.warns(PanmeshWarning, match=f"model.safetensors {HOLDS_STATE}; network=True"):
-        result.export("model.safetensors")
-    with pytest.warns(PanmeshWarning, match=f"again.npz {HOLDS_STATE}; network=True"):
-        export_model(result.state, "again.npz")
-    command = ["export", "--state", str(result.state), "--out", "model.npz"]
+def test_the_exports_of_a_peer_have_the_reported_score(counting, monkeypatch, caplog):
+    result = hosted.run(WITH_STATE, flower=counting, node_config=NODE_CONFIG)[1]
+    with pytest.warns(PanmeshWarning, match=f"model.safetensors {HOLDS_STATE}"):
+        result.export("model.safetensors", with_state=True)
+    with pytest.warns(PanmeshWarning, match=f"again.npz {HOLDS_STATE}"):
+        export_model(result.state, "again.npz", with_state=True)
+    command = ["export", "--state", str(result.state), "--with-state", "--out", "model.npz"]
     said = " ".join(CliRunner().invoke(peer_app, command).output.split())
     assert "the app's 2 arrays" in said
-    assert f"model.npz {HOLDS_STATE}; --network" in said
+    assert f"model.npz {HOLDS_STATE}" in said
     assert [*np.load("model.npz")] == ["0", "state/bias/0"]
     assert_has_score(dict(np.load("model.npz")), 1, result.scores)
     for file in ("model.safetensors", result.state / "models/peer-001.safetensors"):
         assert_has_score(load_file(file), 1, result.scores)
 
-    warn_once.cache_clear()
-    caplog.clear()
-    merge([result.state], tmp_path / "merged")  # as a simulation does with its processes
-    assert caplog.messages == [SCORES_REST_ON_THEM]
-
     monkeypatch.setitem(sys.modules, "flwr", None)
-    result.export("model.npz")
+    result.export("model.npz", with_state=True)
     assert [*np.load("model.npz")] == ["0"]
     assert "the export lacks any arrays in it" in caplog.text
 
 
-def test_an_export_can_be_made_without_the_state(counting, monkeypatch, caplog):
+def test_no_file_has_the_state_unasked(counting, monkeypatch):
     result = hosted.run(PLAN, flower=counting, node_config=NODE_CONFIG)[1]
-    assert caplog.messages.count(SCORES_REST_ON_THEM) == 1  # of the files in models/
-    whole = load_file(result.state / "models/peer-001.safetensors")
+    stored = load_file(result.state / "models/peer-001.safetensors")
 
     monkeypatch.setitem(sys.modules, "flwr", None)  # only the state needs it
-    warn_once.cache_clear()
-    caplog.clear()
-    command = ["export", "--state", str(result.state), "--network", "--out", "command.npz"]
-    said = CliRunner().invoke(peer_app, command).output
-    with warnings.catch_warnings(action="error", category=PanmeshWarning):
-        result.export("result.npz", network=True)
+    command = ["export", "--state", str(result.state), "--out", "command.npz"]
+    said = " ".join(CliRunner().invoke(peer_app, command).output.split())
+    assert f"{LACKS_STATE}; if they are personal layers, give --with-state" in said
+    with pytest.warns(PanmeshWarning, match="give with_state=True"):
+        result.export("result.npz")
+    with pytest.warns(PanmeshWarning, match=LACKS_STATE):
         assert export_model(result.state, "call.safetensors", network=True) == "safetensors"
-    assert "context.state" not in said + caplog.text
-    for arrays in (np.load("command.npz"), np.load("result.npz"), load_file("call.safetensors")):
+    files = (stored, np.load("command.npz"), np.load("result.npz"), load_file("call.safetensors"))
+    for arrays in files:
         assert [*arrays] == ["0"]
-        np.testing.assert_array_equal(arrays["0"], whole["0"])
+        np.testing.assert_array_equal(arrays["0"], stored["0"])
 
 
 def test_any_array_of_a_state_gets_a_name_of_its_own(tmp_path):
@@ -130,8 +124,8 @@ def test_any_array_of_a_state_gets_a_name_of_its_own(tmp_path):
     }
     content = recorddict_to_proto(RecordDict(records)).SerializeToString()
     learner = learner_of(write_app(tmp_path, edits={'("w", "b")': '("w", "state/a/b/c")'}))
-    state = local_state(learner) | {CONTEXT: np.frombuffer(content, np.uint8)}
-    arrays = app_in(learner).exported(learner.initial(), state)
+    state = local_state(learner) | {APP_CONTEXT: np.frombuffer(content, np.uint8)}
+    arrays = app_in(learner).exported(learner.initial(), state, with_state=True)
     assert [(name, own.tolist()) for name, own in arrays.items()][1:] == [
         ("state/a/b/c", [0.0]),
         ("_state/a%2Fb/c", [1]),
@@ -156,10 +150,10 @@ def test_a_round_that_trains_again_counts_a_model_that_has_left(tmp_path):
 
 def test_the_training_of_another_app_is_not_taken_up(tmp_path):
     other = learner_of(write_app(tmp_path / "other", edits={'("w", "b")': '("v", "b")'}))
-    settled = local_state(other) | {CONTEXT: np.ones(3, np.uint8)}
+    settled = local_state(other) | {APP_CONTEXT: np.ones(3, np.uint8)}
     learner = learner_of(write_app(tmp_path))
     app_in(learner).resume_training(settled)
-    assert not local_state(learner)[CONTEXT].size
+    assert not local_state(learner)[APP_CONTEXT].size
 
 
 @pytest.mark.parametrize("state", ["{}", "{'fixed': ConfigRecord({'key': 1})}"])
@@ -194,7 +188,7 @@ async def test_a_crash_before_the_checkpoint_forgets_no_training(tmp_path, kind,
 
 
 @simulated
-async def test_the_stored_training_outlasts_a_damaged_checkpoint_but_no_change(tmp_path):
+async def test_the_stored_training_outlasts_a_damaged_checkpoint_and_a_change(tmp_path):
     async with World(tmp_path, model="flower", keys=OF_APP, method="panm-grad") as world:
         site, _ = world.join("a", "b")
         await world.until(lambda: site.round >= 5, 3000)
@@ -206,7 +200,8 @@ async def test_the_stored_training_outlasts_a_damaged_checkpoint_but_no_change(t
         await world.until(lambda: site.row, 3000)
         assert site.row.metrics["train_counted"] == counted + 1
 
+        counted = trainings_counted(site.rounds.learner)
         world.change()
         await world.until(lambda: site.generation == 2, 3000)
-        assert read_metrics(site.state)[0].metrics["train_counted"] == 1
+        assert read_metrics(site.state)[0].metrics["train_counted"] > counted
         assert not site.logged(LAST_TRAINING)

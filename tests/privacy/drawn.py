@@ -110,7 +110,7 @@ _VALUES = _SHARP | {
     "network.request_timeout": [40], "network.round_timeout": [50], "network.suspicion": [30],
     "network.probe_timeout": [5], "network.probe_interval": [2],
     "partition.assignment": [[0, 0, 0]],
-    "training.tailor": [["batch"], ["lr", "steps", "prior"]],
+    "training.buffers": [["*"]], "training.tailor": [["batch"], ["lr", "steps", "prior"]],
 }  # fmt: skip
 _TOGETHER = [
     {

@@ -51,11 +51,14 @@ def export(
         bool, typer.Option("--common", help="Write the group's model, without this site's parts.")
     ] = False,
     network: Annotated[
+        bool, typer.Option("--network", help="Write one network, for your class's load_state_dict.")
+    ] = False,
+    with_state: Annotated[
         bool,
         typer.Option(
-            "--network",
-            help="Write one network, for your class's load_state_dict. Of a Flower app, write only "
-            "the model's arrays.",
+            "--with-state",
+            help="Also write a Flower app's context.state, or what a step has left on the module "
+            "and no prediction reads. These may be samples.",
         ),
     ] = False,
     threshold: Threshold = None,
@@ -66,8 +69,7 @@ def export(
 
     A peer that keeps learning makes its model anew from time to time, which is called a renewal.
     This writes the model of the last renewal. Later renewals do not change the file.
-    The arrays of a Flower app go to a .npz or .safetensors file, with those of its context.state.
-    That state may have samples, and --network leaves it out.
+    The arrays of a Flower app go to a .npz or .safetensors file.
     """
     from peer.export.formats.app_arrays import app_arrays, write_arrays
     from peer.export.formats.endings import format_of
@@ -76,11 +78,11 @@ def export(
 
     path = settings_of(context, state=state).state
     can_be_of_app = not common and threshold is None
-    if can_be_of_app and (arrays := app_arrays(path, only_model=network)) is not None:
+    if can_be_of_app and (arrays := app_arrays(path, with_state=with_state)) is not None:
         print(f"wrote {out} ({write_arrays(arrays, user_path(out), form)})")
         count = len(arrays.of_model) + len(arrays.of_state)
         print(f"it has the app's {count} arrays, which can reveal what they were trained on")
-        for caveat in arrays.caveats(out, "--network"):
+        for caveat in arrays.caveats(out):
             print(caveat)
         return
     if out.suffix == ".npz" and form is None:
@@ -99,6 +101,7 @@ def export(
     if common:
         learned, risk = common_model(learned, path, only_network=network)
     else:
+        learned = learned if with_state else learned.without_idle()
         risk = risk_of(learned, path, only_network=network)
     if network:
         from peer.export.network_file import write_network
@@ -108,7 +111,7 @@ def export(
         print(f"wrote {out} (safetensors)", usage, *caveats, risk, sep="\n")
         return
     learned = learned.with_threshold(threshold)
-    learned.export(out, kind := format_of(out, form, adapter=learned.has_adapter))
+    learned.export(out, kind := format_of(out, form, adapter=learned.has_adapter), with_state=True)
     print(f"wrote {out} ({kind})")
     _describe_export(learned, kind)
     print(risk)

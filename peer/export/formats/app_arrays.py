@@ -17,30 +17,40 @@ from peer.errors import UserError
 from peer.export.answers.origin import chosen_in, without_federation
 from peer.learning.flower.arrays import Layout
 from peer.learning.flower.state_arrays import state_arrays
-from peer.learning.learner import LocalState
+from peer.learning.learner import APP_CONTEXT, LocalState
 from peer.storage.checkpoint import usable_checkpoint
 from peer.storage.generations import directory_in_use
 from peer.storage.state import MODEL_CARD
+from peer.wording import flag
 
 
 class AppArrays(NamedTuple):
-    """The arrays that an app exchanges, and those that it keeps in `context.state`. `candidate`
+    """The arrays that an app exchanges, and those that it keeps in `context.state`. `lacks_state`
+    says that it keeps some, which were not asked for. `candidate`
     names the network that the app's evaluation has chosen, if any."""
 
     of_model: LocalState
     of_state: LocalState
     candidate: str | None = None
+    lacks_state: bool = False
 
-    def caveats(self, out: Path, remedy: str) -> list[str]:
-        """Say if the file `out` is the model alone, and give any `state_warning`."""
-        origin = without_federation(self.candidate)
-        return [*filter(None, [origin, state_warning(out, remedy) if self.of_state else ""])]
+    def caveats(self, out: Path) -> list[str]:
+        """Say if the file `out` is the model alone, and what has become of `context.state`."""
+        said = [without_federation(self.candidate)]
+        if self.of_state:
+            said.append(f"{out} holds the app's context.state, which may have samples")
+        if self.lacks_state:
+            said.append(
+                f"{out} lacks the arrays in the app's context.state, which may be samples; if they "
+                "are personal layers, give " + flag("with_state", True)
+            )
+        return [*filter(None, said)]
 
 
-def app_arrays(state: Path, *, only_model: bool = False) -> AppArrays | None:
+def app_arrays(state: Path, *, with_state: bool = False) -> AppArrays | None:
     """Return the arrays that a state has in use, in the app's order; None if it is of no app.
 
-    With `only_model`, `context.state` is not read. Raises StateError.
+    `context.state` is read only `with_state`. Raises StateError.
     """
     if not state.is_dir():
         return None
@@ -49,16 +59,10 @@ def app_arrays(state: Path, *, only_model: bool = False) -> AppArrays | None:
     if checkpoint is None or (layout := Layout.stored_in(checkpoint.local)) is None:
         return None
     of_model = layout.arrays(checkpoint.exported, checkpoint.local)
-    of_state = {} if only_model else state_arrays(checkpoint.local, layout)
-    return AppArrays(of_model, of_state, chosen_in(checkpoint.local))
-
-
-def state_warning(out: Path, remedy: str) -> str:
-    """Say that the file `out` holds `context.state`, and that the option `remedy` leaves it out."""
-    return (
-        f"{out} holds the arrays of the app's context.state, as state/RECORD/NAME, and they may "
-        f"have samples; {remedy} leaves them out, but the app's scores may rest on them"
-    )
+    of_state = state_arrays(checkpoint.local, layout) if with_state else {}
+    # Without Flower, the serialised state shows its arrays by the name of their format.
+    lacks_state = not with_state and b"numpy.ndarray" in checkpoint.local[APP_CONTEXT].tobytes()
+    return AppArrays(of_model, of_state, chosen_in(checkpoint.local), lacks_state)
 
 
 def write_arrays(found: AppArrays, out: Path, form: str | None) -> str:

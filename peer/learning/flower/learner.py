@@ -23,8 +23,17 @@ from peer.learning.flower.callers import Callers
 from peer.learning.flower.client import Call, Node, NotImplementedByAppError, holds_arrays
 from peer.learning.flower.instructions import EVALUATE, TRAIN
 from peer.learning.flower.server import ServerSide
-from peer.learning.flower.state_arrays import CONTEXT, SCORES_REST_ON_THEM, state_arrays
-from peer.learning.learner import STEP, AppLearner, Learner, LocalState, Scores, Vector, innermost
+from peer.learning.flower.state_arrays import state_arrays
+from peer.learning.learner import (
+    APP_CONTEXT,
+    STEP,
+    AppLearner,
+    Learner,
+    LocalState,
+    Scores,
+    Vector,
+    innermost,
+)
 from peer.metrics.app_names import accuracy_name, is_of_training, loss_name
 from peer.metrics.app_text import UNLIKE_FLOWER
 from peer.metrics.headline import headline_of
@@ -402,16 +411,27 @@ class FlowerLearner(AppLearner):
         """Raise UserError: Flower has no message for it."""
         raise UserError("only a Flower app's own code can predict", "export its arrays")
 
-    def exported(self, model: Vector, state: LocalState) -> LocalState:
-        """Return the arrays of `model` [e] and a local `state` in the app's order and types, and
-        after them those of `context.state`."""
-        if of_state := state_arrays(state, self._layout):
-            warn_once(SCORES_REST_ON_THEM)
-        return self._layout.arrays(model, state) | of_state
+    def exported(self, model: Vector, state: LocalState, *, with_state: bool) -> LocalState:
+        """Return the arrays of `model` [e] and a local `state` in the app's order and types;
+        `with_state`, those of `context.state` after them."""
+        arrays = self._layout.arrays(model, state)
+        if with_state:
+            return arrays | state_arrays(state, self._layout)
+        if holds_arrays(state[APP_CONTEXT].tobytes()):
+            warn_once(
+                "the files in models/ lack the arrays in the app's context.state, which may be "
+                "samples; if they are personal layers, set final.with_state = true"
+            )
+        return arrays
+
+    def begin_with(self, context: bytes) -> None:
+        """Give an unused learner the `context.state` of an earlier model."""
+        self._kept = self._kept._replace(context=context)
+        self._before_training = 0, self._kept
 
     def local_state(self) -> LocalState:
         """Return `context.state`, the arrays that stay here, and what the replies have told."""
-        as_bytes = {CONTEXT: self._kept.context, _FACTS: self._facts.model_dump_json().encode()}
+        as_bytes = {APP_CONTEXT: self._kept.context, _FACTS: self._facts.model_dump_json().encode()}
         tensors = {name: np.frombuffer(own, np.uint8) for name, own in as_bytes.items()}
         return self._kept.local | self._layout.stored | tensors
 
@@ -423,7 +443,7 @@ class FlowerLearner(AppLearner):
                 "give the app and the run config of before, or another " + flag("state"),
             )
         local = {name: state[name] for name in self.manifest.local}
-        self._kept = _Kept(state[CONTEXT].tobytes(), local)
+        self._kept = _Kept(state[APP_CONTEXT].tobytes(), local)
         self._facts = _Facts.model_validate_json(state[_FACTS].tobytes())
         self._before_training = 0, self._kept
 

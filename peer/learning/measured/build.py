@@ -22,7 +22,7 @@ from peer.data.dataset.card import ModelCard
 from peer.data.dataset.schema import NO_SCHEMA
 from peer.errors import UserError
 from peer.learning.ending.model_alone import WITHOUT_VALIDATION
-from peer.learning.from_samples import Site, read_site, tried_learner
+from peer.learning.from_samples import Site, plan_of_card, read_site, tried_learner
 from peer.learning.learner import Learner, Manifest
 from peer.learning.measured.judge import Judge
 from peer.learning.measured.learner import Divided, Measured
@@ -178,7 +178,15 @@ def opaque_card(plan: Plan, sources: Sources) -> ModelCard:
         )
     factory = str(sources.texts.model).removesuffix(BARE) + BARE
     code = sources.changed(task=None).code()
-    return ModelCard(plan.model, factory, plan.seed, NO_SCHEMA, code=code, is_opaque=True)
+    return ModelCard(
+        plan.model,
+        factory,
+        plan.seed,
+        NO_SCHEMA,
+        code=code,
+        is_opaque=True,
+        buffers=plan.training.buffers,
+    )
 
 
 def opaque_module(card: ModelCard) -> nn.Module:
@@ -188,6 +196,6 @@ def opaque_module(card: ModelCard) -> nn.Module:
 
 def rebuild_opaque(card: ModelCard, device: str = "cpu") -> OpaqueLearner:
     """Return a learner without a step or data, whose `module` is that of any stored model."""
-    plan = Plan(n=2, seed=card.seed)
+    plan = plan_of_card(card)
     make = partial(opaque_module, card)
     return OpaqueLearner(make, lambda *_: None, None, plan, 0, device=find_device(device))

@@ -7,7 +7,7 @@ module that is being trained.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Any
 
 import numpy as np
@@ -24,6 +24,7 @@ from peer.learning.ending.network import Network
 from peer.learning.learner import ATTRIBUTES, Manifest
 from peer.learning.measured.measure import Measure, Result
 from peer.learning.measured.parts import jackknives
+from peer.learning.modules.reads import noting_reads
 from peer.learning.modules.weights import Weights
 from peer.learning.training.own_step.attributes import Attributes
 from peer.metrics.difference import LEAST_UNITS
@@ -65,6 +66,15 @@ class Judge:
     def result(self, network: Network, loader: Any) -> Result:
         """Return what `evaluate` makes of a network on a loader. Raises UserError."""
         return self.measure.of(self.module_of(network), loader)
+
+    def result_and_reads(
+        self, network: Network, loader: Any, names: Collection[str]
+    ) -> tuple[Result, set[str]]:
+        """Return the `result`, and which of the module's attributes and buffers of some `names`
+        `evaluate` has read for it."""
+        module = self.module_of(network)
+        with noting_reads(module, names) as read:
+            return self.measure.of(module, loader), read
 
     def module_of(self, network: Network) -> nn.Module:
         """Return the one module that is measured, as a network.

@@ -19,6 +19,7 @@ from peer.learning.blend.comparison import empty_verdict
 from peer.learning.ending.lead import Lead
 from peer.learning.ending.network import Network, model_part
 from peer.learning.ending.renewals import UNITS_OF_LEARNING
+from peer.learning.idle import left_by_training, read_in, read_record
 from peer.learning.learner import (
     MAKING,
     UNTESTED,
@@ -89,6 +90,7 @@ class Measured(Scored):
         self._held_out = held_out
         self._plan = plan
         self._checked_without: list[str] = []
+        self._read: set[str] | None = None  # see `peer.learning.idle`
         # The merit of w_0, the noise in it, and the best merit that a choice has seen.
         self._scale: tuple[float, float, float] | None = None
 
@@ -162,13 +164,22 @@ class Measured(Scored):
         loader = self.loaders.test
         if self.measure is None or loader is None:
             return UNTESTED
-        result = self.judge.result(network, loader)
+        result = self._result_noting_reads(network, loader)
         if not math.isfinite(result.merit):
             warn_once(f"a model's {self.measure.headline.name} is not finite, so it has no score")
         self._check_module(result, network, loader)
         scores = self.measure.scores(result)
         scores.samples = samples_in(loader)
         return scores
+
+    def _result_noting_reads(self, network: Network, loader: Any) -> Result:
+        known = self._read or set()
+        unread = [name for name in left_by_training(self, network.local) if name not in known]
+        if not unread:
+            return self.judge.result(network, loader)
+        result, read = self.judge.result_and_reads(network, loader, unread)
+        self._read = known | read
+        return result
 
     def test_score(self, network: Network) -> float:
         """See `Scored`."""
@@ -192,7 +203,7 @@ class Measured(Scored):
         if self.for_choices is None or self.ignored.argument:
             return math.nan
         try:
-            result = self.judge.result(network, self.for_choices)
+            result = self._result_noting_reads(network, self.for_choices)
         except EvaluationError as error:
             if self.validates:
                 raise
@@ -350,14 +361,16 @@ class Measured(Scored):
         return first, spread.error * max(ERRORS_IN_A_UNIT, math.sqrt(samples)), first
 
     def local_state(self) -> LocalState:
-        """Return the state of `whole`, and the scale of the losses."""
+        """Return the state of `whole`, the scale of the losses, and what `evaluate` has read."""
         scale = {} if self._scale is None else {_SCALE: np.array(self._scale)}
-        return local_state(self.whole) | scale
+        read = {} if self._read is None else read_record(self._read)
+        return local_state(self.whole) | scale | read
 
     def restore(self, state: LocalState) -> None:
         """Take over a `local_state`. Raises ValueError for that of another model."""
         restore(self.whole, {n: own for n, own in state.items() if not n.startswith(MAKING)})
         self._scale = tuple(state[_SCALE].tolist()) if _SCALE in state else None
+        self._read = read_in(state)
 
     def share_frozen(self) -> None:
         """See `peer.storage.checkpoint.follow_layout`."""

@@ -22,7 +22,7 @@ _NORM = re.compile("(Batch|Instance|Layer|Group|RMS)Norm")
 def layer_groups(module: nn.Module, blank: Given, caller: Caller) -> dict[str, list[str]]:
     """Return the names of each group's tensors, by its word. `blank`: inputs [2, *shape]."""
     names = [name for name, _ in (*module.named_parameters(), *module.named_buffers())]
-    norms = {name for name, part in module.named_modules() if _normalises(part)}
+    norms = {name for name, part in module.named_modules() if normalises(part)}
     head = _layer_of(_nearest_to_output(module, blank, caller))
     return {
         HEAD: [n for n in names if _layer_of(n) == head or n.startswith(f"{head}.")],
@@ -34,7 +34,8 @@ def _layer_of(tensor: str) -> str:
     return tensor.rpartition(".")[0].partition(".parametrizations")[0]
 
 
-def _normalises(part: nn.Module) -> bool:
+def normalises(part: nn.Module) -> bool:
+    """Tell whether a layer is one of normalisation."""
     kinds = [getattr(part, "original_name", ""), *(kind.__name__ for kind in type(part).__mro__)]
     return any(map(_NORM.search, kinds))
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from functools import cache
 from typing import Final
@@ -23,25 +23,29 @@ from peer.compute.tensor_memory import drop_values, fingerprint
 from peer.data.dataset.dataset import Array
 from peer.errors import UserError
 from peer.learning.learner import STEP, THAWED, Entry, LocalState, Manifest, Vector
+from peer.learning.modules.buffers import travelling
 from peer.learning.modules.digests import joint_digest, tensor_digest
 
 UNROUNDED: Final = f"{STEP}unrounded/"
 """The vector's tensors of float64 with all their digits, which only the training goes on with."""
 
 
-def manifest_of(module: nn.Module, frozen_names: Collection[str] | None = None) -> Manifest:
+def manifest_of(
+    module: nn.Module, frozen_names: Collection[str] | None = None, buffers: Sequence[str] = ("*",)
+) -> Manifest:
     """Return the layout of a module's vector. Raises UserError for a module that has none.
 
-    The vector has the trained parameters, tied ones once, and then the other floats of the
-    `state_dict`. A complex number is two values. Three kinds of tensors do not travel: whole
-    numbers, masks, and the parameters that stay frozen. Unless `frozen_names` says which these are,
-    they are all those without a gradient.
+    The vector has the trained parameters, tied ones once, and then those other floats of the
+    `state_dict` that are `travelling` by the patterns `buffers`. A complex number is two values.
+    Whole numbers, masks, and the parameters that stay frozen never travel. Unless `frozen_names`
+    says which these are, they are all those without a gradient.
     """
     with user_code_errors("the model's state_dict() failed"):
         persistent = set(module.state_dict(keep_vars=True))
     parameters = dict(module.named_parameters())
     tensors: dict[str, Tensor] = {**parameters}
     tensors |= {name: buffer for name, buffer in module.named_buffers() if name in persistent}
+    shared = travelling(module, tensors, buffers)
     trained, untrained, frozen, local = [], [], [], []
     for name, tensor in tensors.items():
         _check_tensor(name, tensor)
@@ -55,7 +59,7 @@ def manifest_of(module: nn.Module, frozen_names: Collection[str] | None = None) 
             local.append(name)
         elif name in (parameters if frozen_names is None else frozen_names):
             frozen.append(Entry(name, shape, trainable=False))
-        elif _is_mask(values):
+        elif name not in shared or _is_mask(values):
             local.append(name)
         else:
             untrained.append(Entry(name, shape, trainable=False))

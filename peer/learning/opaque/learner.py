@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from typing import Any, Final, NoReturn
 
 import numpy as np
@@ -19,6 +19,7 @@ from peer.compute.steps import Step
 from peer.compute.tensor_memory import fingerprint, traces_of_writes
 from peer.errors import UserError
 from peer.learning.learner import ATTRIBUTES, STEP, THAWED, UNTESTED, LocalState, Scores, Vector
+from peer.learning.modules.buffers import tell_of_buffers
 from peer.learning.modules.weights import UNROUNDED, Weights, manifest_of, not_finite_at_start
 from peer.learning.opaque.loaders import is_keyed, length_of, samples_in
 from peer.learning.training.own_step.attributes import Attributes
@@ -59,7 +60,9 @@ class OpaqueLearner:
         self._parts = [*self._module.modules()]
         self._first_modes = self._modes()
         self._step = OwnStep(self._module, step, plan.rounds)
-        self._bind(frozen_names=None)
+        self._bind(None, plan.training.buffers)
+        if loader is not None:
+            tell_of_buffers(self._module, self.manifest.local, plan.training.buffers)
         batches = None if is_keyed(loader) else length_of(loader)
         self.samples = samples_in(loader) or batches or 1
         if loader is not None and samples_in(loader) is None:
@@ -68,16 +71,17 @@ class OpaqueLearner:
                 "their samples, this one counts by its batches, or as one"
             )
 
-    def _bind(self, frozen_names: Collection[str] | None) -> None:
-        self.manifest = manifest_of(self._module, frozen_names)
+    def _bind(self, frozen_names: Collection[str] | None, buffers: Sequence[str]) -> None:
+        self.manifest = manifest_of(self._module, frozen_names, buffers)
         self._weights = Weights(self._module, self.manifest, self._make)
-        self._state = self._weights.local_state() | self._weights.unrounded()
+        self.first_local = self._weights.local_state()
+        self._state = self.first_local | self._weights.unrounded()
         self._before_round = 0, self._state
         self.start_from(self._weights.vector())
 
     def share_frozen(self) -> None:
         """Make the frozen tensors part of the vector. Call before the learner is used."""
-        self._bind(frozen_names=())
+        self._bind((), ("*",))
 
     def start_from(self, model: Vector) -> None:
         """Make `model` [e] this learner's w_0. Call before the learner is used."""

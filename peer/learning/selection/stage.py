@@ -25,6 +25,7 @@ from peer.learning.ending.renewals import Standing
 from peer.learning.ending.stage import FinalStage
 from peer.learning.ending.training import OWN, tensors_of, trainings_in
 from peer.learning.learner import (
+    FEDERATED_PART,
     MAKING,
     THAWED,
     Learner,
@@ -48,7 +49,6 @@ log = logging.getLogger(__name__)
 
 CHOSEN: Final = "chosen"
 """In the state of a site that has chosen: 0 for the federated network, and 1 for another."""
-_FEDERATED_PART: Final = "federated/"
 """While a chosen network is exported, the state has the federated one's own part under this."""
 _VERDICT: Final = "verdict"
 _SAMPLES: Final = "own.samples"
@@ -244,7 +244,7 @@ class SelectionStage(FinalStage[_Choice]):
             making[CHOSEN] = np.array([self._exported is not None], np.uint8)
         if self._exported is not None:
             federated = self.whole.model_part(state)
-            making |= under(_FEDERATED_PART, federated)
+            making |= under(FEDERATED_PART, federated)
             state = {n: own for n, own in state.items() if n not in federated} | self._exported
         if self._verdict is not None:
             making[_VERDICT] = np.frombuffer(self._verdict.model_dump_json().encode(), np.uint8)
@@ -260,7 +260,7 @@ class SelectionStage(FinalStage[_Choice]):
         self._exported = self.whole.model_part(state) if is_other else None
         if self._exported is not None:
             state = {name: own for name, own in state.items() if name not in self._exported}
-            state |= within(_FEDERATED_PART, making)
+            state |= within(FEDERATED_PART, making)
         restore(self.whole, state)
         self._restore_alone(making)
         self._best.restore(within("best/", making), self.manifest)

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import copy
 import math
-from collections.abc import Callable, Collection, Iterable, Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from functools import partial
 from typing import Any, Literal, Self
 
@@ -36,11 +36,13 @@ from peer.data.dataset.lazy_rows import unread
 from peer.data.dataset.partition import PeerData
 from peer.data.sources.own_module.batches import has_forward
 from peer.learning.learner import UNTESTED, LocalState, Manifest, Scores, Vector
+from peer.learning.modules.buffers import tell_of_buffers
 from peer.learning.modules.calling import Given, InParts, first_tensor
 from peer.learning.modules.flat import FlatWeights, to_device
 from peer.learning.modules.frozen import frozen_names
 from peer.learning.modules.layer_groups import layer_groups
 from peer.learning.modules.modes import in_training, resting_parts
+from peer.learning.modules.reads import noting_reads
 from peer.learning.modules.statistics import buffers_of_body
 from peer.learning.modules.untouched import traceless, untouched
 from peer.learning.modules.weights import manifest_of
@@ -93,7 +95,7 @@ from peer.learning.training.tasks import (
 )
 from peer.plan import Plan
 from peer.plan.adjustment import with_values
-from peer.plan.catalog import HEAD
+from peer.plan.catalog import CUSTOM, HEAD
 from peer.plan.recipes import leaves_rate_open
 
 _CHUNK, _CHUNK_VALUES = 200, 1 << 22
@@ -170,7 +172,7 @@ class TorchLearner:
         check_batch(with_loaders_batch(plan, data.batch_size), self.samples, self._fewest)
         self._draws = True  # whether training draws from torch's generator; known after a round
         self._written_out = MlpGradient.applies(self._module, self._loss, plan)
-        self._bind(frozen_names(self._module, self._blank, self.caller, self._device))
+        self._bind_by(plan, tells=not data.is_blank)
         self._sizes = Sizes(self.samples, data.batch_size, has_step)
         self._given_plan, self._plan = plan, self._tailored(plan)
         warn_of_idle_adjustments(plan, self._sizes)
@@ -194,8 +196,18 @@ class TorchLearner:
             return x[torch.tensor([0, len(x) - 1], device=self._device)]
         return torch.zeros(2, *shape, dtype=x.dtype, device=self._device)
 
-    def _bind(self, frozen: Collection[str]) -> None:
-        self._flat = FlatWeights(self._module, manifest_of(self._module, frozen), self._device)
+    def _bind_by(self, plan: Plan, *, tells: bool) -> None:
+        """A built-in or pretrained model keeps no samples in its buffers, so they all travel."""
+        frozen = frozen_names(self._module, self._blank, self.caller, self._device)
+        self._bind(frozen, plan.training.buffers if plan.model == CUSTOM else ("*",))
+        if plan.model == CUSTOM and tells:
+            tell_of_buffers(self._module, self.manifest.local, plan.training.buffers)
+
+    def _bind(self, frozen: Collection[str], buffers: Sequence[str]) -> None:
+        manifest = manifest_of(self._module, frozen, buffers)
+        self._flat = FlatWeights(self._module, manifest, self._device)
+        local = self._flat.local_state()
+        self.first_local = {name: local[name] for name in manifest.local}
         self._initial = set_aside(self._flat.vector())
         self._initial.flags.writeable = False
         self._compared: dict[tuple[bytes, bytes], npt.NDArray[Any]] = {}  # since the last `fit`
@@ -208,7 +220,7 @@ class TorchLearner:
     def share_frozen(self) -> None:
         """Make the frozen tensors part of the vector, see `checkpoint.follow_layout`. Call before
         the learner is used."""
-        self._bind(())
+        self._bind((), ("*",))
 
     def frozen_tensors(self) -> LocalState:
         """Return the values of the frozen tensors by name; nobody may change them."""
@@ -227,6 +239,15 @@ class TorchLearner:
         with GLOBAL_RNG, traceless(self._module), torch.no_grad():
             output = self._module.eval()(self._blank.clone())
         return isinstance(output, torch.Tensor) and output.shape == (2, self._width)
+
+    def read_by_forward(self, names: Collection[str]) -> set[str]:
+        """Return those of the module's attributes and buffers that a prediction reads; all of them
+        if it fails."""
+        with GLOBAL_RNG, traceless(self._module), torch.no_grad(), suppress(Exception):
+            with noting_reads(self._module, names) as read:
+                self.caller(self._module.eval(), self._blank.clone())
+            return read
+        return set(names)
 
     def tied_names(self) -> dict[str, str]:
         """Return the further names that `state_dict` has for some tensors, with their first."""

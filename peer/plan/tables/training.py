@@ -86,6 +86,12 @@ class TrainingPlan(PlanTable):
         description="tensors that each peer trains and keeps to itself: names of tensors or "
         "layers, with * for any text, or the words head and normalisation",
     )
+    buffers: tuple[Annotated[str, Field(min_length=1, max_length=200)], ...] = Field(
+        default=(),
+        max_length=100,
+        description="float buffers of your module that are averaged, named as in personal; all "
+        "others stay at their site, except the statistics of normalisation layers",
+    )
     prior: bool | None = Field(
         default=None,
         description="correct each peer's classifier for its own class shares, in training and "
@@ -99,7 +105,7 @@ class TrainingPlan(PlanTable):
         "evaluates and exports their result",
     )
 
-    @field_validator("personal", mode="before")
+    @field_validator("personal", "buffers", mode="before")
     @classmethod
     def _one_or_several(cls, given: object) -> object:
         """The layers of an nn.Sequential have numbers as their names."""
@@ -179,6 +185,11 @@ class FinalPlan(PlanTable):
     )
     single_network: bool = Field(
         default=False, description="use the best single neural network in place of the ensemble"
+    )
+    with_state: bool = Field(
+        default=False,
+        description="let the files in models/ also hold what no prediction needs: a Flower app's "
+        "context.state, and all that a step has put on the module; these may be samples",
     )
     verdict: bool | None = Field(
         default=None,

@@ -14,6 +14,7 @@ from peer.plan.catalog import FLOWER
 from peer.plan.periods import OPEN
 from peer.runtime.start.flower_handover import handed_over
 from peer.settings import PeerSettings
+from peer.storage.app_state import carried_app_state
 
 if TYPE_CHECKING:
     from peer.learning.flower.scripts import ScriptFacts
@@ -58,8 +59,11 @@ def _learner_of(
     learner = opened.learner(index, threads=settings.threads, is_device=is_device)
     # These import Flower, which only `OpenApp` may be the first to do.
     from peer.learning.flower.by_gradients import check_losses
+    from peer.learning.flower.learner import flower_in
     from peer.learning.flower.scored import ScoredApp
 
+    if context := carried_app_state(settings.state):
+        flower_in(learner).begin_with(context)
     check_losses(learner, plan)
     scored = getattr(learner, "whole", None)
     if condition is not None and isinstance(scored, ScoredApp):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from contextlib import suppress
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from peer.data.dataset.card import ModelCard
@@ -15,6 +16,8 @@ from peer.joining.task_guess import awaits_task
 from peer.learning.learner import Learner, LocalState
 from peer.learning.training.budget import Budget
 from peer.plan import Plan
+from peer.plan.adjustment import with_values
+from peer.plan.catalog import CUSTOM
 from peer.runtime.data.data_source import DataSource
 from peer.runtime.data.loader_source import kind_of_source
 from peer.runtime.module.keeper import ModuleKeeper
@@ -22,9 +25,9 @@ from peer.runtime.owner.last_data import remember_data
 from peer.runtime.start.model_alone import ModelAlone
 from peer.runtime.start.own_measure import with_own_measure
 from peer.settings import PeerSettings
-from peer.storage.checkpoint import Checkpoint
+from peer.storage.checkpoint import CHECKPOINTS, Checkpoint
 from peer.storage.generations import has_federated_model, stored_plan
-from peer.storage.state import IDENTITY, Identity, StateDirectory
+from peer.storage.state import IDENTITY, Identity, StateDirectory, stored_card
 
 if TYPE_CHECKING:
     from peer.storage.start import Start as StartModel
@@ -120,7 +123,7 @@ def build_learner(
     from peer.learning.build import prepare
 
     return prepare(
-        plan,
+        _with_stored_buffers(plan, settings.state),
         index,
         sources=settings.sources,
         dealt=settings.dealt,
@@ -131,6 +134,14 @@ def build_learner(
         verdict=settings.data is not None and not settings.dealt,
         start=start and start.tensors,
     )
+
+
+def _with_stored_buffers(plan: Plan, state: Path) -> Plan:
+    """Return the plan by which a learner gets the layout of the model that a state is learning."""
+    card = stored_card(state) if plan.model == CUSTOM and any(state.glob(CHECKPOINTS)) else None
+    if card is None or card.shared_buffers == plan.training.buffers:
+        return plan
+    return with_values(plan, {"training.buffers": card.shared_buffers})
 
 
 async def keep_a_model(

@@ -68,10 +68,6 @@ def merge(
         for model in (source / MODELS).glob("*.safetensors"):
             (target / MODELS).mkdir(exist_ok=True)
             shutil.copyfile(model, target / MODELS / model.name)
-    if any(row.by_app for row in metrics):  # its peers have said it only in their own logs
-        from peer.learning.flower.state_arrays import tell_of_state_in
-
-        tell_of_state_in((target / MODELS).glob("*.safetensors"))
     write_json(target / TRAFFIC, traffic)
     if wall_s is None:
         wall_s = _span(metrics)

@@ -178,7 +178,7 @@ class BaseTrial(ABC):
         folder = self.out / MODELS / method
         folder.mkdir(parents=True, exist_ok=True)
         name = f"{_file_names(self.plan)[index]}.safetensors"
-        model.export(folder / name, "safetensors")
+        model.export(folder / name, "safetensors", with_state=self.plan.final.with_state)
         if (common := self._common_file(method, index)).exists():
             (self.out / COMMON / method).mkdir(parents=True, exist_ok=True)
             shutil.copy(common, self.out / COMMON / method / name)

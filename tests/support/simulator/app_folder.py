@@ -1,7 +1,6 @@
 """The folder of the app in `counting_app`, and a look into its state. Neither imports Flower."""
 
-from peer.learning.flower.state_arrays import CONTEXT
-from peer.learning.learner import app_in
+from peer.learning.learner import APP_CONTEXT, app_in
 
 _PROJECT = """
 [project]
@@ -28,5 +27,5 @@ def trainings_counted(learner):
     """Return how many trainings the app's `context.state` knows of."""
     from peer.learning.flower.client import records_of
 
-    state = records_of(app_in(learner).local_state()[CONTEXT].tobytes())
+    state = records_of(app_in(learner).local_state()[APP_CONTEXT].tobytes())
     return state["spent"]["trainings"] if "spent" in state else 0

@@ -358,7 +358,7 @@ class AppDevice(Site):
 
     def load_model(self):
         """Return what an export has, since only the app can predict."""
-        arrays = app_arrays(self.state)
+        arrays = app_arrays(self.state, with_state=True)
         assert arrays is not None, "there is nothing to export"
         assert arrays.of_state, "the export lacks the app's state"
         return arrays

@@ -7,8 +7,10 @@ with them. All of it is one array of bytes, under the name `ATTRIBUTES` in a lea
 from __future__ import annotations
 
 import json
+import math
 import zlib
 from collections import deque
+from collections.abc import Collection
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
@@ -266,6 +268,34 @@ def names_in(changes: Array | None) -> list[str]:
     """Return the paths of the attributes that `Attributes.changes` has. Raises ValueError."""
     found, _ = _read(changes)
     return [*found.values, *found.gone]
+
+
+def larger_than_numbers(changes: Array | None) -> list[str]:
+    """Return the paths of those attributes of `Attributes.changes` that could hold a sample: all
+    but single numbers, such as a counter or a threshold. Raises ValueError."""
+    found, arrays = _read(changes)
+
+    def is_number(tree: Any) -> bool:
+        try:
+            value = TreeReader(arrays, torch.device("cpu"), {}).value(tree, ())
+        except (KeyError, TypeError, RuntimeError):  # it names a layer or a weight
+            return False
+        is_array = isinstance(value, np.ndarray | np.generic | Tensor)
+        return math.prod(value.shape) == 1 if is_array else isinstance(value, int | float | None)
+
+    return [path for path, tree in found.values.items() if not is_number(tree)]
+
+
+def without(changes: Array, paths: Collection[str]) -> Array | None:
+    """Return `Attributes.changes` without those of some paths. Raises ValueError."""
+    found, arrays = _read(changes)
+    found.values = {path: tree for path, tree in found.values.items() if path not in paths}
+    found.buffers = {path: own for path, own in found.buffers.items() if path not in paths}
+    if not (found.values or found.gone or found.flipped):
+        return None
+    trees = json.dumps(found.values)
+    arrays = {name: array for name, array in arrays.items() if json.dumps(name) in trees}
+    return np.frombuffer(save(arrays | {_TREE: tree_as_array(dict(found))}), np.uint8)
 
 
 def _read(changes: Array | None) -> tuple[_Changes, dict[str, Array]]:
