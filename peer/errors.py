@@ -170,7 +170,7 @@ class ForgedError(ProtocolError):
 
 
 class ConsentError(UserError):
-    """A plan asks a device with a floor for a use of its table that its owner has not agreed to."""
+    """A plan asks a device for less protection, or more of its table, than its owner agreed to."""
 
 
 class RefusedError(PanmeshError):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import textwrap
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -12,14 +12,14 @@ import typer
 from bootstrap.cli.tickets import Direction, State
 from peer.base.files.atomic import write_atomically
 from peer.base.files.user_files import text_of
-from peer.base.names import name_key, shown
+from peer.base.names import shown
 from peer.cli import table_options as table
 from peer.errors import UserError
 from peer.plan import Plan
 from peer.plan.adjustment import changes_text
-from peer.plan.omissions import kept_out, let_in
 from peer.plan.safety import GROUPS_REVEAL
 from peer.plan.tables.data import Encoding
+from peer.storage.owner.protection import Protection
 from peer.storage.run_directory import PLAN
 from peer.system import shell
 from peer.text.terminal import print
@@ -42,8 +42,11 @@ def change(
     metric: Annotated[str | None, typer.Option(help="Another main metric.")] = None,
     direction: Direction = None,
     omit: Annotated[
+        list[str] | None, typer.Option(help="Further columns to ignore.", metavar="A,B")
+    ] = None,
+    keep: Annotated[
         list[str] | None,
-        typer.Option(help="Columns to ignore, in place of the plan's list.", metavar="A,B"),
+        typer.Option(help="Omitted columns or former labels to use as features.", metavar="A,B"),
     ] = None,
     model: Annotated[
         str | None, typer.Option(help="Another model: a built-in one, or hf:NAME.")
@@ -67,7 +70,6 @@ def change(
     of plan.toml take effect too. Members and keys stay, and each device predicts with its last
     model until the new one is ready.
     """
-    from bootstrap.registry.results import front_in
     from bootstrap.tickets.changed_plan import Change, next_text
     from bootstrap.tickets.directory import FederationDirectory, check_change, checked
     from bootstrap.tickets.rollout import check_one_module, lacking_outputs, members_of, rollout_of
@@ -76,7 +78,7 @@ def change(
         raise UserError(f"there is no task {task!r}", "write classification or regression")
     directory = FederationDirectory.find(state)
     file, served = directory.path / PLAN, directory.served()
-    roles = table.roles_of(label, task, positive=positive, omit=omit)
+    roles = table.roles_of(label, task, positive=positive, omit=omit, keep=keep)
     written = text_of(file, "the plan")
     devices = members_of(directory, served) if served else []
     if module_of is not None and model is not None:
@@ -106,31 +108,11 @@ def change(
         print(f"hint: invite more, or lower min_peers in {file}")
     for paragraph in (*_of_rollout(rollout, plan), *_consequences(served or plan, plan)):
         print(textwrap.fill(paragraph, 100))
-    lost = let_in(kept_out(served or plan), plan)
-    # The file may have had omissions that the node has not served yet.
-    unserved = let_in(kept_out(Plan.from_toml(written)), plan)
-    lost += [name for name in unserved if name_key(name) not in map(name_key, lost)]
-    # A label by which nothing was learned may have been mistyped.
-    labels = served.table.labels if served and front_in(directory.run) else ()
-    _tell_of_new_features(plan, lost, labels)
-
-
-def _tell_of_new_features(plan: Plan, lost: Sequence[str], labels: Sequence[str]) -> None:
-    """Print the `lost` omissions and the previous `labels` that a plan now uses, and the flag that
-    keeps them out. That flag replaces the plan's list, so it names the whole list."""
-    if lost:
-        print(
-            f"warning: the plan no longer keeps out {shown(lost, len(lost))}, so devices without "
-            "a floor may now send those values and category names"
-        )
-    needed = set(map(name_key, (*plan.table.labels, *plan.table.text)))
-    no_features = needed.union(map(name_key, plan.table.omit))
-    if new_features := [name for name in labels if name_key(name) not in no_features]:
-        label = shown(new_features)
-        print(f"The previous label {label} becomes a feature, which predictions then need.")
-    if further := [name for name in (*lost, *new_features) if name_key(name) not in no_features]:
-        names = ",".join(name.replace(",", "\\,") for name in (*plan.table.omit, *further))
-        print(f"hint: to omit {shown(further)}, run this again with --omit {shell.quoted(names)}")
+    listed = (*Plan.from_toml(written).table.omit, *roles.omit)
+    if unasked := [name for name in plan.table.omit if name not in listed]:
+        print(f"The plan omits {shown(unasked, len(unasked))}, which was no feature before.")
+        names = ",".join(name.replace(",", "\\,") for name in unasked)
+        print(f"hint: to use that, run this again with --keep {shell.quoted(names)}")
 
 
 def _of_rollout(rollout: Rollout | None, plan: Plan) -> Iterator[str]:
@@ -161,13 +143,15 @@ def _consequences(before: Plan, plan: Plan) -> Iterator[str]:
         yield (
             f"Spent epsilon still counts against the total of {plan.budget:g}. A device that has "
             "spent it all gives nothing to the new model, and if fewer than three have some left, "
-            "each learns alone. --epsilon raises the total, as far as the devices' floors allow."
+            "each learns alone. --epsilon raises the total, if the devices' owners agree."
         )
     elif plan.has_noise:
         yield "Epsilon does not cover what left the devices before this change."
-    if before.by_sums > plan.by_sums or before.has_noise > plan.has_noise:
-        sent = "sums without noise" if plan.by_sums else "their whole networks"
-        yield f"This plan protects less: the devices now send {sent}, unless a floor refuses that."
+    if less := [*Protection.of(plan).below(Protection.of(before))]:
+        yield (
+            f"This plan protects less, so each device waits until its owner agrees to: "
+            f"{'; '.join(less)}. Tell the sites: peer agree shows them what is asked."
+        )
     yield from _of_groups(before, plan)
     if plan.by_sums or plan.has_noise:
         yield (

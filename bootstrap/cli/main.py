@@ -20,7 +20,9 @@ from bootstrap.cli.status import status
 from bootstrap.cli.tickets import Advertise, addresses, init, invite, revoke, tell_of_founding
 from bootstrap.cli.tree import theory, tree
 from bootstrap.cli.view import print_results
+from bootstrap.registry.last_start import LastStart
 from bootstrap.server import BootstrapNode
+from bootstrap.tickets.trial_plan import check_public_ranges
 from peer.base.logs import configure_logging
 from peer.base.user_code import import_module
 from peer.cli.parsing import WEB_TOKEN_HELP, Commands, name_of
@@ -189,6 +191,8 @@ def bootstrap(
         raise UserError("--advertise is the address in tickets", "leave it out with --plan")
     served = Plan.load(plan)
     check_plan(served, central=True)
+    if (insecure or limits.federation) and not (state and LastStart.of(state)):
+        check_public_ranges(served)
     warn_of_choice(served)
     warn_of_idle_keys([served], is_live=True)
     credentials = _credentials(limits.federation, limits.key)

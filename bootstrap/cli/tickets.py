@@ -152,7 +152,7 @@ def init(
     if example is not None and start:
         raise UserError("the model to start from has its ranges already", "leave out --example")
     encoding = None
-    if example is not None:
+    if example is not None and plan is None:
         from bootstrap.tickets.example_table import example_of
 
         with table.in_terms_of_flags():
@@ -166,7 +166,7 @@ def init(
         name, roles, task, count, pace, min_peers, start, model, metric, share and share.value,
         epsilon, encoding, method, direction,
     )  # fmt: skip
-    toml = _first_plan(directory, plan, wishes)
+    toml = _first_plan(directory, plan, wishes, example)
     if start_from is not None:
         first.check(Plan.from_toml(toml))
     made = FederationDirectory.found(
@@ -176,11 +176,16 @@ def init(
     print(f"serve it: bootstrap --state {shell.quoted(str(directory))}")
 
 
-def _first_plan(directory: Path, file: Path | None, wishes: Wishes) -> str:
+def _first_plan(directory: Path, file: Path | None, wishes: Wishes, example: Path | None) -> str:
     """Return the TOML of a new federation. Raises UserError for wishes that have no effect."""
     from bootstrap.tickets.directory import FederationDirectory
     from bootstrap.tickets.first_plan import Wishes, plan_text
-    from bootstrap.tickets.trial_plan import fleet_text, is_of_trial
+    from bootstrap.tickets.trial_plan import (
+        check_public_ranges,
+        fleet_text,
+        is_of_trial,
+        with_public_ranges,
+    )
 
     has_plan = (directory / PLAN).exists()
     if FederationDirectory.is_at(directory) or not (file or has_plan):
@@ -200,6 +205,10 @@ def _first_plan(directory: Path, file: Path | None, wishes: Wishes) -> str:
             f"the plan is {source}, so options of a plan have no effect",
             "leave them out, or name an empty directory without --plan",
         )
+    if example is not None:
+        with table.in_terms_of_flags():
+            given = Plan.from_toml(text := with_public_ranges(text, example, wishes.name))
+    check_public_ranges(given)
     if is_trial and not adapts:
         print(f"{source} is a simulation's plan, for {given.n} devices and {given.rounds} rounds")
         print("hint: with --pace 10m, init makes it a fleet of any size that keeps learning")

@@ -12,13 +12,14 @@ import tomlkit
 
 from bootstrap.tickets.first_plan import metric_keys
 from peer.base.flower_app import dotted
-from peer.base.names import name_key
+from peer.base.names import name_key, printable, shown
 from peer.errors import UserError
 from peer.learning.task_check import task_kind
 from peer.metrics.headline import has_known_direction
 from peer.migrate.plans import converted
 from peer.plan import Plan
 from peer.plan.catalog import HUB
+from peer.plan.omissions import kept_out, let_in
 from peer.plan.plan import FOUNDING
 from peer.plan.tables.data import Encoding, TablePlan
 
@@ -27,7 +28,8 @@ _OF_CLASSES = ("class_names", "classes", "task.class_weights")
 
 
 class Change(NamedTuple):
-    """What the operator wants changed; None, and a key that `roles` do not set, stay."""
+    """What the operator wants changed; None, and a key that `roles` do not set, stay. Their `omit`
+    adds to what is kept out, and their `keep` takes from it."""
 
     roles: TablePlan = TablePlan()
     task: str | None = None
@@ -74,6 +76,7 @@ def next_text(text: str, served: Plan | None, change: Change) -> str:
     Raises UserError. The result is not validated.
     """
     plan, roles = Plan.from_toml(text), change.roles.model_dump(exclude_defaults=True)
+    roles.pop("keep", None)
     text = edited(converted(text), {FOUNDING: None})  # a new generation is founded anew
     keys: dict[str, Any] = {"start": None}  # a model to start from would fix the columns again
     keys["module"] = change.module  # it holds for one generation
@@ -86,10 +89,9 @@ def next_text(text: str, served: Plan | None, change: Change) -> str:
     if is_new_label or is_new_task or ("positive" in roles and plan.task.kind != "classification"):
         keys |= dict.fromkeys(("task.kind", "task.metric", "task.direction"))
         keys["task.infer"] = None if "positive" in roles else True
-    if is_new_label:  # it may have been a label before, and was omitted since
-        labels = set(map(name_key, change.roles.labels))
-        keys["table.omit"] = [own for own in plan.table.omit if name_key(own) not in labels] or None
     keys |= {f"table.{key}": value for key, value in roles.items()}
+    if (omitted := _omitted(plan, served, change.roles)) != plan.table.omit or "omit" in roles:
+        keys["table.omit"] = [*omitted] or None
     if change.task is not None:
         keys |= {"task.infer": None, "task.kind": task_kind(change.task)}
     if change.model is not None:
@@ -107,8 +109,8 @@ def next_text(text: str, served: Plan | None, change: Change) -> str:
         keys |= {"share": "sums", "epsilon": change.epsilon, "final.groups": None}
     text = edited(text, keys)
     if change.example is not None:
-        return _with_example(text, change.example)
-    if (plan.encoding != Encoding() and (roles or is_new_task)) or (
+        return with_example(text, change.example)
+    if (plan.encoding != Encoding() and (roles or change.roles.keep or is_new_task)) or (
         change.epsilon and plan.encoding == Encoding()
     ):
         raise UserError(
@@ -118,7 +120,26 @@ def next_text(text: str, served: Plan | None, change: Change) -> str:
     return text
 
 
-def _with_example(text: str, example: Path) -> str:
+def _omitted(plan: Plan, served: Plan | None, asked: TablePlan) -> tuple[str, ...]:
+    """Return the columns that the next plan omits: all that the `served` one or the edited `plan`
+    keeps from the features, unless they are `asked` for by name. Raises UserError."""
+    table, before = plan.table, served or plan
+    labels = asked.labels or table.labels
+    unused = [*table.omit, *asked.omit, *let_in(kept_out(before), kept_out(plan))]
+    unused += [*before.table.labels, *table.labels]  # a label may be unknown at a prediction
+    known = set(map(name_key, unused))
+    for name in (name for name in asked.keep if name_key(name) not in known):
+        raise UserError(
+            f"the plan does not omit {printable(name)!r}",
+            f"it omits {shown(table.omit)}" if table.omit else "leave out --keep",
+        )
+    wanted = set(map(name_key, (*labels, *table.text, *asked.keep)))
+    wanted |= set(map(name_key, table.keep)) - set(map(name_key, (*table.omit, *asked.omit)))
+    omitted = (name for name in unused if name_key(name) not in wanted or name in asked.omit)
+    return tuple(dict.fromkeys(omitted))
+
+
+def with_example(text: str, example: Path) -> str:
     """Return the plan with the encoding of an example table. Raises UserError."""
     from bootstrap.tickets.example_table import example_of
 

@@ -19,6 +19,7 @@ from bootstrap.registry.device_log import keeping_absences
 from bootstrap.registry.last_start import log_changes
 from bootstrap.registry.results import front_in, plan_in
 from bootstrap.tickets.invitations import Invitations, Saved
+from bootstrap.tickets.trial_plan import check_public_ranges
 from peer.base.files.atomic import OWNER_ONLY, make_private, write_atomically
 from peer.base.files.user_files import parse_toml, text_of
 from peer.base.names import shown
@@ -129,7 +130,8 @@ class FederationDirectory:
             raise UserError(
                 f"{path} holds a federation already", "serve it, or name another directory"
             )
-        checked(Plan.load(path / PLAN) if (path / PLAN).exists() else Plan.from_toml(plan))
+        first = Plan.load(path / PLAN) if (path / PLAN).exists() else Plan.from_toml(plan)
+        check_public_ranges(checked(first))
         addresses.advertised()
         make_private(path)
         if not (path / NODE_KEY).exists():
@@ -214,9 +216,9 @@ class FederationDirectory:
                 self._put_aside(self.run, _LOST)
             return
         log_changes(served, plan_in(self.run, plan))
-        if lost := let_in(kept_out(served), plan):
+        if lost := let_in(kept_out(served), kept_out(plan)):
             log.warning(
-                "this plan no longer keeps out %s; table.omit lists the columns to ignore",
+                "this plan no longer keeps out %s; devices that joined so wait for consent",
                 shown(lost, len(lost)),
             )
         ended = self.path / EARLIER / str(served.generation)

@@ -6,12 +6,13 @@ in any plan of `bootstrap init`, unless the trial's plan says something of its o
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any, Final
 
 import tomli_w
 
 from bootstrap.tickets.first_plan import HEADER, Wishes, plan_text
-from peer.base.logs import warn_once
+from peer.errors import UserError
 from peer.plan import NetworkPlan, Plan
 from peer.plan.periods import OPEN
 from peer.plan.tables.data import Encoding
@@ -24,6 +25,26 @@ def is_of_trial(plan: Plan) -> bool:
     """Tell whether a trial has written a plan. Any other plan is served as it stands."""
     has_sites = plan.partition.kind == _TRIAL and bool(plan.partition.names)
     return has_sites and plan.name == _TRIAL
+
+
+def check_public_ranges(plan: Plan) -> None:
+    """Raise UserError for a plan with an epsilon whose ranges and names are of a trial's rows."""
+    if is_of_trial(plan) and plan.has_noise and plan.encoding != Encoding():
+        raise UserError(
+            "the simulation took this plan's ranges and category names from the sites' private "
+            "rows, which epsilon does not cover",
+            "run bootstrap init DIR --plan FILE --example TABLE, with a public or made-up table",
+        )
+
+
+def with_public_ranges(text: str, example: Path, name: str) -> str:
+    """Return a plan's TOML with the encoding of an `example` table. A trial's gets another `name`,
+    since it is no longer the one that the trial has run. Raises UserError."""
+    from bootstrap.tickets.changed_plan import edited, with_example
+
+    if is_of_trial(Plan.from_toml(text)):
+        text = edited(text, {"name": "federation" if name == _TRIAL else name})
+    return with_example(text, example)
 
 
 def fleet_text(trial: Plan, wishes: Wishes) -> str:
@@ -50,11 +71,6 @@ def fleet_text(trial: Plan, wishes: Wishes) -> str:
         keys["min_peers"] = wishes.min_peers
     elif trial.epsilon:  # there is one fit, among those who are present
         keys.setdefault("min_peers", trial.n)
-    if trial.epsilon and trial.encoding != Encoding():
-        warn_once(
-            "every device sees the plan's [encoding]; if the simulation took it from private rows, "
-            "epsilon does not cover that: write public ranges and categories there"
-        )
     return f"{HEADER}\n{tomli_w.dumps(keys)}"
 
 

@@ -73,7 +73,7 @@ class Audit:
     begins there. All methods raise StateError, so nothing leaves that could not be recorded.
 
     `name_of` names a recipient by its id or address, and `spent` returns epsilon. No kind but the
-    `allowed` ones may leave, if they are given.
+    `allowed` ones may leave, if they are given. `describe` is told the kind of each message.
     """
 
     def __init__(self, state: Path) -> None:
@@ -83,6 +83,7 @@ class Audit:
         self.name_of: Callable[[str], str] = str
         self.spent: Callable[[], float | None] = lambda: None
         self.allowed: frozenset[str] | None = None
+        self.describe: Callable[[str], None] = lambda _: None
         self.is_resting = False
         self._advances: dict[tuple[str, str], Entry] = {}  # by recipient and kind
         self._covered: list[Entry] = []  # not written yet
@@ -199,6 +200,7 @@ def record(to: str, kind: str, size: int) -> Callable[[], None]:
         return lambda: None
     if audit.allowed is not None and kind not in audit.allowed:
         raise StateError(f"the plan lets no message of the kind {kind} leave this device")
+    audit.describe(kind)
     entry = Entry(round(time.time(), 3), "message", audit.name_of(to), kind, 1, size, audit.spent())
     audit.add(entry)
     return lambda: audit.add(_taken_back(entry))

@@ -34,12 +34,8 @@ from peer.plan.tables.common import LEAST_MEMBERS
 from peer.runtime.health.diagnosis import Finding, Level, check_network, known_plan
 from peer.runtime.owner.floors import Floors
 from peer.runtime.owner.guard import Guard
-from peer.runtime.owner.last_data import (
-    spare_of,
-    warn_of_columns_let_in,
-    warn_of_lost_omissions,
-    with_last_data,
-)
+from peer.runtime.owner.joined_plan import check_protection
+from peer.runtime.owner.last_data import spare_of, with_last_data
 from peer.runtime.owner.limits import with_kept_limits
 from peer.runtime.start.first_round import FirstRound
 from peer.runtime.start.own_measure import with_own_measure, word_for_device
@@ -71,6 +67,7 @@ def doctor(settings: PeerSettings) -> bool:
     has_data = are_read and findings[0].level is not Level.FAILED
     findings[1:1] = map(_noted, what_leaves.personal_notes(guard.data))
     findings += [*network, *_disk(settings), *_floors(settings, preview, has_data=has_data)]
+    findings += _protection(settings, preview)
     for check, level, text, hint in findings:
         print(f"{level:<8}{check + ':':<14}{text}")
         if hint:
@@ -107,6 +104,16 @@ def _floors(settings: PeerSettings, preview: Preview, *, has_data: bool) -> Iter
                 yield Finding("floors", Level.WARNING, text, hint)
     except (UserError, StateError) as error:
         yield Finding.of("floors", error)
+
+
+def _protection(settings: PeerSettings, preview: Preview) -> Iterator[Finding]:
+    try:
+        if (plan := known_plan(settings, preview)) is not None:
+            check_protection(plan, settings, is_trial=True)
+    except ConsentError as error:
+        yield Finding.of("consent", error)
+    except (UserError, StateError):  # another finding has said why
+        return
 
 
 def _fingerprint(settings: PeerSettings) -> str:
@@ -154,9 +161,7 @@ def check_data(
     failures = []
     with _unprinted_notes() as notes:
         try:
-            warn_of_lost_omissions(settings)
             if (plan := known_plan(settings, preview)) is not None:
-                warn_of_columns_let_in(settings, plan, is_trial=True)
                 guard = guard or Guard(settings, is_trial=True)
                 found = _rehearsed(*rehearse(settings, plan, preview, guard, first))
             else:

@@ -109,7 +109,7 @@ def promise_lines(plan: Plan, floors: Floors, *, is_opaque: bool = False) -> lis
         )
     if floors == Floors():
         said.append(
-            "This device has no floor, so the operator can change what it sends, and use any "
-            "column that you do not omit."
+            "A later plan that protects less waits for your consent. Without a floor of your own, "
+            "the operator can add any column that is not omitted."
         )
     return textwrap.wrap(" ".join(said), WIDTH, break_on_hyphens=False)

@@ -11,8 +11,9 @@ from typing import Any, Final
 from peer.base.logs import warn_once
 from peer.migrate import cards, specs
 
-OBSOLETE: Final = ("origin.json",)
-"""Up to release 0.8.0, this file made commands answer for a state of 0.4.0 as that release did."""
+OBSOLETE: Final = ("origin.json", "omitted.json")
+"""Up to release 0.8.0, the first made commands answer for a state of 0.4.0 as that release did, and
+the second served a warning."""
 
 
 def remembered_peers(content: Any) -> Any:

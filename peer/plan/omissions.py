@@ -20,9 +20,8 @@ def kept_out(plan: Plan) -> tuple[str, ...]:
     return tuple(dict.fromkeys(name for name in listed if name_key(name) not in used_keys))
 
 
-def let_in(before: Sequence[str], plan: Plan) -> list[str]:
-    """Return those of the columns that were `kept_out` before which a plan no longer keeps out."""
-    now = kept_out(plan)
+def let_in(before: Sequence[str], now: Sequence[str]) -> list[str]:
+    """Return those of the columns that were `kept_out` before, and are not now."""
     # Two spellings that were both listed may be two columns, so only a new one stands for another.
     respelled = {name_key(name) for name in now if name not in before}
     return [name for name in before if name not in now and name_key(name) not in respelled]

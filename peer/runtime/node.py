@@ -72,6 +72,7 @@ from peer.runtime.health.telling import LAST_WORD, Teller, ending_by, tell_of_co
 from peer.runtime.health.vitals import Health, HealthFile, stored_fit, stored_status
 from peer.runtime.module.initial import InitialWeights
 from peer.runtime.owner.daily_bytes import BytesSpent, DailyBytes
+from peer.runtime.owner.joined_plan import check_protection
 from peer.runtime.owner.last_data import remember_data
 from peer.runtime.owner.limits import keep_limits
 from peer.runtime.owner.recipients import Recipients
@@ -79,13 +80,14 @@ from peer.runtime.start.drivers import Rounds, rounds_for
 from peer.runtime.start.offline import keep_a_model
 from peer.runtime.start.own_measure import word_for_device
 from peer.runtime.start.preparation import LearnerFactory as LearnerFactory  # noqa: PLC0414
-from peer.runtime.start.preparation import Preparation
+from peer.runtime.start.preparation import Preparation, SpentMore
 from peer.runtime.start.start_checks import check_start, in_common, keep_floors
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import Checkpoint, completed
 from peer.storage.generations import earlier_models, finish_retiring, is_behind
 from peer.storage.recorder import Recorder
 from peer.storage.run_directory import LEFT
+from peer.storage.sent import Descriptions
 from peer.storage.state import StateDirectory
 from peer.storage.upgrade import upgrade_state
 
@@ -165,6 +167,8 @@ class Peer:
         with StateDirectory(self._settings.state) as state, Audit(state.path) as self._audit:
             upgrade_state(state)
             self._settings = keep_limits(self._settings)
+            self._descriptions = Descriptions(state.path)
+            self._audit.describe = self._descriptions.note
             finish_retiring(state)
             self._refusals = Refusals(state, self._settings)
             task = asyncio.current_task()
@@ -182,7 +186,7 @@ class Peer:
                     self._new_beginnings += 1
                     await self._in_worker(begin_with_the_others, state)
                     await asyncio.sleep(2.0**self._new_beginnings)  # while its partners give way
-                except (BytesSpent, ModelRetired, InitialTaken, LastStepEnded):
+                except (BytesSpent, ModelRetired, InitialTaken, LastStepEnded, SpentMore):
                     pass
                 except PlanChanged:
                     log.info("the federation's plan has changed; going on by the new one")
@@ -209,6 +213,7 @@ class Peer:
     async def _run(self, state: StateDirectory) -> Result:
         """Listen, get the plan and an index, and take part."""
         self._home = Home(state.shelf)
+        self._descriptions.begin()
         state.condition.clear(*Cause)
         state.condition.has_begun = False
         state.condition.apart = state.condition.differ = state.condition.training = None
@@ -249,12 +254,12 @@ class Peer:
                 joining.settings = await self._in_worker(remember_data, joining.settings, plan)
             await self._refusals.wait_for_remedy(plan, joining.settings.data, transport.router)
             await self._in_worker(check_floors, plan, joining.settings)
+            await self._in_worker(check_protection, plan, joining.settings)
             if self._settings.is_invited and is_behind(state.path, plan):
                 begin_generation(state, plan)
                 raise ModelRetired
             check_start(plan, index, joining.settings, checkpoint)
-            self._accepted_plan = plan
-            self._audit.allowed = frozenset(contents_of(plan)) if plan.by_sums else None
+            self._accept(plan, joining.settings)
             transport.versions.plan = plan.digest
             context = await self._prepare(
                 joining, state, plan, index, checkpoint=checkpoint, start=start_inside
@@ -266,6 +271,12 @@ class Peer:
                 self._home.run(_resume, rounds, checkpoint)
             del checkpoint  # its model is large, and will soon be an old one
             return await self._take_part(joining, context, rounds, teller)
+
+    def _accept(self, plan: Plan, settings: PeerSettings) -> None:
+        """Let messages leave by a plan that has passed all checks."""
+        self._accepted_plan = plan
+        self._descriptions.follow(plan, is_opaque=settings.sources.is_opaque)
+        self._audit.allowed = frozenset(contents_of(plan)) if plan.by_sums else None
 
     async def _watch_versions(self, versions: VersionWatch, state: StateDirectory) -> None:
         """Name the members of another protocol, by this start's swarm or by that of the last."""
@@ -390,6 +401,7 @@ class Peer:
         if checkpoint is None:  # a restart while it waits keeps index and ports
             state.keep_identity(identity)
         learner, card = await preparation.run(checkpoint, start)
+        self._descriptions.follow(plan, is_opaque=card is not None and card.is_opaque)
         if checkpoint is None:
             tell_of_columns(state.path, card)
         reuse_memory(learner.initial().nbytes)

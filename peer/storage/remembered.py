@@ -25,7 +25,8 @@ class Remembered(Checksummed):
     """The last `--data`, with absolute paths and all its options, and the last `--dealt`.
 
     `model`, `task`, `train` and `evaluate` are the import paths that the owner last gave on this
-    machine, and `flower` is the app with its configs, as `FlowerApp.stored` gives it.
+    machine, and `flower` is the app with its configs, as `FlowerApp.stored` gives it. The
+    columns `omitted` stay so, although the options of `data` no longer list them.
     """
 
     data: str | None = None
@@ -35,6 +36,7 @@ class Remembered(Checksummed):
     train: _IfGiven = None
     evaluate: _IfGiven = None
     flower: Annotated[FlowerApp | None, Field(exclude_if=operator.not_)] = None
+    omitted: Annotated[tuple[str, ...], Field(exclude_if=operator.not_)] = ()
 
     converted: ClassVar = staticmethod(states.with_spec)
 
@@ -50,7 +52,7 @@ class Remembered(Checksummed):
     def keep(self, state: Path) -> None:
         """Store it; without data or code, remove the file. Raises StateError."""
         with storing(state / REMEMBERED):
-            if not any((self.data, self.model, self.task, self.train, self.evaluate, self.flower)):
+            if not any(value for name, value in self if name != "dealt"):
                 remove(state / REMEMBERED)
             else:
                 self.write(state / REMEMBERED)

@@ -18,6 +18,7 @@ import weakref
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, ClassVar, Self
 
@@ -34,7 +35,7 @@ from peer.base.files.atomic import (
     storing,
     write_atomically,
 )
-from peer.base.files.checksummed import Checksummed
+from peer.base.files.checksummed import Checksummed, write_fields
 from peer.base.files.formats import STATE
 from peer.base.files.secrets import close_to_group
 from peer.base.files.shelf import SHELF, Shelf
@@ -56,6 +57,7 @@ from peer.storage.checkpoint import (
     newest_checkpoint,
     shelved_for,
 )
+from peer.storage.originals import ORIGINAL
 from peer.storage.owner.spare import read_record, write_record
 from peer.storage.run_directory import EARLIER, MODELS
 from peer.storage.runs.rows import holds_rows
@@ -231,6 +233,14 @@ class StateDirectory:
         write_record(_Ledger(spent=tuple(spent)), LEDGER, self.path, None)
         if spent:
             write_record(_Ledger(spent=tuple(self._with_spare(spent))), LEDGER, None, self.spare)
+            self._keep_for_way_back(_Ledger(spent=tuple(spent)))
+
+    def _keep_for_way_back(self, ledger: _Ledger) -> None:
+        """Write the ledger into each copy from before an upgrade, in that copy's own version."""
+        for identity in self.path.glob(f"{ORIGINAL}*/{IDENTITY}"):
+            with storing(file := identity.with_name(LEDGER)), suppress(ValueError):
+                form = replace(STATE, version=STATE.version_in(json.loads(read_whole(identity))))
+                write_fields(file, form, ledger.model_dump(mode="json"))
 
     def spent(self) -> list[Spent]:
         """Return the last of `keep_spent`, and what else its `spare` copy knows: none only where

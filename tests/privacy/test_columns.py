@@ -164,13 +164,14 @@ def test_omitting_a_column_withdraws_the_consent():
         read(first_plan(2), "site.csv")
 
 
-def test_the_doctor_warns_of_names_and_of_a_forgotten_omission(capsys):
-    Path("plan.toml").write_text(first_plan(2, n=3).to_toml())
-    Remembered(data="site.csv#omit=name|zip").keep(Path())
-    doctor(PeerSettings(plan="plan.toml", data="site.csv#omit=zip", state="."))
-    said = capsys.readouterr().out
-    assert "if they name people, add #omit=name" in said
-    assert "to keep it out, give #omit=zip|name" in said
+def test_the_doctor_warns_of_names_unless_an_earlier_start_has_omitted_them(capsys):
+    Path("plan.toml").write_text(first_plan(2, n=3, **{"table.omit": []}).to_toml())
+    settings = PeerSettings(plan="plan.toml", data="site.csv#omit=zip", state=".")
+    doctor(settings)
+    assert "if they name people, add #omit=nurse" in capsys.readouterr().out
+    Remembered(data="site.csv#omit=nurse|zip").keep(Path())
+    doctor(settings)
+    assert "canary-n" not in capsys.readouterr().out
 
 
 def test_consent_is_for_one_request_only():

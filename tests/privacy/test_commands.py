@@ -1,9 +1,11 @@
-"""Whatever the operator types, an omitted column stays out unless operator and owner are told."""
+"""Whatever the operator types, an omitted column stays out unless its owner agrees."""
 
 import asyncio
 import random
 import re
 import shlex
+from contextlib import nullcontext
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -13,15 +15,16 @@ from bootstrap.cli.main import app
 from bootstrap.tickets.changed_plan import edited
 from bootstrap.tickets.directory import FederationDirectory
 from panmesh import PeerSettings, Plan
-from peer.base.logs import collected_warnings
 from peer.cli.main import app as peer_app
 from peer.cli.what_leaves import content_lines, promise_lines
-from peer.errors import UserError
+from peer.errors import ConsentError, UserError
 from peer.runtime.owner.floors import Floors
-from peer.runtime.owner.last_data import remember_data
+from peer.runtime.owner.joined_plan import check_protection
+from peer.storage.owner.protection import asks_for_less
 from tests.privacy.devices import learned, read, sent_by
 from tests.privacy.drawn import first_plan, patients, seeds
 from tests.privacy.formats import FORMATS, given_as
+from tests.privacy.test_columns import command_in, peer
 from tests.privacy.test_handing_on import canaries_in, handed_on
 from tests.support.invited import federation
 from tests.support.wiretap import WHO, Wiretap
@@ -32,7 +35,7 @@ FIRST = ["--omit name,nurse", "--omit NAME --omit nurse", "--omit nurse --subjec
 LEVELS = ["", "--share sums", "--epsilon 4 --example example.csv"]
 FLAGS = [
     "--label weight --task regression", "--label ward --task classification", "--model mlp",
-    "--label nurse --task classification", "--omit zip", "--omit Name,year", "--omit nurse",
+    "--label nurse --task classification", "--omit zip", "--omit Name,year", "--keep nurse",
 ]  # fmt: skip
 EDITS = [{}, {}, {"table.omit": None}, {"table.subject": None}, {"table.omit": ["name"]}]
 TABLES = [form for form in FORMATS if form != "frame and labels"]
@@ -50,16 +53,6 @@ def init(flags, folder="node"):
     return FederationDirectory(Path(folder))
 
 
-def hinted(output):
-    """Return the flag that a change's hint asks for; nothing without a hint."""
-    return "".join(re.findall(r"run this again with (--omit .*)", output))
-
-
-def warned_of(text):
-    lists = " ".join(re.findall(r"no longer keeps out (.*?)(?:, so|;)", text)).lower()
-    return {name for name in SECRET if name in lists}
-
-
 def used_by(plan):
     """Return the secret columns of which a device without a floor sends something."""
     summary, _ = read(plan, "site.csv")
@@ -67,41 +60,44 @@ def used_by(plan):
     return set(SECRET).intersection([*names, *plan.table.labels])
 
 
+def invited(data="site.csv"):
+    """Return the settings of a device that has a ticket."""
+    if not (ticket := Path("state/ticket.txt")).exists():
+        text = init("", "elsewhere/node").invite("site", 60).text()
+        ticket.parent.mkdir()
+        ticket.write_text(text)
+    return PeerSettings(state="state", data=data, bootstrap=[ticket.read_text()])
+
+
 @pytest.mark.parametrize("seed", seeds(12))
-def test_no_change_lets_a_column_in_silently(seed, monkeypatch, caplog):
+def test_no_change_lets_a_column_in_without_consent(seed, monkeypatch):
     rng = random.Random(seed)
     patients(seed).to_csv("site.csv", index=False)
     directory = init(f"{rng.choice(FIRST)} {rng.choice(LEVELS)}")
-    file = Path("node/plan.toml")
+    file, settings = Path("node/plan.toml"), invited()
     served = directory.plan()
     monkeypatch.setattr(FederationDirectory, "served", lambda _: served)
     assert used_by(served) == set()
-    announced = set()
-    settings = PeerSettings(state="state", data="site.csv")
-    remember_data(settings, served)
+    check_protection(served, settings)
+    named = set()
     for _ in range(3):
         file.write_text(edited(file.read_text(), rng.choice(EDITS)))
         flags = [*rng.sample(FLAGS, rng.randint(0, 2)), "--example example.csv" * served.has_noise]
         command = " ".join(["change", *flags])
         try:
-            said = bootstrap(command)
-            if follows_hint := rng.random() < 0.5:
-                bootstrap(f"{command} {hinted(said)}")
+            bootstrap(command)
             now = used_by(plan := directory.plan())
         except UserError:  # such as a label that is omitted
             file.write_text(served.to_toml())
             continue
-        caplog.clear()
-        directory.clear_for(plan)
-        by_node = caplog.text
-        with collected_warnings() as by_device:
-            remember_data(settings, plan)
-        warned = warned_of(by_node)
-        assert now - announced <= warned <= warned_of(said), command
-        assert warned == warned_of(" ".join(by_device)), command
-        assert not follows_hint or warned <= {*plan.table.labels}, command
-        # A fixed encoding takes a column only with its next example.
-        announced = now | ((announced | warned) - {name.lower() for name in plan.table.omit})
+        named |= set(re.findall(r"--(?:label|keep) (\w+)", command))
+        assert now <= named, command
+        try:
+            check_protection(plan, settings)
+        except ConsentError as question:
+            assert all(name in question.message for name in now), command
+        else:
+            assert not now, command
         served = plan
 
 
@@ -113,21 +109,31 @@ def test_the_commands_of_the_guide_keep_any_omission():
         assert {*SECRET} <= {*directory.plan().table.omit}, command
 
 
-def test_omit_replaces_the_list_and_the_hint_restores_it():
+def test_omit_adds_to_the_list_and_only_keep_takes_from_it():
     directory = init(r"""--omit "name\, first,mother's name" """)
-    said = bootstrap("change --omit zip")
-    assert directory.plan().table.omit == ("zip",)
-    bootstrap(f"change {hinted(said)}")
-    assert directory.plan().table.omit == ("zip", "name, first", "mother's name")
+    bootstrap("change --omit zip")
+    assert directory.plan().table.omit == ("name, first", "mother's name", "zip")
+    bootstrap("""change --keep "Mother's name" """)
+    assert directory.plan().table.omit == ("name, first", "zip")
+    with pytest.raises(UserError, match="does not omit 'age'"):
+        bootstrap("change --keep age")
 
 
-@pytest.mark.parametrize("options", ["", "#omit=Nurse"])
-def test_a_state_that_has_only_its_plan_warns_unless_its_owner_omits_the_column(options):
-    Path("plan.toml").write_text(first_plan(2).to_toml())
-    settings = PeerSettings(state=".", data=f"site.csv{options}")
-    with collected_warnings() as notes:
-        remember_data(settings, first_plan(2, **{"table.omit": []}))
-    assert bool(notes) != bool(options)
+def test_a_former_label_is_a_feature_only_by_the_hint():
+    directory = init("")
+    said = bootstrap("change --label weight --task regression")
+    assert directory.plan().table.omit == ("diagnosis",)
+    bootstrap("change " + re.search(r"again with (--keep .*)", said)[1])
+    assert (directory.plan().table.label, directory.plan().table.omit) == ("weight", ())
+
+
+@pytest.mark.parametrize("options", ["", "#omit=Nurse", "#keep=nurse"])
+def test_a_state_that_has_only_its_plan_asks_unless_its_owner_has_decided(options):
+    settings = invited(f"site.csv{options}")
+    Path("state/plan.toml").write_text(first_plan(2).to_toml())
+    with nullcontext() if options else pytest.raises(ConsentError, match="names of nurse"):
+        check_protection(first_plan(2, **{"table.omit": []}), settings)
+    assert asks_for_less(settings.state) != bool(options)
 
 
 @pytest.mark.simulated
@@ -135,7 +141,7 @@ def test_a_state_that_has_only_its_plan_warns_unless_its_owner_omits_the_column(
 @pytest.mark.parametrize(
     "seed", [pytest.param(s, marks=pytest.mark.release if s else pytest.mark.ci) for s in seeds(6)]
 )
-async def test_no_canary_leaves_after_a_new_label_by_the_hint(seed, tmp_path, monkeypatch):
+async def test_no_canary_leaves_after_a_new_label(seed, tmp_path, monkeypatch):
     rng = random.Random(seed)
     tap = Wiretap(monkeypatch)
     level = LEVELS[(seed + 1) % 3]
@@ -153,11 +159,14 @@ async def test_no_canary_leaves_after_a_new_label_by_the_hint(seed, tmp_path, mo
         await made.stop("node")
         command = "change --state node --label weight --task regression"
         command += " --epsilon 8 --example example.csv" * first.has_noise
-        bootstrap(f"{command} {hinted(bootstrap(command))}")
+        bootstrap(command)
         plan = made.directory.plan()
         assert "diagnosis" in plan.table.omit
         made.directory.clear_for(plan)
         await made.serve()
+        for name in "abc" * first.has_noise:
+            await made.until(partial(asks_for_less, made.folder / name))
+            peer(command_in(peer(f"peer agree --state {name}")))
         await learned(made, "abc", 2)
     assert canaries_in(sent_by(tap, "abc")) == set()
     for name in "abc":

@@ -1,9 +1,10 @@
-"""`peer agree`: the owner's consent to a smaller table, another use of its columns, or groups."""
+"""`peer agree`: the owner's consent to a weaker plan, a smaller table, or other columns."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Annotated
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -11,6 +12,10 @@ from peer.cli.setting_options import State, settings_of
 from peer.errors import UserError
 from peer.plan.tables.data import MAX_COLUMNS
 from peer.text.terminal import print
+
+if TYPE_CHECKING:
+    from peer.storage.owner.consent import Consent
+    from peer.storage.owner.protection import Joined
 
 
 def agree(
@@ -20,15 +25,19 @@ def agree(
     ] = None,
     state: State = None,
 ) -> None:
-    """Confirm a smaller table, or let a device with a floor use further columns or find groups.
+    """Accept a plan that protects less, a smaller table, or what a floor does not allow yet.
 
     Without CODE, show what is agreed and what is asked. A running peer goes on by itself.
     """
-    from peer.data.dataset.use import Use
     from peer.storage.owner.consent import Consent
     from peer.storage.owner.known_table import KnownTable, confirm_smaller
+    from peer.storage.owner.protection import Joined
 
     path = settings_of(context, state=state).state
+    joined = Joined.stored(path)
+    if joined is not None and joined.asked is not None:
+        _agree_to_less(joined, path, code)
+        return
     consent = Consent.stored(path)
     table = KnownTable.stored(path)
     if table.loss is not None:
@@ -46,13 +55,20 @@ def agree(
                 "that is not the code of the present request, so nothing was agreed",
                 "the table may have changed again; peer agree without a code shows what is asked",
             )
-    if consent.agreed is None and table.data is not None:
-        print("The device waits for no consent. It has no floor, and so follows every plan.")
-        return
+    if consent.agreed is None and (table.data is not None or joined is not None):
+        print("The device waits for no consent. It follows every plan that protects it as well.")
+    else:
+        _agree_to_use(consent, path, code)
+
+
+def _agree_to_use(consent: Consent, path: Path, code: str | None) -> None:
+    """Show or accept the use of its table that a device with a floor waits for."""
+    from peer.data.dataset.use import Use
+    from peer.storage.owner.consent import Consent
+
     if consent.agreed is None:
         raise UserError(
-            f"no device with a floor has read a table with the state {path}",
-            "give its --state DIR; a device without a floor follows every plan without asking",
+            f"no device has joined or read a table with the state {path}", "give its --state DIR"
         )
     if (code is None or consent.asked is None) and consent.agreed != Use():
         _print_list("You have agreed to:", consent.agreed.beyond(Use(), MAX_COLUMNS))
@@ -71,10 +87,34 @@ def agree(
         _print_list("You have now also agreed to:", consent.question(MAX_COLUMNS))
         print("A running peer goes on by itself; else start it again.")
     else:
-        raise UserError(
-            "that is not the code of the present request, so nothing was agreed",
-            "the plan may have changed again; peer agree without a code shows what is asked now",
+        raise _other_code()
+
+
+def _agree_to_less(joined: Joined, state: Path, code: str | None) -> None:
+    """Show or accept the weaker plan that a device waits for. Raises UserError."""
+    from peer.storage.owner.protection import Joined
+
+    assert joined.asked is not None
+    if code is None:
+        _print_list(
+            "The plan now protects less. The device waits for your consent to:", joined.question
         )
+        print("peer doctor lists what would leave, and who would see it.")
+        print("If you do nothing, this device stays out, and the others may be too few to go on.")
+        print(f"To agree, run: {joined.command(state)}")
+    elif code.lower() == joined.code:
+        Joined(agreed=joined.asked).keep(state)
+        _print_list("You have now agreed to:", joined.question)
+        print("A running peer goes on by itself; else start it again.")
+    else:
+        raise _other_code()
+
+
+def _other_code() -> UserError:
+    return UserError(
+        "that is not the code of the present request, so nothing was agreed",
+        "the plan may have changed again; peer agree without a code shows what is asked now",
+    )
 
 
 def _print_list(title: str, items: Iterable[str]) -> None:

@@ -64,9 +64,11 @@ def audit(
     rows = [*map(_row, entries)]
     text = csv_text([_COLUMNS, *(row.values() for row in rows)])
     if as_json:
-        text = (
-            json.dumps({"version": 1, "epsilon": _spent(entries), "entries": rows}, indent=1) + "\n"
-        )
+        from peer.storage.sent import held_by_messages
+
+        contents = [held._asdict() for held in held_by_messages(path)]
+        whole = {"version": 1, "epsilon": _spent(entries), "entries": rows, "contents": contents}
+        text = json.dumps(whole, indent=1) + "\n"
     if out is None:
         print(text, end="")
     else:
@@ -111,9 +113,9 @@ def _print(entries: list[Entry], state: Path, plan: Plan | None, floors: str) ->
     size, count = sum(own.bytes for own in entries), sum(own.messages for own in entries)
     print(f"\n{human_bytes(size)} have left this device, in {count:,} messages. Times are local.")
     kinds = {kind for kind, _ in groups}
-    contents = {} if plan is None else contents_sent(state, plan, kinds)
+    contents = contents_sent(state)
     for kind in sorted(kinds & contents.keys()):
-        print(f"  {kind}: {contents[kind].what}")
+        print(f"  {kind}: " + "\n    ".join(contents[kind]))
     if any(kind == DAMAGED for kind, _ in groups):
         print(f"  {DAMAGED}: lines of the audit that were unreadable; their bytes are not counted")
     if any(to == UNKNOWN for _, to in groups):

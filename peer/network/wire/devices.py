@@ -16,7 +16,7 @@ from peer.network.wire.fields import MAX_PROTOCOL, Index, PeerId, Round
 
 DEVICES: Final = "devices.json"
 """The `SavedDevices` in a bootstrap node's state."""
-AWAITS_CONSENT: Final = "waits for its owner to agree to the plan's label and columns"
+AWAITS_CONSENT: Final = "waits for its owner to agree to what the plan sends"
 """The detail of the refusal by which a device says so."""
 
 _Protocol = Annotated[int, Field(ge=1, le=MAX_PROTOCOL)]

@@ -38,6 +38,7 @@ from peer.runtime.health.slow_start import stay_away
 from peer.runtime.module.new_code import carry_over
 from peer.runtime.owner.floors import Floors
 from peer.settings import PeerSettings
+from peer.storage.app_state import carry_app_state
 from peer.storage.checkpoint import CHECKPOINTS
 from peer.storage.generations import (
     earlier_models,
@@ -47,6 +48,7 @@ from peer.storage.generations import (
     stored_plan,
 )
 from peer.storage.owner.consent import Consent
+from peer.storage.owner.protection import asks_for_less
 from peer.storage.state import StateDirectory, stored_card
 
 log = logging.getLogger(__name__)
@@ -86,6 +88,7 @@ class Refusals:
         self._reason = ""  # as the others are told it
         self._explanation = ""  # as the owner is told it
         self._watch: DataWatch | None = None
+        self._asks_for_less = False  # whether it waits for consent to a weaker plan
 
     async def wait_for_remedy(self, plan: Plan, data: str | None, router: Router) -> None:
         """Return at once, unless this plan was just refused: then wait until the data change, or
@@ -116,6 +119,10 @@ class Refusals:
 
     async def _await_change(self) -> None:
         watch = self._watch
+        if self._asks_for_less:
+            while asks_for_less(self._state):  # noqa: ASYNC110
+                await asyncio.sleep(LOOK)
+            return
         retry_at = math.inf
         if self._cause is Cause.TABLE_REFUSED:
             retry_at = time.monotonic() + RETRY_FUNCTION
@@ -151,13 +158,15 @@ class Refusals:
         if self._refused is None:
             return False
         self._may_wait = True
-        if isinstance(error, ConsentError) and self._watch is not None:
+        self._asks_for_less = isinstance(error, ConsentError) and asks_for_less(self._state)
+        if isinstance(error, ConsentError) and (self._asks_for_less or self._watch is not None):
             self._cause = Cause.AWAITS_CONSENT
             self._reason = AWAITS_CONSENT
             self._explanation = AWAITS_CONSENT
-            self._watch.await_consent(self._state)
+            if self._watch is not None:
+                self._watch.await_consent(self._state)
             log.warning("%s", error.message)
-            log.warning("it waits and sends nothing of its table; any last model stays in use")
+            log.warning("it waits and sends nothing of its data; any last model stays in use")
             if Consent.stored(self._state).asks_for_columns:
                 log.warning("to keep a column out, start the peer with it in #omit")
             log.warning("%s", error.hint)
@@ -202,17 +211,13 @@ def begin_generation(state: StateDirectory, plan: Plan) -> None:
     """Put the state's model aside for one of a later generation. Raises StateError."""
     before = stored_plan(state.path)
     carry_over(state.path, before, plan)
+    carry_app_state(state.path, before)
     retire_model(state)
     state.condition.fit = None
     log.info(
         "the operator has changed the federation, so a new model is learned; predictions and "
         "exports use the last one until round %d", plan.rounds,
     )  # fmt: skip
-    if before and (before.by_sums > plan.by_sums or before.has_noise > plan.has_noise):
-        log.warning(
-            "the changed plan sends more than the last one did; peer doctor lists what, and "
-            "--share sums or --epsilon E refuse it"
-        )
     if before and plan.finds_groups and not before.finds_groups:
         log.warning("the changed plan looks for groups of sites: %s", GROUPS_REVEAL)
 

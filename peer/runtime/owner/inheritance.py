@@ -38,8 +38,8 @@ def prepare_spare(settings: PeerSettings) -> Path | None:
     demanded in other states. Raises UserError or StateError."""
     from peer.data.sources.registry import SOURCES, parse_spec
 
-    if (spare := spare_of(settings)) is None:
-        return None
+    if (spare := spare_of(settings)) is None or not settings.is_invited:
+        return spare
     spec = with_last_data(settings, None).data or ""
     request = parse_spec(spec, ClassPlan())[1]
     if request.text.partition(":")[0] in SOURCES:
@@ -61,14 +61,14 @@ def prepare_spare(settings: PeerSettings) -> Path | None:
         name
         for name, entry in entries.items()
         if is_new or name in follows or spare.name in entry.follows
-        if _has_stopped(Path(entry.state))
+        if has_stopped(Path(entry.state))
     ]
     if is_new:
         follows = tuple(related)
     sources = []
     for name in related:
         # Floors pass on only once, or their owner could never lift them.
-        if _take_over(spare.with_name(name), spare, with_floors=is_new and not holds_model(state)):
+        if take_over(spare.with_name(name), spare, with_floors=is_new and not holds_model(state)):
             sources.append(entries[name].state)
     if is_new and sources:
         warn_once(
@@ -80,7 +80,7 @@ def prepare_spare(settings: PeerSettings) -> Path | None:
     return spare
 
 
-def _has_stopped(state: Path) -> bool:
+def has_stopped(state: Path) -> bool:
     """Tell whether no device runs in a state, which may have been deleted."""
     return not os.access(state / "lock", os.R_OK) or is_deserted(state)
 
@@ -95,7 +95,7 @@ def _unregistered_beside(state: Path, federation: str, part: str) -> dict[str, _
     return entries
 
 
-def _take_over(other: Path, spare: Path, *, with_floors: bool) -> bool:
+def take_over(other: Path, spare: Path, *, with_floors: bool) -> bool:
     """Add the records of an `other` copy to a `spare` one, and tell whether there were any.
 
     A copy has the same files as a state, so the two are merged as a state and its copy are.

@@ -1,6 +1,6 @@
 """A peer that is started without `--data` or `--model` takes those of its last start.
 
-Its owner is told when a column that was kept out then no longer is, with or without a floor.
+A column that its owner has omitted stays omitted with any other data, until they name it again.
 """
 
 from __future__ import annotations
@@ -8,29 +8,25 @@ from __future__ import annotations
 import logging
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
 
-from peer.base.files.checksummed import Checksummed
 from peer.base.flower_app import FlowerApp
-from peer.base.logs import warn_once
 from peer.base.names import name_key, shown
 from peer.base.user_code import HELD
 from peer.data.dataset.classes import ClassPlan
-from peer.data.sources.spec import encoded, split_list, split_spec
+from peer.data.sources.spec import encoded, listed, split_spec
 from peer.errors import StateError, UserError
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM, DATA_SETS, HUB, OWN, model_of
-from peer.plan.omissions import kept_out, let_in
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import CHECKPOINTS
-from peer.storage.generations import earlier_models, holds_model, stored_plan
+from peer.storage.generations import holds_model, stored_plan
 from peer.storage.owner.known_table import KnownTable
-from peer.storage.owner.spare import spare_folder, write_record
+from peer.storage.owner.spare import spare_folder
 from peer.storage.remembered import REMEMBERED, Remembered
+from peer.storage.state import IDENTITY, Identity
 from peer.wording import flag, option
 
 log = logging.getLogger(__name__)
-OMITTED: Final = "omitted.json"
 
 
 def with_last_data(settings: PeerSettings, plan: Plan | None) -> PeerSettings:
@@ -43,10 +39,31 @@ def with_last_data(settings: PeerSettings, plan: Plan | None) -> PeerSettings:
         return settings
     settings = _with_last_code(settings, plan)
     has_model = any(settings.state.glob(CHECKPOINTS))
-    if settings.data is not None or not (has_model or plan is None or plan.data == OWN):
+    if settings.data is None and (has_model or plan is None or plan.data == OWN):
+        last = Remembered.of(settings.state)
+        settings = settings.model_copy(update={"data": last.data, "dealt": last.dealt})
+    omitted = _still_omitted(_last_code(settings.state), settings.data)
+    if omitted == settings.sources.omitted:
         return settings
-    last = Remembered.of(settings.state)
-    return settings.model_copy(update={"data": last.data, "dealt": last.dealt})
+    return settings.with_sources(settings.sources.omitting(omitted))
+
+
+def _still_omitted(last: Remembered, spec: str | None) -> tuple[str, ...]:
+    """Return the columns that the `last` start kept from the models, and that a spec neither omits
+    itself nor asks for by name. Raises UserError."""
+    before, now = (split_spec(own or "")[2] for own in (last.data, spec))
+    omitted = [*last.omitted, *listed(before, "omit")]
+    if "label" in now:
+        omitted += listed(before, "label")
+    roles = ("omit", "keep", "label", "text", "categorical")
+    named = {name_key(name) for role in roles for name in listed(now, role)}
+    omitted = [name for name in omitted if name and name_key(name) not in named]
+    # Without its rule, a renamed column would come back under the name that the file has.
+    for rule in listed(before, "rename"):
+        old, _, new = rule.partition("@")[0].partition(":")
+        if name_key(new) in map(name_key, omitted) and name_key(old) not in named:
+            omitted.append(old)
+    return tuple(dict.fromkeys(omitted))
 
 
 def _with_last_app(settings: PeerSettings) -> PeerSettings:
@@ -109,10 +126,14 @@ def _import_path(text: str | None) -> str | None:
 
 def remember_data(settings: PeerSettings, plan: Plan) -> PeerSettings:
     """Return what `with_last_data` does, and store that. Raises UserError or StateError."""
-    warn_of_lost_omissions(settings)
     _recall_table(settings.state)
     used = with_last_data(settings, plan)
-    warn_of_columns_let_in(used, plan)
+    if omitted := used.sources.omitted:
+        log.info(
+            "%s stays omitted, as at an earlier start; %s lifts that",
+            shown(omitted),
+            option("keep", "COLUMN"),
+        )
     if used.data != settings.data:
         log.info("reading the data of the last start, %s", used.data)
     for part in ("model", "task", "train", "evaluate", "flower", "run_config", "node_config"):
@@ -136,6 +157,7 @@ def remember_sources(used: PeerSettings) -> None:
         train=_import_path(used.train),
         evaluate=_import_path(used.evaluate),
         flower=app.stored if app is not None and app.is_importable else None,
+        omitted=used.sources.omitted,
     )
     now.keep(used.state)
 
@@ -149,37 +171,20 @@ def _recall_table(state: Path) -> None:
             KnownTable(data=Remembered.of(state).data).keep(state)
 
 
-def warn_of_lost_omissions(settings: PeerSettings) -> None:
-    """Warn of columns that the last start omitted, and these data do not. Raises UserError."""
-    try:
-        last = Remembered.of(settings.state).data
-    except StateError:  # new data replace a damaged file
-        return
-    if last is None or settings.data is None:
-        return
-    before, now = (split_list(split_spec(own)[2].get("omit", "")) for own in (last, settings.data))
-    if lost := [name for name in before if name and name_key(name) not in map(name_key, now)]:
-        omitted = [name for name in (*now, *lost) if name]
-        warn_once(
-            f"the last start omitted {shown(lost)}, and this "
-            + flag("data")
-            + " does not, so a plan may now use that; to keep it out, give "
-            + option("omit", omitted, written="|".join(map(encoded, omitted)))
-        )
-
-
 def spare_of(settings: PeerSettings) -> Path | None:
-    """Return the `spare_folder` of an invited device's own data; None for any other peer.
+    """Return the `spare_folder` of a device's own data; None for any other peer.
 
-    Raises UserError or StateError.
+    Without a ticket it goes by the device's id, which an old copy of its state has, too. Raises
+    UserError or StateError.
     """
-    if not settings.is_invited:
-        return None
     from peer.data.sources.registry import parse_spec
 
     settings = with_last_data(settings, None)
     if settings.data is None or settings.dealt or not has_own_rows(settings):
         return None
+    if not settings.is_invited:
+        has_id = (settings.state / IDENTITY).exists()
+        return spare_folder(Identity.load(settings.state / IDENTITY).peer, ()) if has_id else None
     request = parse_spec(settings.data, ClassPlan())[1]
     part = " ".join(request.options.get(key, "") for key in ("sheet", "shard"))
     # A program's object has no path, so the copy is found by that of the state.
@@ -218,40 +223,3 @@ def absolute_spec(spec: str) -> str:
         options = [own for own in options if not own.startswith("vocabulary=")]
         options.append(f"vocabulary={encoded(str(Path(words).absolute()))}")
     return f"{source}:{files}" + "#" * bool(options) + "&".join(options)
-
-
-class _Omitted(Checksummed):
-    """What the last plan kept out. The plan itself is stored only once the rounds begin."""
-
-    columns: tuple[str, ...] = ()
-
-
-def warn_of_columns_let_in(settings: PeerSettings, plan: Plan, *, is_trial: bool = False) -> None:
-    """Warn of columns that the last plan kept out, and neither this one nor the owner does.
-
-    Unless it `is_trial`, this plan then counts as the last one. Raises UserError or StateError.
-    """
-    if settings.data is None or settings.dealt:
-        return
-    before = _last_kept_out(settings.state)
-    own = [name for name in split_list(split_spec(settings.data)[2].get("omit", "")) if name]
-    if lost := [name for name in let_in(before, plan) if name_key(name) not in map(name_key, own)]:
-        written = "|".join(map(encoded, (*own, *lost)))
-        warn_once(
-            f"the plan of generation {plan.generation} no longer keeps out "
-            f"{shown(lost, len(lost))}, so those values and category names may now leave "
-            "this device; to prevent that, give " + option("omit", [*own, *lost], written=written)
-        )
-    if not is_trial and (before or kept_out(plan)):
-        write_record(_Omitted(columns=kept_out(plan)), OMITTED, settings.state, None)
-
-
-def _last_kept_out(state: Path) -> tuple[str, ...]:
-    with suppress(FileNotFoundError, StateError):
-        return _Omitted.load(state / OMITTED).columns
-    # Without a whole file, the plans of its models tell.
-    for folder in (state, *earlier_models(state)[-1:]):
-        with suppress(UserError):
-            if (plan := stored_plan(folder)) is not None:
-                return kept_out(plan)
-    return ()

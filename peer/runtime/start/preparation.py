@@ -15,7 +15,7 @@ from peer.data.dataset.card import ModelCard, with_order_of
 from peer.data.dataset.dataset import Dataset
 from peer.data.encoding.summary import Summary
 from peer.data.loading.reading import takes_changes
-from peer.errors import ModuleFailsError, UserError
+from peer.errors import ModuleFailsError, PlanChanged, UserError
 from peer.export.own_code import remember_code
 from peer.joining.agreement.classes import ClassAgreement
 from peer.joining.agreement.contacts import Contacts
@@ -37,6 +37,7 @@ from peer.runtime.data.table_keeper import TableKeeper
 from peer.runtime.health.slow_start import watching_start
 from peer.runtime.owner.floors import Floors
 from peer.runtime.owner.last_data import remember_sources
+from peer.runtime.owner.same_rows import take_over_spent
 from peer.runtime.start.flower_start import app_learner
 from peer.runtime.start.offline import OfflinePreparation, build_learner
 from peer.runtime.start.plan_check import check_own_learner
@@ -53,6 +54,10 @@ LearnerFactory = Callable[[Plan, int], Learner]
 Item = TypeVar("Item")
 MakeAgreement = Callable[[Contacts, tuple[str, ...]], Agreement]
 """Returns the agreement by masked sums, of a peer whose floor lists some members or none."""
+
+
+class SpentMore(PlanChanged):
+    """The rows have spent more epsilon than the budget knows, so the peer starts again."""
 
 
 class Preparation(OfflinePreparation):
@@ -142,6 +147,7 @@ class Preparation(OfflinePreparation):
         summary = None
         if self._make_learner is None:
             summary = await self._first_reading(partial(source.read, index, checkpoint))
+            await self._in_worker(self._check_spent, source)
             self._look_after(source, start)
         agreement = self._agreement_for(source, summary)
         if source.dataset is not None and checkpoint is not None:
@@ -180,6 +186,11 @@ class Preparation(OfflinePreparation):
         if self._keeper is not None and takes_changes(plan) and card is not None:
             self.newer_learner = partial(self._keeper.learner_after, source, card, self._learner)
         return learner, card
+
+    def _check_spent(self, source: DataSource) -> None:
+        """Raise SpentMore if the rows of a source have spent epsilon elsewhere."""
+        if take_over_spent(self._state, self._settings, self._plan, source.row_keys()):
+            raise SpentMore
 
     def _keep_card(self, card: ModelCard, checkpoint: Checkpoint | None) -> ModelCard:
         """Store the learner's card, or make it the `next_card`, and return it as it is stored."""

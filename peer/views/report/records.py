@@ -102,7 +102,7 @@ def departures(state: Path, plan: Plan) -> Any:
         "entries": entries,
         "damaged": damaged,
         "kinds": sorted(sizes.items(), key=lambda kind: -kind[1].total()),
-        "contents": contents_sent(state, plan, sizes),
+        "contents": contents_sent(state),
         "spent": max((own.epsilon for own in entries if own.epsilon is not None), default=None),
         "plan": plan,
         "floors": Floors.stored(state),

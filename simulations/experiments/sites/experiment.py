@@ -217,14 +217,17 @@ class Experiment:
         if given := [key for key in network if f"network.{key}" in trial.lines.changes]:
             keys["network"] = keys.get("network", {}) | {key: network[key] for key in given}
         flags = self._flags_of_devices(trial)
-        write_output(
-            out / PLAN,
+        advice = (
             "# Serve it:      bootstrap --plan plan.toml --listen HOST:PORT\n"
             f"# At each site:  peer --bootstrap HOST:PORT --index I --state DIR {flags}\n"
             f"# I is the site's place in partition.names, from 0; {SITES} lists them.\n"
-            + formats.PLAN.comment
-            + tomli_w.dumps(keys),
         )
+        if plan.has_noise and "encoding" in keys:
+            advice = (
+                "# Keep this file here: its [encoding] is made of the sites' private rows.\n"
+                "# Serve it:      bootstrap init DIR --plan plan.toml --example PUBLIC.csv\n"
+            )
+        write_output(out / PLAN, advice + formats.PLAN.comment + tomli_w.dumps(keys))
 
     def _flags_of_devices(self, trial: BaseTrial) -> str:
         """Return the flags by which a device names its data and the user's code."""

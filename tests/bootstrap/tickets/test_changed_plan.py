@@ -36,7 +36,8 @@ def test_two_changes_before_the_node_has_seen_one_are_one_generation():
 
 def test_a_new_label_forgets_what_belonged_to_the_old_one():
     plan = Plan.from_toml(changed(roles=TablePlan(label="days")))
-    assert (plan.table.label, plan.table.positive, plan.table.omit) == ("days", (), ("id",))
+    assert (plan.table.label, plan.table.positive) == ("days", ())
+    assert plan.table.omit == ("id", "diagnosis")
     assert (plan.task.infer, plan.task.metric) == (True, None)
     plan = Plan.from_toml(changed(roles=TablePlan(label="days"), task="regression", metric="mae"))
     assert (plan.task.infer, plan.task.kind, plan.task.metric) == (False, "regression", "mae")
@@ -45,7 +46,7 @@ def test_a_new_label_forgets_what_belonged_to_the_old_one():
 def test_a_label_that_was_omitted_is_used_again():
     other = changed(roles=TablePlan(label="days", omit=("id", "diagnosis")))
     plan = Plan.from_toml(changed(other, roles=TablePlan(label="Diagnosis")))
-    assert (plan.table.label, plan.table.omit) == ("Diagnosis", ("id",))
+    assert (plan.table.label, plan.table.omit) == ("Diagnosis", ("id", "days"))
 
 
 def test_a_new_model_keeps_the_task():

@@ -175,7 +175,7 @@ def goes_on_or_says(directory: Path, model_at: dict[int, np.ndarray], peer: str)
 FILES = (
     "identity.json", "checkpoint-0.safetensors", "checkpoint-1.safetensors", "peers.json",
     "plan.toml", "metrics.jsonl", "topology.jsonl", "summary.json", "traffic.json", "health.json",
-    "models/peer-000.safetensors", "lock", "audit.jsonl",
+    "models/peer-000.safetensors", "lock", "audit.jsonl", "sent.json",
 )  # fmt: skip
 
 
