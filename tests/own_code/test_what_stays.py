@@ -87,7 +87,9 @@ def test_no_message_and_no_file_has_a_sample(tmp_path, monkeypatch, method, func
     peer = hosted.run(
         plan, data=sites, model=Remembering, train=train, state=tmp_path / "s", **functions
     )[0]
-    sent = b"".join(part for own in taps[0].sent.values() for _, frames in own for part in frames)
+    sent = b"".join(
+        part for own in taps[0].sent.values() for _way, frames in own for part in frames
+    )
     model = panmesh.load_model(peer.state, model=Remembering)
     peer.export(usual := tmp_path / "usual.safetensors")
     peer.export(single := tmp_path / "single.safetensors", network=True)
