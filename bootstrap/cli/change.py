@@ -110,7 +110,7 @@ def change(
         print(textwrap.fill(paragraph, 100))
     listed = (*Plan.from_toml(written).table.omit, *roles.omit)
     if unasked := [name for name in plan.table.omit if name not in listed]:
-        print(f"The plan omits {shown(unasked, len(unasked))}, which was no feature before.")
+        print(f"The plan omits {shown(unasked, len(unasked))}, which was a label or kept out.")
         names = ",".join(name.replace(",", "\\,") for name in unasked)
         print(f"hint: to use that, run this again with --keep {shell.quoted(names)}")
 
@@ -149,8 +149,8 @@ def _consequences(before: Plan, plan: Plan) -> Iterator[str]:
         yield "Epsilon does not cover what left the devices before this change."
     if less := [*Protection.of(plan).below(Protection.of(before))]:
         yield (
-            f"This plan protects less, so each device waits until its owner agrees to: "
-            f"{'; '.join(less)}. Tell the sites: peer agree shows them what is asked."
+            f"This plan protects less, since it sends: {'; '.join(less)}. Each device that has "
+            "joined without that waits for its owner. Tell the sites to run peer agree."
         )
     yield from _of_groups(before, plan)
     if plan.by_sums or plan.has_noise:

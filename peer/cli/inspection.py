@@ -72,8 +72,8 @@ def inspect(spec: str, roles: TablePlan, task: str | None, *, toml: bool, as_jso
     print(
         f"{sum(map(width_of, encoding.columns)):,} inputs; {len(site.train):,} training rows, "
         f"{len(site.test):,} test rows. In a federation, all sites' summaries decide together.\n"
-        f"A mean or category is sent only for {LEAST_ROWS} rows or more, and a class for 2 or "
-        f"more.\n"
+        f"A mean or category is sent only for {LEAST_ROWS} subjects or more, and a class for 2 "
+        "or more.\n"
         "With --share sums only names leave, and with --epsilon or [privacy] no summary does."
     )
 

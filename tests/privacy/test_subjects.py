@@ -22,6 +22,7 @@ def visits(seed):
     rng = np.random.default_rng(seed)
     person = rng.permutation(np.repeat(np.arange(30), rng.integers(6, 11, 30)))
     names = np.array(["Canary " + "".join(rng.choice([*"abcdef"], 8)).title() for _ in range(30)])
+    names = np.char.lower(names) if seed >= len(HEADINGS) else names
     pulse = rng.normal(70, 9, len(person)).round(1)
     columns = {
         HEADINGS[seed % len(HEADINGS)]: names[person],
@@ -29,12 +30,11 @@ def visits(seed):
         "ward": np.array(["medical", "surgical"])[person % 2],
         "diagnosis": np.where(pulse + rng.normal(0, 5, len(person)) > 70, "ill", "healthy"),
     }
-    has_id = seed % 4 < 2
-    if has_id:
+    columns["ward"] = np.where(person < LEAST_ROWS - 1, "canary-ward", columns["ward"])
+    columns["debt"] = np.where(person == 0, OF_ONE_PERSON, np.nan)
+    columns["contact"] = rng.choice(["canary@example.org", "none", "by post"], len(person))
+    if seed % 4 < 2:
         columns["patient_id"] = [f"P{number:03}" for number in person]
-    if has_id or seed % len(HEADINGS) not in (3, 4):  # something tells whose rows they are
-        columns["ward"] = np.where(person < LEAST_ROWS - 1, "canary-ward", columns["ward"])
-        columns["debt"] = np.where(person == 0, OF_ONE_PERSON, np.nan)
     return pd.DataFrame(columns)
 
 

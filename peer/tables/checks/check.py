@@ -35,6 +35,7 @@ from peer.tables.sources.tables import column_of
 from peer.wording import Phrase
 
 _THREE_SITES = " (values that few rows or sites have stay out of sums, but not of own models)"
+_FEW_SUBJECTS = " (those of few subjects stay at their site)"
 _FEDERATED = "the federated model"
 _TELLING = 10
 """Rows from which a site is compared with the federation's scale."""
@@ -102,8 +103,9 @@ def check_fit(
             if unknown:
                 # A first site's category with `LEAST_ROWS` training rows would be listed.
                 least = 2 * LEAST_ROWS if known else LEAST_ROWS
+                rare = why or _FEW_SUBJECTS * (site.subjects is not None)
                 notes += names.unknown_notes(
-                    where, at, column, rows, listed, least=least, model=_FEDERATED, why=why
+                    where, at, column, rows, listed, least=least, model=_FEDERATED, why=rare
                 )
         notes += names.spelling_notes(spelled, name, listed, label=False)
     if classes is not None:

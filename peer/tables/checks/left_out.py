@@ -11,7 +11,7 @@ from peer.base.names import printable, shown
 from peer.data.encoding.cells import is_missing
 from peer.data.encoding.column import MANY, Column
 from peer.data.encoding.summary import LEAST_ROWS
-from peer.tables.encoding.subjects import may_name_persons
+from peer.tables.encoding.subjects import is_address, may_name_persons
 from peer.tables.encoding.summarising import summary_for_others
 from peer.tables.files.spellings import is_value
 from peer.tables.files.table import Table
@@ -32,7 +32,8 @@ def why_left_out(column: Column, site: Site) -> str:
         return "an identifier or free text"
     if summary.kind == "category" and not summary.categories:
         is_frequent = np.bincount(column.values[site.train]).max() >= LEAST_ROWS
-        if is_frequent and may_name_persons(column, site.train):
+        has_persons = may_name_persons(column, site.train) or any(map(is_address, column.levels))
+        if is_frequent and has_persons:
             return "it may name persons (" + option("keep", "COLUMN") + " lets its values leave)"
         unit = "training rows" if subjects is None else "subjects"
         return f"no value has {LEAST_ROWS} {unit} at a site"

@@ -19,7 +19,8 @@ _PERSON = re.compile(
 )
 _KIND_OF_THING = re.compile("subject|animal|account|client|machine|device|engine|sensor|vehicle")
 """Names of columns whose few words may be kinds, such as the subjects of a school."""
-_SPELLS_A_PERSON = re.compile(r"\S+@\S+|[^\W\d_][^\d,]*,? [^\d,]+")
+_ADDRESS = re.compile(r"[^\s@]+@[^\s@]+\.\w+")
+_FULL_NAME = re.compile(r"[^\W\d_][^\d,]*,? [^\d,]+")
 CATEGORY = re.compile(
     r"\b(shop|store|product|item|article|sku|category|type|class|brand|model|region|country|state"
     r"|county|city|location|site|hospital|clinic|ward|department|branch|school|status|diagnosis)"
@@ -82,19 +83,39 @@ def may_name_persons(column: Column, rows: Labels) -> bool:
     if column.kind != "text" or names_things(column):
         return False
     cells, places = distinct(column, rows)
-    if len(cells) < LEAST_SUBJECTS:
-        return False
-    is_spread = len(rows) <= ROWS_A_SUBJECT * len(cells) and 5 * np.bincount(places).max() < len(
-        rows
-    )
-    if len(cells) >= MANY and is_spread:
+    has_few_rows = len(rows) <= ROWS_A_SUBJECT * len(cells)
+    if len(cells) >= MANY and has_few_rows and 5 * np.bincount(places).max() < len(rows):
         return True
-    return sum(map(_is_spelled_as_person, cells)) > 0.9 * len(cells)
+    return len(cells) >= LEAST_SUBJECTS and _are_spelled_as_persons(cells)
 
 
-def _is_spelled_as_person(cell: str) -> bool:
+def persons_among(columns: Sequence[Column], rows: Labels) -> tuple[Column, bool] | None:
+    """Return the column that names the most persons in some rows [m], if one may name `MANY` with
+    several rows each, and whether its spelling shows that they are persons."""
+    found = [
+        (len(cells), place, cells)
+        for place, column in enumerate(columns)
+        if may_name_persons(column, rows)
+        if MANY <= len(cells := distinct(column, rows)[0]) <= len(rows) / 2
+    ]
+    if not found:
+        return None
+    _, place, cells = max(found)
+    return columns[place], _are_spelled_as_persons(cells)
+
+
+def is_address(cell: str) -> bool:
+    """Tell whether a cell is an e-mail address, which is one person's however many rows have it."""
+    return bool(_ADDRESS.fullmatch(cell))
+
+
+def _are_spelled_as_persons(cells: Sequence[str]) -> bool:
+    return sum(is_address(cell) or _is_spelled_as_name(cell) for cell in cells) > 0.9 * len(cells)
+
+
+def _is_spelled_as_name(cell: str) -> bool:
     has_capitals = cell[:1].isupper() and cell.rpartition(" ")[2][:1].isupper()
-    return bool(_SPELLS_A_PERSON.fullmatch(cell)) and (has_capitals or "@" in cell)
+    return has_capitals and bool(_FULL_NAME.fullmatch(cell))
 
 
 def subjects_behind(places: Labels, subjects: Keys) -> Labels:

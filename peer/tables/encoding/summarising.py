@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Collection, Sequence
+from itertools import filterfalse
 
 import numpy as np
 
@@ -22,7 +23,7 @@ from peer.data.encoding.summary import (
 )
 from peer.plan.tables.data import MAX_NAME
 from peer.tables.encoding.columns import as_numbers
-from peer.tables.encoding.subjects import may_name_persons, subjects_behind
+from peer.tables.encoding.subjects import is_address, may_name_persons, subjects_behind
 from peer.tables.files.table import map_blocks
 
 _BLOCK = 1 << 16
@@ -49,8 +50,9 @@ def summary_for_others(
     told = []
     for column, summary in zip(columns, summaries, strict=True):
         categories, moments = summary.categories, summary.moments
-        if categories and column.name not in keep and may_name_persons(column, rows):
-            categories = ()
+        if categories and column.name not in keep:
+            is_list = may_name_persons(column, rows)
+            categories = () if is_list else tuple(filterfalse(is_address, categories))
         if categories and subjects is not None:
             categories = _of_enough_subjects(categories, column, rows, subjects)
         if moments is not None and subjects is not None:

@@ -20,6 +20,7 @@ from peer.tables.encoding.columns import is_identifier
 from peer.tables.encoding.subjects import (
     LEAST_SUBJECTS,
     Subjects,
+    persons_among,
     subject_among,
     subjects_behind,
     tied,
@@ -56,13 +57,17 @@ def with_subjects(
     is_drawn &= not reading.splits_by_row  # under noise, no row has a say in another's side
     free = _free_columns(site, roles)
     column, subjects = _named_subjects(site, free, rows, roles, content)
+    listed = None if column else persons_among(_free_columns(site, roles, *roles.categorical), rows)
     if is_drawn and not reading.request.has_plain_split:
         site = site._replace(chosen=ChosenSplit())
-        if column is None and (column := _leaking(site, rows, content, roles, reading)):
+        by_spelling = listed[0] if listed and listed[1] else None
+        if not column and (column := _leaking(site, rows, content, roles, reading) or by_spelling):
             subjects = cell_keys(column, rows)
             site = site._replace(chosen=ChosenSplit(subject=column.name))
     unit = tied(content, subjects)
     persons = content.whole if subjects is None else unit
+    if subjects is None and listed:  # too uncertain to split by, but a count by it is safe
+        persons = tied(content, cell_keys(listed[0], rows))
     if persons is not None and count_of(persons) < len(rows):
         site = site._replace(subjects=(rows, persons))
     if is_drawn and subjects is not None:

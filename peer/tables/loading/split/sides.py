@@ -223,13 +223,13 @@ def warn_of_split(source: str, sites: Sequence[Site], roles: TablePlan, reading:
                 + column_option("subject", column)
                 + " ends this note, and "
                 + column_option("keep", column)
-                + " makes the column a plain feature"
+                + " says that it names none, so that each row counts as a person"
             )
     for time in dict.fromkeys(site.chosen.time for site in sites if site.chosen):
         if time:
             warn_once(
-                f"{source}: neighbours in {printable(time)!r} have similar labels, so the last "
-                "rows are for testing, unless their subject is known; "
+                f"{source}: rows that are close in {printable(time)!r} have similar labels, so the "
+                "last ones are for testing; "
                 + column_option("split_by_time", time)
                 + " ends this note, and "
                 + column_option("keep", time)
