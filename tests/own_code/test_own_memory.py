@@ -101,7 +101,8 @@ def test_a_mask_stays_and_a_running_minimum_travels():
     assert manifest_of(with_buffer([np.inf, np.inf])).entries[-1].name == "extra"
 
 
-def test_a_constant_without_a_finite_value_is_named():
-    population = federation([site(0), site(1)], model=lambda: with_buffer(-np.inf))
+def test_a_travelling_constant_without_a_finite_value_is_named():
+    sites, named = [site(0), site(1)], {"buffers": "extra"}
+    population = federation(sites, model=lambda: with_buffer(-np.inf), training=named)
     with pytest.raises(UserError, match="values in extra that are not finite"):
         population.step()

@@ -103,6 +103,7 @@ PLAIN = {
     "known_table.command",
     "logs.with_usage",
     "plans.SET_N",
+    "protection.command",
     "reminder._TEXTS",
     "run_directory.find_runs",
     "server._accept",

@@ -319,9 +319,10 @@ class forgets_gradients(Plain):  # noqa: N801
         return self.output(x.flatten(1))
 
 
-class infinite_mask(Plain):  # noqa: N801
+class infinite_mean(Plain):  # noqa: N801
     def add(self) -> None:
-        self.register_buffer("mask", torch.full((3,), -torch.inf))
+        self.norm = nn.BatchNorm1d(3, affine=False)
+        self.norm.running_mean.fill_(-torch.inf)
 
 
 class shares_memory(Plain):  # noqa: N801
@@ -442,12 +443,12 @@ REFUSED: dict[Any, tuple[str, str]] = {
     pair_in_training: ("the model gives dict for 10 inputs in training", "the key logits"),
     other_shape_in_training: (r"the model gives \(10, 9\) for 10 inputs in training", "10 outputs"),
     squeezes: (r"the model gives \(10,\) for one input", "squeeze"),
-    resizes: ("changes the shape of its tensor seen", "__init__"),
+    resizes: ("makes or changes its tensor seen in training", "__init__"),
     resizes_integers: ("makes or changes its tensor seen in training", "__init__"),
     makes_a_buffer: ("makes or changes its tensor mean in training", "__init__"),
     replaces_a_parameter: ("replaces its parameter output.weight", "in place"),
     forgets_gradients: ("replaces the gradient of its parameter output.weight", "zero_grad"),
-    infinite_mask: ("values in mask that are not finite", "persistent=False"),
+    infinite_mean: ("values in norm.running_mean that are not finite", "persistent=False"),
     shares_memory: ("output.weight and other.weight share memory", "one parameter"),
     logarithm: ("loss of the first batch is not finite: its inputs range from 0 to 1", "logarithm"),
     root: ("gradient of output.weight in the first batch is not finite", "root"),

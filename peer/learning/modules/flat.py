@@ -73,6 +73,7 @@ class FlatWeights(Weights):
         tensors = dict([*module.named_parameters(), *module.named_buffers()])
         self._local = tuple(name for name in tensors if name not in known)
         self._local_places = [place for place in _places(module) if place.name in self._local]
+        self._own_tensors = [place.now() for place in self._local_places]
         frozen = {entry.name: tensors[entry.name] for entry in manifest.frozen}
         self._frozen = {name: (tensor, tensor._version) for name, tensor in frozen.items()}
         self.flat = torch.empty(manifest.size, dtype=torch.float32, device=device)
@@ -161,6 +162,16 @@ class FlatWeights(Weights):
             _put_back(slot)
             with torch.no_grad():
                 slot.view.copy_(value)
+        self._own_local_tensors()
+
+    def _own_local_tensors(self) -> None:
+        """Copy each local buffer that was assigned. It may be a view of the user's samples, which
+        `restore` would overwrite, or hang on the graph of a batch that is done."""
+        for at, place in enumerate(self._local_places):
+            now = place.now()
+            if isinstance(now, Tensor) and (now is not self._own_tensors[at] or now.grad_fn):
+                own = now if isinstance(now, nn.Parameter) else now.detach().clone()
+                place.registry[place.key] = self._own_tensors[at] = own
 
     def _strays(self) -> list[tuple[_Slot, Any]]:
         """Return the slots whose tensors are no longer the vector's, and what is there instead."""

@@ -225,7 +225,7 @@ class Experiment:
         if plan.has_noise and "encoding" in keys:
             advice = (
                 "# Keep this file here: its [encoding] is made of the sites' private rows.\n"
-                "# Serve it:      bootstrap init DIR --plan plan.toml --example PUBLIC.csv\n"
+                "# Serve it:      bootstrap init --plan plan.toml --example PUBLIC.csv DIR\n"
             )
         write_output(out / PLAN, advice + formats.PLAN.comment + tomli_w.dumps(keys))
 

@@ -120,15 +120,21 @@ def test_all_that_a_model_learns_is_in_its_vector_and_its_local_state(factory: F
 
 
 def test_a_buffer_that_is_assigned_is_in_the_vector() -> None:
-    learner = make_learner(odd_models.assigned_buffer)
+    learner = make_learner(odd_models.assigned_buffer, training={"batch": 10, "buffers": "*"})
     model = learner.fit(learner.initial(), 1)
     centre = learner.manifest.unflatten(model)["centre"]
     assert np.allclose(centre, make_data().train_x.reshape(SAMPLES, -1).mean(0), atol=0.3)
     assert centre.min() > 0.1
 
 
+def test_a_buffer_that_travels_cannot_change_its_shape() -> None:
+    with pytest.raises(UserError, match="changes the shape of its tensor seen"):
+        make_learner(odd_models.resizes, training={"buffers": "seen"}).try_step()
+
+
 def test_buffers_that_pass_their_tensors_on_keep_the_values_apart() -> None:
-    learner = make_learner(odd_models.passed_on, training={"batch": 10, "epochs": 1})
+    training = {"batch": 10, "epochs": 1, "buffers": "*"}
+    learner = make_learner(odd_models.passed_on, training=training)
     arrays = learner.manifest.unflatten(learner.fit(learner.initial(), 1))
     assert not np.array_equal(arrays["before"], arrays["now"])
     assert arrays["before"].any()
