@@ -72,7 +72,6 @@ from peer.runtime.health.telling import LAST_WORD, Teller, ending_by, tell_of_co
 from peer.runtime.health.vitals import Health, HealthFile, stored_fit, stored_status
 from peer.runtime.module.initial import InitialWeights
 from peer.runtime.owner.daily_bytes import BytesSpent, DailyBytes
-from peer.runtime.owner.joined_plan import check_protection
 from peer.runtime.owner.last_data import remember_data
 from peer.runtime.owner.limits import keep_limits
 from peer.runtime.owner.recipients import Recipients
@@ -254,7 +253,6 @@ class Peer:
                 joining.settings = await self._in_worker(remember_data, joining.settings, plan)
             await self._refusals.wait_for_remedy(plan, joining.settings.data, transport.router)
             await self._in_worker(check_floors, plan, joining.settings)
-            await self._in_worker(check_protection, plan, joining.settings)
             if self._settings.is_invited and is_behind(state.path, plan):
                 begin_generation(state, plan)
                 raise ModelRetired

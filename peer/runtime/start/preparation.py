@@ -147,7 +147,7 @@ class Preparation(OfflinePreparation):
         summary = None
         if self._make_learner is None:
             summary = await self._first_reading(partial(source.read, index, checkpoint))
-            await self._in_worker(self._check_spent, source)
+            await self._check_spent(source)
             self._look_after(source, start)
         agreement = self._agreement_for(source, summary)
         if source.dataset is not None and checkpoint is not None:
@@ -187,9 +187,13 @@ class Preparation(OfflinePreparation):
             self.newer_learner = partial(self._keeper.learner_after, source, card, self._learner)
         return learner, card
 
-    def _check_spent(self, source: DataSource) -> None:
+    async def _check_spent(self, source: DataSource) -> None:
         """Raise SpentMore if the rows of a source have spent epsilon elsewhere."""
-        if take_over_spent(self._state, self._settings, self._plan, source.row_keys()):
+
+        def has_news() -> bool:
+            return take_over_spent(self._state, self._settings, self._plan, source.row_keys())
+
+        if self._plan.has_noise and await self._in_worker(has_news):
             raise SpentMore
 
     def _keep_card(self, card: ModelCard, checkpoint: Checkpoint | None) -> ModelCard:

@@ -18,6 +18,7 @@ from peer.runtime.data.data_source import AS_BEFORE, check_schema
 from peer.runtime.health.file_limit import warn_of_few_files
 from peer.runtime.owner.floors import Floors
 from peer.runtime.owner.inheritance import prepare_spare
+from peer.runtime.owner.joined_plan import check_protection
 from peer.runtime.start.idle_keys import warn_of_idle_keys
 from peer.runtime.start.plan_check import check_clusters, check_privacy, check_sums
 from peer.settings import PeerSettings
@@ -29,14 +30,20 @@ log = logging.getLogger(__name__)
 
 
 def keep_floors(settings: PeerSettings, state: StateDirectory) -> Callable[..., None]:
-    """Store the owner's floors, and return their `check` of a plan and the settings for it.
+    """Store the owner's floors, and return what checks a plan and the settings for it, by these
+    floors and by the plan that the device has joined.
 
     Raises UserError or StateError.
     """
     state.spare = prepare_spare(settings)
     floors = Floors.of(settings)
     floors.keep(state.path, state.spare)
-    return floors.check
+
+    def check(plan: Plan, used: PeerSettings) -> None:
+        floors.check(plan, used)
+        check_protection(plan, used)
+
+    return check
 
 
 def check_start(
