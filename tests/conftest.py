@@ -162,6 +162,9 @@ def _clock(request: pytest.FixtureRequest) -> Iterator[None]:
     elif marker("simulated") and not marker("real"):
         from tests.support.simulator.seams import simulation
 
+        # Simulated federations draw the same keys, and would share the records of their rows.
+        home = request.getfixturevalue("tmp_path_factory").mktemp("state-home")
+        request.getfixturevalue("monkeypatch").setenv("XDG_STATE_HOME", str(home))
         with simulation():
             yield
     else:

@@ -80,7 +80,8 @@ def test_every_command_of_the_guide_runs(tmp_path: Path, rounds: int | None) -> 
                     stopped.terminate()
                     stopped.wait(60)
                 done = subprocess.run(words, stdout=subprocess.PIPE, check=False, **how)
-                assert done.returncode == 0, f"{line}\n{done.stdout}"
+                is_unmended = "doctor --bootstrap west" in line and line not in said
+                assert done.returncode == int(is_unmended), f"{line}\n{done.stdout}"
                 said[line + " again" * (line in said)] = " ".join(done.stdout.split())
             if rounds and line.startswith("bootstrap init"):
                 shorten_training(tmp_path / "clinics" / "plan.toml", rounds)
@@ -89,7 +90,7 @@ def test_every_command_of_the_guide_runs(tmp_path: Path, rounds: int | None) -> 
 
     unmended, mended = (text for line, text in said.items() if "doctor --bootstrap west" in line)
     for shown in re.findall(r"hint: (.*)", PAGE):
-        assert shown in unmended and shown not in mended
+        assert shown.strip(". ") in unmended and shown.strip(". ") not in mended
     assert "4 devices" in said["peer status --state west"]
     assert "troponin" in said["peer inspect --state west"]
     assert "north" in said["peer audit --state west"]

@@ -48,6 +48,11 @@ def assert_originals_kept(federation: Path, before: dict[Path, bytes]) -> None:
         for state in federation.iterdir()
         for name, content in files_in(state / ORIGINAL).items()
     }
+    # Only the ledger goes on, so that the way back resets no budget.
+    for ledger in (name for name in kept if name.name == "privacy.json"):
+        now = json.loads((federation / ledger).read_bytes())["spent"]
+        if json.loads(kept[ledger])["spent"] == now and kept[ledger] != before.get(ledger):
+            before = before | {ledger: kept[ledger]}
     assert kept == before != {}
     assert not list(federation.glob(f"*/{ORIGINAL}-*"))
 

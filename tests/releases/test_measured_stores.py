@@ -81,7 +81,7 @@ def test_new_exports_have_the_same_tensors_and_attributes(answers):
     for case in CASES:
         old = f"exports/{case}.safetensors"
         new = Path(f"{case}.safetensors")
-        model_of(case, f"finished/{case}/replica-0").export(new)
+        model_of(case, f"finished/{case}/replica-0").export(new, with_state=True)
         assert_same_weights(new, Path(old), tolerance=0)
         assert_same_numbers(answers_of(case, new), answers["models"][case][old], new)
 

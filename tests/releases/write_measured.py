@@ -112,7 +112,7 @@ def arrays_of(state):
     """Return the arrays that the state of a Flower app exports, by name and in their order."""
     with tempfile.TemporaryDirectory() as folder:
         file = Path(folder, "model.npz")
-        peer("export", "--state", state, "--out", file)
+        peer("export", "--state", state, "--with-state", "--out", file)
         with np.load(file) as arrays:
             return {name: array.tolist() for name, array in arrays.items()}
 

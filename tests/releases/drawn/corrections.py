@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 
-from tests.releases.drawn.comparing import MISSING, differences_between
+from tests.releases.drawn.comparing import FILES, MISSING, differences_between
 
 ROOT = Path(__file__).parents[3]
 
@@ -46,6 +46,13 @@ CORRECTIONS = (
         kind=MISSING,
         place=r".*\['notes'\]\['alone'\]",
         concerns=lambda choices: choices.method == "auto",
+    ),
+    Correction(
+        changelog="Give `--with-state` or `with_state=True` if you need `context.state`",
+        kind=FILES,
+        place="exported tensors",
+        concerns=lambda choices: choices.app_state == "arrays",
+        warning="lacks the arrays in the app's context.state",
     ),
 )
 
