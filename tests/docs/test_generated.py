@@ -85,7 +85,7 @@ def test_the_files_and_the_status_of_peers_are_as_described(generator, tmp_path,
     assert_describes(devices.status(), status, rare="verdicts overall grouping learn_together")
     assert_describes(devices.peer_status(), status["peers"][0], rare="verdict")
     card = read_json(tmp_path / "replica-0" / "model.json")
-    assert_describes(devices.model_card(), card, rare="calling threshold")
+    assert_describes(devices.model_card(), card, rare="buffers calling threshold")
     assert_describes(devices.schema(), card["schema"])
 
 
