@@ -50,19 +50,22 @@ def step(module, batches, _round):
         optimiser.step()
 
 
-def sites_of(classes=3, shape=(2, 3), names=("north", "south"), *, agree=False):
-    """Return sites with shifted inputs and uneven classes; with no classes, of a number. If they
-    `agree`, all favour the same class."""
+def sites_of(classes=3, shape=(2, 3), names=("north", "south"), *, alike=False):
+    """Return sites with shifted inputs and uneven classes; with no classes, of a number. Sites that
+    are `alike` draw from one distribution."""
     generator = torch.Generator().manual_seed(0)
 
-    def loader(count, site):
+    def loader(count, kind):
         x = torch.randn(count, 6, generator=generator)
         noisy = x + 0.5 * torch.randn(count, 6, generator=generator)
-        noisy[:, 0 if agree else site] += 1.2
+        noisy[:, kind] += 1.2
         y = noisy[:, :classes].argmax(1) if classes else 500 + 40 * noisy[:, 0]
-        return DataLoader(TensorDataset(x.reshape(-1, *shape) + site, y), 20)
+        return DataLoader(TensorDataset(x.reshape(-1, *shape) + kind, y), 20)
 
-    return {name: (loader(100, site), loader(60, site)) for site, name in enumerate(names)}
+    kinds = [0] * len(names) if alike else range(len(names))
+    return {
+        name: (loader(100, kind), loader(60, kind)) for kind, name in zip(kinds, names, strict=True)
+    }
 
 
 def simulated(sites, model, plan=None, **more):
@@ -197,7 +200,7 @@ def test_a_site_without_test_samples_is_told_validation_errors(kind, monkeypatch
 @pytest.mark.ci
 @pytest.mark.parametrize("method", ["auto", "fedavg"])
 def test_a_device_exports_its_network_and_a_common_one(method, tmp_path):
-    sites = sites_of(agree=True)  # auto parts sites whose labels conflict
+    sites = sites_of(alike=method == "auto")  # auto may part sites that differ
     file = tmp_path / "model.safetensors"
     common = []
     for result in live(sites, NORMALISED, tmp_path / "run", method=method, task={"metric": "loss"}):
