@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 
 from jinja2 import PackageLoader, StrictUndefined
@@ -94,8 +95,13 @@ def write_page(page: Page, path: Path) -> Path:
 
 def rendered(template: str, **values: object) -> str:
     """Return the HTML of a template in `templates/`, given by its stem; all text is escaped."""
-    environment = Environment(
+    page = _templates().get_template(f"{template}.html.jinja")
+    return page.render(values, version=panmesh_version())
+
+
+@cache
+def _templates() -> Environment:
+    """An environment keeps what it has compiled, which takes far longer than to fill a page."""
+    return Environment(
         loader=PackageLoader("simulations.reports"), undefined=StrictUndefined, trim_blocks=True
     )
-    page = environment.get_template(f"{template}.html.jinja")
-    return page.render(values, version=panmesh_version())
