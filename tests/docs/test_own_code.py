@@ -21,7 +21,7 @@ def commands_under(heading):
     return re.findall(r"^\$ (.*)", section.replace("\\\n", ""), flags=re.M)
 
 
-@pytest.mark.ci
+@pytest.mark.ci("Your training loop")
 @pytest.mark.parametrize("heading", ["Your training loop", "Lightning"])
 def test_the_simulation_gains(heading, tmp_path, monkeypatch, capsys):
     if heading == "Lightning":

@@ -28,7 +28,7 @@ def samples():
 DEVICE = "peer --bootstrap image.ticket --model own:Net --state {0} --name {0} --data {1}"
 
 
-@pytest.mark.ci
+@pytest.mark.release
 @pytest.mark.timeout(900)
 def test_new_samples_a_new_class_a_power_cut_and_a_hang(tmp_path):
     def record(name, labels):

@@ -41,7 +41,7 @@ def sites(differ):
     return found
 
 
-@pytest.mark.ci
+@pytest.mark.ci("labels", "inputs", "both")
 @pytest.mark.parametrize(
     ("code", "differ", "said"),
     [

@@ -99,6 +99,7 @@ def test_the_padding_is_that_of_collate_fn(token, side, plan):
     assert result.models["north"].predict(ids).tolist() == y.tolist()
 
 
+@pytest.mark.ci("False")
 @pytest.mark.parametrize("batch_first", [True, False])
 def test_sorted_sequences_and_their_lengths_reach_a_recurrent_network(batch_first):
     def collate(samples):
@@ -201,6 +202,7 @@ def test_a_sampler_balances_the_classes_and_loses_no_sample():
     assert seen[True] / seen.total() == pytest.approx(0.5, abs=0.07)
 
 
+@pytest.mark.ci("on the disk")
 @pytest.mark.parametrize("held", [1 << 26, 40], ids=["in memory", "on the disk"])
 def test_a_stream_is_augmented_anew_in_every_epoch(monkeypatch, held):
     patterns = torch.randn(3, 1, 12)

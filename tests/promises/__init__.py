@@ -3,5 +3,5 @@
 A promise is a row of `table.py`. A cell passes, or is a refusal that the manual names, or is a
 strict `xfail` that names its fault. To add a row, write one function in `rows.py`, and give the
 table its name and two lines. A cell without an entry fails. When you mend a fault, write `ok` in
-its cells. `pytest tests/promises -rx` names the known faults.
+its cells. `pytest tests/promises -m '' -rx` runs all cells, and names the known faults.
 """

@@ -92,6 +92,22 @@ a_gpu_holds_a_frozen_base_once
   triple  ok           ok           ok           ok           ok           ok           ok
 """
 
+BEGIN_WITH_TRIPLE = {
+    "no_harm_with_augmentation",
+    "scored_is_loaded_with_augmentation",
+    "no_harm_by_averaging_with_a_blend",
+    "no_false_gain_with_pretrained_vectors",
+    "no_tensor_changes_on_devices",
+    "scored_is_loaded_on_devices",
+    "a_worse_renewal_is_not_taken",
+    "a_failing_step_ends_no_device",
+    "scored_is_loaded_with_an_infinite_mask",
+    "scored_is_loaded_if_the_measure_rounds_weights",
+    "a_gpu_keeps_its_attribute_when_loaded",
+}
+"""CI runs the cells of a row like the black squares of a chessboard, and `make release` the others.
+These rows begin in their second line. Rows that share a run of `runs.py` begin alike."""
+
 NOT_OK = {
     "APP-MASK": Refusal(
         "initial array '4' is not finite",

@@ -6,9 +6,9 @@ import pytest
 
 from panmesh import UserError
 from tests.promises.cells import PASSES, Fault, Refusal, entries_in, marks_of, run_cell
-from tests.promises.columns import COLUMNS
+from tests.promises.columns import COLUMNS, KINDS
 from tests.promises.rows import ROWS
-from tests.promises.table import NOT_OK, TABLE
+from tests.promises.table import BEGIN_WITH_TRIPLE, NOT_OK, TABLE
 
 DOCS = Path(__file__).parents[2] / "docs"
 NAMES = entries_in(TABLE)
@@ -16,12 +16,18 @@ ENTRIES = {cell: name if name == PASSES else NOT_OK.get(name) for cell, name in 
 CELLS = [(row, column) for row in ROWS for column in COLUMNS]
 
 
+def is_in_ci(row, column):
+    """CI tries each promise on each kind of code, and the kinds take turns with the loaders."""
+    turn = [*KINDS].index(column.kind) + (row in BEGIN_WITH_TRIPLE)
+    return column.has_validation == bool(turn % 2)
+
+
 def case_of(row, column):
-    marks = marks_of(ENTRIES.get((row, column)))
+    tier = pytest.mark.ci if is_in_ci(row, column) else pytest.mark.release
+    marks = [tier, *marks_of(ENTRIES.get((row, column)))]
     return pytest.param(row, column, marks=marks, id=f"{row}-{column}")
 
 
-@pytest.mark.ci
 @pytest.mark.filterwarnings("ignore")  # a warning excuses no broken promise
 @pytest.mark.parametrize(("row", "column"), [case_of(*cell) for cell in CELLS])
 def test_promise(row, column):
@@ -31,6 +37,16 @@ def test_promise(row, column):
 @pytest.mark.quick
 def test_the_table_has_exactly_the_cells_of_all_rows_and_columns():
     assert NAMES.keys() == set(CELLS)
+
+
+@pytest.mark.quick
+def test_ci_has_every_column_and_each_promise_for_every_kind_and_both_loaders():
+    assert ROWS.keys() > BEGIN_WITH_TRIPLE
+    assert {column for row, column in CELLS if is_in_ci(row, column)} == set(COLUMNS)
+    for row in ROWS:
+        columns = [column for column in COLUMNS if is_in_ci(row, column)]
+        assert [column.kind for column in columns] == [*KINDS]
+        assert {column.has_validation for column in columns} == {False, True}
 
 
 @pytest.mark.quick

@@ -28,6 +28,7 @@ def choice_of(site):
     return site.rounds.state.condition.training
 
 
+@pytest.mark.ci("auto", "sums")
 @pytest.mark.parametrize(
     "keys", [{"method": "auto"}, {"method": "cfl"}, {"share": "sums"}], ids=["auto", "cfl", "sums"]
 )

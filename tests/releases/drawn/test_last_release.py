@@ -38,7 +38,7 @@ def test_a_drawn_program_of_the_last_release_still_works(seed, breaks_of):
     assert not breaks, "\n".join(map(str, breaks))
 
 
-@pytest.mark.ci
+@pytest.mark.ci("built-in", "module", "both", "flower")
 @pytest.mark.parametrize("code", CODES)
 def test_sites_with_few_samples_gain_as_much_as_under_the_last_release(code, breaks_of):
     """Most drawn programs would score as well if their sites stopped learning together."""

@@ -74,6 +74,7 @@ def test_the_papers_rule_finds_the_permutations_and_passes_fedavg():
     assert "A vertical line is a split" in Path("out", "table.svg").read_text()
 
 
+@pytest.mark.release
 def test_the_small_table_of_cfl_splits_by_the_papers_rule():
     write_mnist(Path("data", "fashion-mnist"), train=1200)
     keys = {"partition.train_per_peer": 60, "partition.test_per_peer": 20}

@@ -92,6 +92,7 @@ def of_all_methods(code):
         return compare(METHODS, Path(out), code)
 
 
+@pytest.mark.ci("0-module", "1-module", "0-both", "1-both", "0-table", "1-table")
 @pytest.mark.usefixtures("small_forests")
 @pytest.mark.parametrize("code", ["module", "vectors", "step", "evaluate", "both", "table"])
 @pytest.mark.parametrize("seed", range(2))
@@ -243,6 +244,7 @@ def test_a_finished_experiment_makes_only_the_runs_of_further_methods(code, made
     assert len([*tmp_path.glob("models/fedavg/*")]) == 3
 
 
+@pytest.mark.ci("model", "data")
 @pytest.mark.parametrize("edit", ["model", "data", "settings", "methods"])
 def test_other_inputs_are_refused_and_nothing_is_lost(edit, tmp_path, monkeypatch):
     out = tmp_path / "out"

@@ -133,6 +133,7 @@ def test_a_defended_run_under_attack_resumes():
     check_resuming(changed(PLAN, {"defence.rule": "median"}), lambda: compute, [5])
 
 
+@pytest.mark.ci("0-auto", "1-fedavg", "2-auto")
 @pytest.mark.parametrize("method", ["auto", "fedavg"])
 @pytest.mark.parametrize("code", [{}, {"step": step}, {"step": step, "evaluate": hits}], ids=len)
 def test_a_users_code_resumes(method, code):
@@ -239,6 +240,7 @@ app()
 """
 
 
+@pytest.mark.ci("run")
 @pytest.mark.parametrize(
     "command",
     [["run", "--backend", "laboratory"], ["compare", "--methods", "panm-grad"]],
