@@ -75,7 +75,7 @@ def test_a_package_runs_beside_the_other_names(folder: Path, package: str) -> No
     assert run(folder, sys.executable, "-m", package, "--version").startswith("panmesh ")
 
 
-@pytest.mark.ci("processes")
+@pytest.mark.release
 @pytest.mark.parametrize("backend", ["laboratory", "processes"])
 def test_processes_of_a_run_import_the_users_module_and_no_script(
     folder: Path, backend: str
@@ -91,7 +91,7 @@ def test_a_sweep_runs_no_script(folder: Path) -> None:
     assert any((folder / "out").rglob("summary.json"))
 
 
-@pytest.mark.ci
+@pytest.mark.release
 def test_workers_of_sites_import_the_users_module_and_no_script(folder: Path) -> None:
     program = (
         "import sys; sys.path.remove('')\n"
@@ -196,7 +196,7 @@ def test_a_command_names_the_clash(tmp_path: Path) -> None:
     assert said == "error: " + clash("simulations", tmp_path / "simulations/data.py")
 
 
-@pytest.mark.ci
+@pytest.mark.release
 def test_a_flower_app_is_told_of_the_clash(tmp_path: Path) -> None:
     app = write_app(tmp_path)
     write(app, "simulations/__init__.py", "simulations/data.py")

@@ -88,7 +88,7 @@ def on_macos(folder: Path, *words: str) -> str:
     return done.stdout
 
 
-@pytest.mark.ci
+@pytest.mark.release
 def test_the_laboratory_runs_and_measures_its_memory_on_macos(tmp_path: Path) -> None:
     program = (
         "from peer.plan import Plan; from simulations.engine.pool import Engine\n"

@@ -34,7 +34,7 @@ def test_an_example_equals_its_rule_in_numpy(method, backend):
     check_against_numpy(method, backend)
 
 
-@pytest.mark.ci("push-sum")
+@pytest.mark.release
 @pytest.mark.parametrize("method", CASES)
 def test_real_processes_give_the_same_bits(method):
     real = check_against_numpy(method, "processes")
@@ -54,6 +54,7 @@ def test_push_sum_finds_the_true_mean_on_unbalanced_arrows():
     assert np.abs(mixed - mean).max() > 0.1
 
 
+@pytest.mark.release
 def test_gradient_tracking_reaches_the_optimum_where_dpsgd_keeps_a_bias():
     ring = nx.cycle_graph(N)
     _, tracked = solve("gradient-tracking", ring, 100, evaluate_every=100)

@@ -121,6 +121,7 @@ def test_a_device_drops_the_message_that_its_algorithm_cannot_read(caplog):
     assert "KeyError: 'x'" in caplog.text
 
 
+@pytest.mark.release
 @pytest.mark.usefixtures("examples")
 def test_absences_lose_nothing_in_the_laboratory_and_are_counted_elsewhere():
     churn = {"trace": {i: [(1, 3), (5, None)] if i == 0 else [(1, None)] for i in range(N)}}

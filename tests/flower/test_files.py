@@ -156,6 +156,7 @@ def test_the_doctor_changes_no_file(home, seed):
     assert ({*home.rglob("*")}, contents(home)) == before
 
 
+@pytest.mark.ci("run-0", "compare-1", "python-0")
 @pytest.mark.parametrize("seed", range(2))
 @pytest.mark.parametrize("command", ["run", "compare", "python"])
 def test_a_server_app_changes_no_file(home, tmp_path, command, seed):
@@ -183,6 +184,7 @@ def device_rounds(app, keys, *, compares):
     return scores.verdict
 
 
+@pytest.mark.ci("0", "1")
 @pytest.mark.parametrize("seed", range(4))
 def test_the_model_alone_and_comparisons_leave_the_files_of_the_real_rounds(home, seed):
     found = []

@@ -23,7 +23,7 @@ def join(world, app, place):
     return site
 
 
-@pytest.mark.ci("flower-auto", "mlp-cfl")
+@pytest.mark.ci("flower-auto")
 @pytest.mark.parametrize("method", ["auto", "panm-grad", "cfl"])
 @pytest.mark.parametrize("model", ["flower", "custom", "mlp"])
 @simulated

@@ -216,6 +216,15 @@ def test_a_device_never_does_without_the_file_of_its_first_weights(tmp_path, mai
 COUNTED = 'note(pathlib.Path(os.environ["CALLS_OF_ALL_PROCESSES"]), {"kind": "server", "partition-id": 0})\n'  # noqa: E501
 
 
+@pytest.mark.ci(
+    "laboratory-plain",
+    "python-plain",
+    "python-own",
+    "python-loop",
+    "device-plain",
+    "device-own",
+    "device-loop",
+)
 @pytest.mark.parametrize("main", [PLAIN, CHECKPOINTS, STOPPING], ids=["plain", "own", "loop"])
 @pytest.mark.parametrize("start", ["laboratory", "python", "device"])
 def test_a_server_app_runs_once_for_a_start(tmp_path, all_calls, main, start):
@@ -229,7 +238,7 @@ def test_a_server_app_runs_once_for_a_start(tmp_path, all_calls, main, start):
     assert len(calls(all_calls, "server", 0)) == 1
 
 
-@pytest.mark.ci
+@pytest.mark.release
 def test_the_processes_of_a_simulation_take_over_its_check(tmp_path, all_calls):
     main = COUNTED + TELLING.format(first=None, heard=TOTAL)
     edits = {"train_config=config, evaluate_fn=save": "train_config=config"}

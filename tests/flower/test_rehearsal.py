@@ -295,6 +295,9 @@ OWN_RULES = {
 }
 
 
+@pytest.mark.ci(
+    "momentum-np.zeros(200)", "adam-np.zeros(200)", "median-np.zeros(200)", "decay-np.zeros(200)"
+)
 @pytest.mark.parametrize("first", ["np.zeros(200)", "np.linspace(-0.1, 0.1, 200)"])
 @pytest.mark.parametrize("rule", OWN_RULES)
 def test_an_own_optimiser_is_marked_and_never_refused(tmp_path, rule, first):

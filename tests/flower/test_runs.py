@@ -63,6 +63,14 @@ def final_arrays(driver, app, keys, run_config=None):
     return [sorted(load_file(file).values(), key=len, reverse=True) for file in files]
 
 
+@pytest.mark.ci(
+    "messages-fedavg-live",
+    "messages-fedavg-laboratory",
+    "messages-fedavg-virtual",
+    "numpy-client-random-live",
+    "numpy-client-random-laboratory",
+    "numpy-client-random-virtual",
+)
 @pytest.mark.parametrize("driver", ["live", "laboratory", "virtual"])
 @pytest.mark.parametrize("method", ["fedavg", "random"])
 def test_the_mean_of_all_equals_flower_s_fedavg(app, driver, method):
@@ -74,7 +82,7 @@ def test_the_mean_of_all_equals_flower_s_fedavg(app, driver, method):
     assert [call["server-round"] for call in calls(app, "train", 1)] == [1, 2, 3, 4]
 
 
-@pytest.mark.ci("auto", "cfl", "panm-loss")
+@pytest.mark.ci("auto", "cfl")
 @pytest.mark.parametrize("method", sorted(METHODS.keys() - {"ditto"}))
 def test_all_drivers_agree(tmp_path, method):
     app = write_app(tmp_path)
@@ -98,7 +106,7 @@ def test_a_peer_that_has_not_trained_evaluates_in_the_right_round(app, driver):
         assert [call["server-round"] for call in calls(app, "evaluate", index)][:4] == [1, 2, 3, 4]
 
 
-@pytest.mark.ci("messages-panm-loss", "numpy-client-cfl")
+@pytest.mark.ci("messages-panm-loss")
 @pytest.mark.parametrize("method", ["panm-loss", "cfl"])
 def test_a_power_cut_changes_nothing_and_the_app_is_remembered(app, tmp_path, method):
     plan = Plan(n=4, rounds=5, method=method, data="own", matching={"k": 1, "l": 2})
@@ -118,6 +126,7 @@ def test_masked_sums_give_the_plain_mean(tmp_path):
         np.testing.assert_allclose(found[0][0], expected[0], atol=1e-4)
 
 
+@pytest.mark.release
 def test_a_comparison_marks_what_has_chosen_by_loss(tmp_path):
     words = [
         "compare",
@@ -194,7 +203,7 @@ def test_what_an_app_cannot_do_is_not_ignored(tmp_path, arguments):
         panmesh.simulate_topology(nx.cycle_graph(4), flower=write_app(tmp_path), **arguments)
 
 
-@pytest.mark.ci("plan")
+@pytest.mark.release
 @pytest.mark.parametrize("kind", ["plan", "scenario"])
 @pytest.mark.cold("a warm start has imported torch")
 def test_real_processes_need_no_torch_and_no_telemetry(tmp_path, kind):
@@ -214,6 +223,7 @@ def test_real_processes_need_no_torch_and_no_telemetry(tmp_path, kind):
     assert [call["lr"] for call in calls(app, "train", 2)] == pytest.approx([0.9, 0.81])
 
 
+@pytest.mark.release
 def test_a_network_that_is_made_on_import_follows_the_seed(tmp_path):
     edits = {
         "np.linspace(-0.1, 0.1, 5)": "W",
@@ -269,6 +279,7 @@ def test_the_doctor_tries_the_app_and_names_its_metrics_as_leaving(tmp_path):
         assert said in printed
 
 
+@pytest.mark.ci("fedavg")
 @pytest.mark.parametrize("method", ["panm-grad", "fedavg"])
 def test_a_long_run_forgets_nothing_that_a_falling_rate_could_not_learn_again(tmp_path, method):
     app = write_app(tmp_path, edits={"*= 0.9": "*= float(server_round < 4)"})

@@ -105,6 +105,7 @@ def objects(ending=""):
     return variables
 
 
+@pytest.mark.ci("app-3", "client_fn-3", "Adding-1")
 @pytest.mark.parametrize(
     ("name", "number"), [("app", 3), ("client_fn", 3), ("old_fn", 3), ("one", 3), ("Adding", 1)]
 )
@@ -120,6 +121,7 @@ def test_each_kind_of_client_trains_by_the_run_config(name, number):
         assert any("no strategy, so plain FedAvg" in note for note in notes)
 
 
+@pytest.mark.ci("script:old_fn-ending0-3", "script.py-ending1-3", "script.py-ending5-5")
 @pytest.mark.parametrize(
     ("flower", "ending", "size"),
     [

@@ -167,7 +167,7 @@ def test_only_a_training_that_changes_the_state_is_stored(tmp_path, state):
         assert not (result.state / LAST_TRAINING).exists()
 
 
-@pytest.mark.ci("fedavg-3", "panm-grad-1", "sums-3")
+@pytest.mark.ci("panm-grad-1", "sums-3")
 @pytest.mark.parametrize("t", [1, 3])
 @pytest.mark.parametrize("kind", ["fedavg", "panm-grad", "sums"])
 @simulated
@@ -187,6 +187,7 @@ async def test_a_crash_before_the_checkpoint_forgets_no_training(tmp_path, kind,
         assert row.metrics["train_counted"] == (t if kind == "fedavg" else t + 1)
 
 
+@pytest.mark.release
 @simulated
 async def test_the_stored_training_outlasts_a_damaged_checkpoint_and_a_change(tmp_path):
     async with World(tmp_path, model="flower", keys=OF_APP, method="panm-grad") as world:

@@ -28,7 +28,7 @@ AT_SOME = {
 TRUTH = np.array([2, -1, 1, 0, 1]) / np.sqrt(7)
 
 
-@pytest.mark.ci("none", "at-some")
+@pytest.mark.ci("at-some")
 @pytest.mark.parametrize("edits", [NONE, NO_EXAMPLES, AT_SOME], ids=["none", "empty", "at-some"])
 def test_two_groups_part_in_all_drivers(tmp_path, edits):
     app = write_app(tmp_path, edits=edits)

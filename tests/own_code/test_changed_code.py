@@ -195,6 +195,7 @@ def gauge(*, centre=1013, scale=10, most=None):
     return Calls(forward, nn.Linear(6, 8), nn.Linear(8, 3))
 
 
+@pytest.mark.ci("1013-10-None", "101325-900-5", "-70-4-None", "0-0.001-5")
 @pytest.mark.parametrize("most", [None, 5])
 @pytest.mark.parametrize(("centre", "scale"), [(1013, 10), (101_325, 900), (-70, 4), (0, 1e-3)])
 def test_a_module_that_scales_raw_readings_is_probed_near_them(tmp_path, centre, scale, most):
@@ -304,6 +305,7 @@ class Deep(nn.Module):
         return self.last(self.cell(steps)[0].mean(1))
 
 
+@pytest.mark.release
 @pytest.mark.cold
 def test_the_rounding_of_another_processor_is_no_other_code(tmp_path):
     sites = loaders(partial(clouds, shape=(2, 24)), train=40, test=20)

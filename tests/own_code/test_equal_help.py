@@ -128,6 +128,7 @@ def test_with_a_validation_loader_a_step_trains_one_network_alone():
     assert rounds == [*range(1, 8)]
 
 
+@pytest.mark.release
 @pytest.mark.filterwarnings("ignore")
 def test_sites_without_validation_that_gain_from_each_other_do_not_fall_back():
     torch.manual_seed(0)

@@ -41,7 +41,7 @@ def sites(differ):
     return found
 
 
-@pytest.mark.ci("labels", "inputs", "both")
+@pytest.mark.ci("labels", "inputs")
 @pytest.mark.parametrize(
     ("code", "differ", "said"),
     [

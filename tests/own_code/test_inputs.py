@@ -99,7 +99,7 @@ def test_the_padding_is_that_of_collate_fn(token, side, plan):
     assert result.models["north"].predict(ids).tolist() == y.tolist()
 
 
-@pytest.mark.ci("False")
+@pytest.mark.release
 @pytest.mark.parametrize("batch_first", [True, False])
 def test_sorted_sequences_and_their_lengths_reach_a_recurrent_network(batch_first):
     def collate(samples):
@@ -146,6 +146,7 @@ def test_sequences_that_nothing_pads_come_one_at_a_time():
     assert reported(federated(sites, module, rounds=2, plan={"training.batch": 8})) == 1
 
 
+@pytest.mark.release
 def test_a_collate_fn_may_mix_samples_and_their_labels():
     def mixup(samples):
         x, y = td.default_collate(samples)
@@ -202,7 +203,7 @@ def test_a_sampler_balances_the_classes_and_loses_no_sample():
     assert seen[True] / seen.total() == pytest.approx(0.5, abs=0.07)
 
 
-@pytest.mark.ci("on the disk")
+@pytest.mark.release
 @pytest.mark.parametrize("held", [1 << 26, 40], ids=["in memory", "on the disk"])
 def test_a_stream_is_augmented_anew_in_every_epoch(monkeypatch, held):
     patterns = torch.randn(3, 1, 12)

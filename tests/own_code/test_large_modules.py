@@ -110,7 +110,7 @@ def test_a_module_whose_hook_has_captured_it_is_built_anew():
     assert torch.equal(second(x), before)
 
 
-@pytest.mark.ci("code2")
+@pytest.mark.release
 @pytest.mark.parametrize("code", [{}, {"train": step}, {"train": step, "evaluate": evaluate}])
 def test_a_base_in_bfloat16_stays_so(code):
     network = simulated(narrow_net, **code).models["site-0"].network()
@@ -118,6 +118,7 @@ def test_a_base_in_bfloat16_stays_so(code):
     assert network.head.weight.dtype == torch.float32
 
 
+@pytest.mark.release
 def test_a_blend_runs_and_exports_its_body_once(tmp_path):
     models = simulated(net).models.values()
     model = max(models, key=lambda own: len(shares_of(own.checkpoint.local)))
@@ -149,6 +150,7 @@ class Moody(nn.Module):
         return logits
 
 
+@pytest.mark.ci("code1")
 @pytest.mark.parametrize("code", [{}, {"train": step, "evaluate": evaluate}])
 def test_a_loaded_model_carries_nothing_over_from_a_later_call(code):
     model = simulated(Moody, **code).models["site-0"]

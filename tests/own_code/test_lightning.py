@@ -366,6 +366,7 @@ def test_a_classifier_keeps_its_predictions_and_the_modes_of_its_parts(pl):
     assert not simulated(classifier(pl)).models["north"].network().body[1].running_mean.any()
 
 
+@pytest.mark.release
 def test_validation_step_decides_for_datamodules_by_its_only_loss(pl):
     sites = {"north": datamodule(pl, 0), "south": datamodule(pl, 1)}
     result = simulated(classifier(pl), sites, methods="auto")
@@ -373,6 +374,7 @@ def test_validation_step_decides_for_datamodules_by_its_only_loss(pl):
     assert "_fit" not in vars(result.models["north"].network())
 
 
+@pytest.mark.release
 def test_what_a_callback_monitors_decides_and_tells_its_direction(pl):
     def configure_callbacks(self):
         return pl.callbacks.EarlyStopping("hits", mode="max")

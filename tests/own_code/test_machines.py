@@ -188,7 +188,7 @@ def test_the_commands_predict_on_a_gpu(tmp_path, monkeypatch):
     assert served.splitlines()[-1].split() == expected
 
 
-@pytest.mark.ci("our step")
+@pytest.mark.release
 @pytest.mark.parametrize("code", ["our step", "lightning"])
 def test_a_model_from_a_gpu_is_handed_on_for_the_cpu(code, tmp_path):
     given = {"methods": "auto", "rounds": 2, "plan": {"training": TRAINING}, **CODE[code]}

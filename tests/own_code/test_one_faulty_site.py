@@ -145,7 +145,7 @@ def points_lost(code, name, seeds=SEEDS, model=net):
     return fmean(accuracy(s, None, model) - accuracy(s, name, model) for s in seeds)
 
 
-@pytest.mark.ci("large and noisy")
+@pytest.mark.release
 @pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")
 @pytest.mark.parametrize("fault", ["inputs x 30", "large and noisy"])
 def test_the_others_lose_at_most_a_point_in_one_run_of_a_users_step(fault):

@@ -132,7 +132,7 @@ def test_the_race_sees_no_test_sample_and_trains_on_no_validation_sample(monkeyp
     assert not torch.isin(tests[:, 0, 0], torch.cat([trained, scored])).any()
 
 
-@pytest.mark.ci("auto", "sums")
+@pytest.mark.release
 @pytest.mark.parametrize(
     "keys",
     [{"method": name} for name in ("auto", "panm-grad", "fedavg", "cfl")] + [{"share": "sums"}],
@@ -216,7 +216,7 @@ def test_a_pretrained_network_gets_a_gentle_rate():
     assert chosen(trial).recipe.lr <= 0.005
 
 
-@pytest.mark.ci("8-0", "80-2")
+@pytest.mark.ci("8-0")
 @pytest.mark.parametrize(("samples", "seed"), [(8, 0), (40, 1), (80, 2), (80, 3)])
 def test_a_network_that_knows_its_task_is_not_given_up_by_chance(samples, seed):
     """Its few errors seldom fall among the validation samples, where surer networks then win."""
@@ -272,9 +272,7 @@ def loss_of(module, loader):
     return {"loss": mean_loss(module, loader)}
 
 
-@pytest.mark.ci(
-    "panmesh-task-True", "panmesh-evaluate-False", "step-task-False", "step-evaluate-True"
-)
+@pytest.mark.ci("step-task-False", "step-evaluate-True")
 @pytest.mark.parametrize("has_validation", [True, False])
 @pytest.mark.parametrize("evaluate", [None, loss_of], ids=["task", "evaluate"])
 @pytest.mark.parametrize("train", [None, overfit], ids=["panmesh", "step"])

@@ -74,11 +74,13 @@ def bags_of_skewed_sites(seed, concentration, *, conflict=False):
     return [matcher.bag for matcher in peers.matchers]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("seed", range(3))
 def test_sites_that_differ_only_in_their_class_shares_stay_together(seed):
     assert [*map(len, bags_of_skewed_sites(seed, 0.05))] == [5] * 6
 
 
+@pytest.mark.release
 def test_a_conflict_parts_skewed_sites_all_the_same():
     bags = bags_of_skewed_sites(0, 0.5, conflict=True)
     assert bags == [{*range(index % 2, 6, 2)} - {index} for index in range(6)]

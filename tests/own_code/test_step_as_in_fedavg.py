@@ -44,6 +44,7 @@ def test_a_circle_of_everybody_is_fedavg_unless_the_plan_states_a_momentum(code,
     assert np.allclose(peers.models[0], common, atol=1e-5) == (momentum is None)
 
 
+@pytest.mark.ci("step", "flower")
 @pytest.mark.parametrize("kind", [name for name, kind in KINDS.items() if kind.has_own_step])
 def test_no_kind_of_step_gets_a_momentum_by_default(kind, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)

@@ -51,7 +51,7 @@ def population(sites, model=plain, threat=None, **keys):
     return ReferencePopulation(plan, plan.method, learners=learners, threat=threat)
 
 
-@pytest.mark.ci("0", "1")
+@pytest.mark.ci("0")
 @pytest.mark.parametrize("seed", range(4))
 def test_a_bag_has_exactly_those_whose_labels_agree(seed):
     torch.manual_seed(seed)
@@ -77,6 +77,7 @@ def test_groups_share_the_body_and_keep_their_heads():
     assert not np.allclose(first["3.weight"], stranger["3.weight"], atol=0.05)
 
 
+@pytest.mark.ci("sign-flip")
 @pytest.mark.parametrize("attack", ["sign-flip", "gaussian"])
 def test_an_attacker_does_not_spoil_the_federated_network(attack):
     torch.manual_seed(0)
@@ -88,6 +89,7 @@ def test_an_attacker_does_not_spoil_the_federated_network(attack):
         assert peers.learners[i].evaluate(peers.models[i]).accuracy >= 0.9
 
 
+@pytest.mark.release
 def test_a_restart_in_any_round_changes_no_bit():
     torch.manual_seed(0)
     sites = [site(i % 2) for i in range(4)]
@@ -130,6 +132,7 @@ def step(module, batches, t):
         optimiser.step()
 
 
+@pytest.mark.ci("panm-grad-None", "auto-step")
 @pytest.mark.parametrize(
     ("method", "train"), [("panm-grad", None), ("panm-loss", None), ("cfl", None), ("auto", step)]
 )
@@ -140,6 +143,7 @@ def test_with_a_blend_sites_in_conflict_lose_nothing(method, train):
     assert reported(result) >= reported(result, method="best-alone") - 0.02 > 0.9
 
 
+@pytest.mark.ci("auto")
 @pytest.mark.parametrize("method", ["auto", "panm-grad", "cfl"])
 def test_a_fleet_gets_the_very_models_of_its_trial(method, tmp_path):
     torch.manual_seed(0)

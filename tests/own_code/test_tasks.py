@@ -109,13 +109,7 @@ def test_one_logit_learns_two_classes(after):
     assert result.verdicts.keys() == result.models.keys()
 
 
-@pytest.mark.ci(
-    "findings-auto",
-    "mask-panm-loss",
-    "mask of classes-auto",
-    "numbers-panm-loss",
-    "autoencoder-auto",
-)
+@pytest.mark.ci("findings-auto", "mask of classes-auto", "numbers-panm-loss")
 @pytest.mark.parametrize("method", ["panm-loss", "auto"])
 @pytest.mark.parametrize(
     ("label", "make", "metric"),

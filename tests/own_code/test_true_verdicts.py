@@ -20,7 +20,7 @@ FEDERATIONS = {
 }
 
 
-@pytest.mark.ci
+@pytest.mark.ci("a step", "pretrained")
 @pytest.mark.parametrize("name", FEDERATIONS)
 def test_only_sites_with_other_samples_gain(name):
     assert verdict_of(FEDERATIONS[name], "copies")["outcome"] != "gain"

@@ -15,6 +15,7 @@ class Dropping(habits.Watching):
         return super().layers().insert(2, torch.nn.Dropout(0.2))
 
 
+@pytest.mark.ci("module", "both", "lightning")
 @pytest.mark.parametrize("kind", ["module", "step", "evaluate", "both", "lightning"])
 def test_it_trains_there_and_repeats(kind):
     told = []

@@ -59,7 +59,7 @@ def test_live_peers_do_the_same_with_and_without_a_restart(method, changes, tmp_
     assert verdicts(tmp_path / "live") == verdicts(tmp_path / "restarted") == expected
 
 
-@pytest.mark.ci("shared")
+@pytest.mark.release
 @pytest.mark.parametrize("personal", [[], ["head"]], ids=["shared", "a personal head"])
 def test_all_drivers_follow_the_rules_for_a_users_module(personal, tmp_path, monkeypatch):
     training = module_training({}) | {"steps": 2, "personal": personal}

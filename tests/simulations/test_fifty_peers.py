@@ -5,7 +5,7 @@ import pytest
 from simulations.experiments.bench.crowd import run_crowd
 
 
-@pytest.mark.ci("24")
+@pytest.mark.release
 @pytest.mark.parametrize("n", [24, 50])
 @pytest.mark.timeout(700)
 def test_many_real_peers_equal_the_exact_laboratory(n, tmp_path):

@@ -161,7 +161,7 @@ def check_choices(state: Path, rows: list[Row]) -> None:
     assert received == list(accumulate(row["payload_received"] for row in rows))
 
 
-@pytest.mark.ci("panm-grad")
+@pytest.mark.release
 @pytest.mark.parametrize("method", ["panm-grad", "kith", "random"])
 def test_trainings_with_privacy_are_the_same_everywhere(tmp_path: Path, method: str) -> None:
     pytest.importorskip("opacus", reason="Opacus is not installed")
@@ -204,7 +204,7 @@ def test_running_statistics_are_averaged_or_stay_everywhere(
         assert alike.all() == (statistics == "local")
 
 
-@pytest.mark.ci("panm-grad", "panm-loss")
+@pytest.mark.ci("panm-grad")
 @pytest.mark.parametrize("method", ["panm-grad", "panm-loss", "kith"])
 def test_live_peers_reach_what_the_laboratory_computes(tmp_path: Path, method: str) -> None:
     check(eight(method), tmp_path)
@@ -262,7 +262,7 @@ def test_exact_evidence_and_half_precision_are_the_same_everywhere(
     check(plan.model_copy(update={"network": network}), tmp_path)
 
 
-@pytest.mark.ci("gate, clip")
+@pytest.mark.release
 @pytest.mark.parametrize(
     "defence",
     [{"gate": True, "clip": 0.5}, {"gate": True, "rule": "centred-clipping", "steps": 2}],

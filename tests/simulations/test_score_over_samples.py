@@ -51,6 +51,7 @@ def test_of_a_users_loaders(backend: str, measure: dict[str, Any]) -> None:
     assert run.summary["score_over_samples"] != pytest.approx(run.summary["score_mean"])
 
 
+@pytest.mark.release
 def test_live_peers_and_the_engine_agree(tmp_path: Path) -> None:
     plan = tmp_path / "plan.toml"
     plan.write_text(

@@ -161,6 +161,7 @@ def test_two_groups_that_label_oppositely_lose_nothing_to_the_sums(tmp_path):
     assert errors[0] <= 1.02 * errors[1]
 
 
+@pytest.mark.release
 def test_shards_as_on_ray_have_the_bits_of_one_engine(tmp_path):
     plan, spec = sites(tmp_path, 3)
     plan = changed(plan, {"method": "panm-loss", "final.blend": True})  # auto stays on one node

@@ -235,7 +235,7 @@ def test_an_onnx_file_has_the_adaptive_encoding_and_models(make, tmp_path):
     np.testing.assert_allclose(found[:, 0], model.predict(x[:50]), rtol=0, atol=1e-3 * y.std())
 
 
-@pytest.mark.ci("5", "116")
+@pytest.mark.ci("5")
 @pytest.mark.parametrize("seed", [1, 2, 5, 8, 116])
 def test_a_drawn_table_is_learned_nearly_as_well_as_by_pooling_or_told_why(seed, tmp_path):
     outcome = outcome_of(Troubles.of(seed), tmp_path)

@@ -46,6 +46,7 @@ def check_outputs(folder):
     return {file.suffix for file in files}
 
 
+@pytest.mark.release
 def test_graphs_and_nodes(tmp_path):
     nodes = [FORMULA, HOSTILE, -1, "Köln"]
     graphs = {FORMULA: nx.cycle_graph(nodes), HOSTILE + "\nforged": nx.path_graph(nodes)}

@@ -52,6 +52,7 @@ def test_a_peer_unlike_all_loses_nothing(seed):
     assert sorted(gains(last))[0] == 0 < sorted(gains(last))[1]
 
 
+@pytest.mark.ci("3-rotation", "6-label-permutation")
 @pytest.mark.parametrize("kind", ["rotation", "label-permutation"])
 @pytest.mark.parametrize("seed", [3, 6])
 def test_a_peer_unlike_all_loses_nothing_with_too_few_samples_to_leave(kind, seed):
@@ -74,7 +75,7 @@ def test_sign_flips_and_false_summaries_cost_no_honest_peer_a_point(method):
     assert gains(honest).min() >= -1
 
 
-@pytest.mark.ci
+@pytest.mark.release
 def test_with_label_skew_it_finds_the_clusters():
     skewed = {"n": 12, "partition.skew": "dirichlet", "partition.train_per_peer": 80}
     last = last_rows(skewed | {"partition.kind": "rotation"})

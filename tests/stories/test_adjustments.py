@@ -39,7 +39,7 @@ async def learn_by(world, keys, sites):
     await world.until(lambda: all(site.round > rounds[site] for site in sites))
 
 
-@pytest.mark.ci("True-panm-loss", "False-cfl")
+@pytest.mark.ci("False-cfl")
 @pytest.mark.parametrize("method", ["panm-loss", "cfl"])
 @pytest.mark.parametrize("tickets", [True, False])
 @simulated

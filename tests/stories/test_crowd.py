@@ -68,7 +68,7 @@ def test_a_peer_among_300_costs_about_as_much_as_among_20(tmp_path):
     assert [name for name in few if many[name] > 1.5 * few[name]] == []
 
 
-@pytest.mark.ci("True-16")
+@pytest.mark.release
 @pytest.mark.parametrize(("is_working", "seconds"), [(False, 50), (True, 16)])
 @simulated
 async def test_all_notice_a_silent_death_as_soon_as_a_few_do(tmp_path, is_working, seconds):
@@ -127,7 +127,7 @@ async def test_the_halves_of_a_crowd_go_on_and_meet_again(tmp_path):
         await world.until(lambda: all_count(sites, 35), 60)
 
 
-@pytest.mark.ci("branch")
+@pytest.mark.release
 @pytest.mark.parametrize("slow", [0, 2, 23], ids=["root", "branch", "leaf"])
 @simulated
 async def test_nobody_drops_a_snapshot_that_a_straggler_needs(tmp_path, slow):
@@ -142,7 +142,7 @@ async def test_nobody_drops_a_snapshot_that_a_straggler_needs(tmp_path, slow):
         check_lockstep(world, sites)
 
 
-@pytest.mark.ci("0")
+@pytest.mark.release
 @pytest.mark.parametrize("late", [0, 1, 5, 23])
 @simulated
 async def test_all_leave_at_once_when_the_last_has_written_its_model(tmp_path, late):
@@ -154,7 +154,7 @@ async def test_all_leave_at_once_when_the_last_has_written_its_model(tmp_path, l
         check_lockstep(world, sites)
 
 
-@pytest.mark.ci("1")
+@pytest.mark.release
 @pytest.mark.parametrize("seed", range(3))
 @simulated
 async def test_a_farewell_may_overtake_the_last_answer(tmp_path, seed):

@@ -121,7 +121,7 @@ async def first_adoption(world, begin):
     return device, adoptions[0]
 
 
-@pytest.mark.ci("diverged-all equal")
+@pytest.mark.release
 @pytest.mark.parametrize("measure", MEASURES)
 @pytest.mark.parametrize("fault", ["diverged", "noisy", "mislabelled"])
 @simulated
@@ -165,7 +165,7 @@ async def test_a_device_returns_to_a_bag_whose_only_member_has_gone_wrong(tmp_pa
         assert adopted.accuracy > 0.85
 
 
-@pytest.mark.ci
+@pytest.mark.release
 @simulated
 async def test_a_newcomer_that_cannot_train_sends_no_untrained_model(tmp_path):
     async with fleet(tmp_path, min_peers=3) as world:

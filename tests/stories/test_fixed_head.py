@@ -65,7 +65,7 @@ def have_models(devices, generation):
     return all(own.generation == generation and own.has_model for own in devices)
 
 
-@pytest.mark.ci("images")
+@pytest.mark.release
 @pytest.mark.parametrize("form", FORMS)
 @simulated
 async def test_a_new_class_comes_in_when_the_head_is_widened(tmp_path, form):

@@ -25,7 +25,7 @@ def classes_predicted_by(device):
     return device.load_model().scores(device.samples.x).shape[1]
 
 
-@pytest.mark.ci("dataset")
+@pytest.mark.release
 @pytest.mark.parametrize("form", FORMS)
 @simulated
 async def test_a_change_brings_in_a_new_class_and_ends_no_device(tmp_path, form):
@@ -60,7 +60,7 @@ async def test_a_device_with_a_new_class_learns_on_after_a_power_cut(tmp_path, f
         assert said.peers_with(Cause.CLASSES_LEFT_OUT) == {a.row.index}
 
 
-@pytest.mark.ci("auto")
+@pytest.mark.release
 @pytest.mark.parametrize("method", ["auto", "cfl"])
 @simulated
 async def test_a_hanging_device_holds_up_nobody_and_status_names_it(tmp_path, method):

@@ -32,6 +32,7 @@ def group_of(site):
     return place and place.group
 
 
+@pytest.mark.release
 @LEVELS
 @simulated
 async def test_two_groups_outlast_a_restart_and_a_late_device_finds_its_own(tmp_path, share):
@@ -75,6 +76,7 @@ async def test_a_crash_in_the_fit_leaves_a_group_of_two_without_totals(tmp_path)
         assert sums.too_few == []
 
 
+@pytest.mark.release
 @pytest.mark.release
 @LEVELS
 @simulated

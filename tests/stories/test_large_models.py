@@ -103,7 +103,7 @@ async def first_rounds(folder, method, *, is_cut):
         return moved, [[row["loss"] for row in rows_of(site)] for site in sites]
 
 
-@pytest.mark.ci("fedavg")
+@pytest.mark.release
 @pytest.mark.parametrize("method", ["auto", "fedavg", "rounded cfl"])
 def test_a_cut_in_each_transfer_of_a_slow_link_costs_a_tenth_at_most(tmp_path, method):
     calm, losses = simulate(lambda: first_rounds(tmp_path / "calm", method, is_cut=False))
@@ -113,7 +113,7 @@ def test_a_cut_in_each_transfer_of_a_slow_link_costs_a_tenth_at_most(tmp_path, m
     assert cut <= 1.1 * calm
 
 
-@pytest.mark.ci("auto")
+@pytest.mark.release
 @pytest.mark.parametrize("method", ["auto", "fedavg"])
 @simulated
 async def test_a_transfer_that_moves_outlasts_the_time_out_of_its_round(tmp_path, method):
@@ -163,6 +163,7 @@ async def test_steady_partners_get_changes_of_under_three_bits_a_weight(tmp_path
     assert 0 < np.mean(sizes) < SIZE * 3 / 32
 
 
+@pytest.mark.release
 @simulated
 async def test_a_round_writes_two_sizes_at_most(tmp_path, monkeypatch):
     written = Counter()
@@ -185,7 +186,7 @@ async def test_a_round_writes_two_sizes_at_most(tmp_path, monkeypatch):
             assert on_shelf < 12 * SIZE
 
 
-@pytest.mark.ci("0")
+@pytest.mark.release
 @pytest.mark.parametrize("seed", range(12))
 @simulated
 async def test_kills_and_lost_or_late_answers_leave_whole_states(tmp_path, seed):

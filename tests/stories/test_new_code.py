@@ -34,7 +34,7 @@ async def waiting_for_code(world):
     return [index for one in found for index in one["peers"]]
 
 
-@pytest.mark.ci("auto")
+@pytest.mark.release
 @pytest.mark.parametrize("method", ["auto", "cfl"])
 @simulated
 async def test_a_rollout_keeps_the_fitting_tensors_and_everybody_predicts(tmp_path, method):

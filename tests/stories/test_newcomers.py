@@ -68,7 +68,7 @@ async def test_a_join_costs_a_bystander_at_most_three_rounds(tmp_path, method):
         assert_is_in_group(usual[0], usual)
 
 
-@pytest.mark.ci("cfl")
+@pytest.mark.release
 @pytest.mark.parametrize("method", ["auto", "cfl"])
 @simulated
 async def test_a_slow_newcomer_finds_its_group_and_holds_nobody_up(tmp_path, method):

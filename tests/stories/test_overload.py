@@ -24,7 +24,7 @@ def check_lockstep(world, sites):
         assert rounds == [(t, 0) for t in range(1, world.plan.rounds + 1)]
 
 
-@pytest.mark.ci("8-100-False")
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("size", "slowdown", "tickets"), [(30, 20, False), (8, 100, False), (20, 20, True)]
 )

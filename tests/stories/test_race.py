@@ -28,7 +28,7 @@ def choice_of(site):
     return site.rounds.state.condition.training
 
 
-@pytest.mark.ci("auto", "sums")
+@pytest.mark.ci("sums")
 @pytest.mark.parametrize(
     "keys", [{"method": "auto"}, {"method": "cfl"}, {"share": "sums"}], ids=["auto", "cfl", "sums"]
 )
@@ -84,6 +84,7 @@ async def test_no_errors_leave_a_device_that_shares_sums(tmp_path):
     assert not any(result.errors or result.samples for result in answers)
 
 
+@pytest.mark.ci("kill")
 @pytest.mark.parametrize("fault", ["kill", "standstill"])
 @simulated
 async def test_the_race_goes_on_without_a_lost_juror(tmp_path, fault):

@@ -86,7 +86,7 @@ async def test_a_lone_device_has_a_model_of_its_own(tmp_path, form):
         assert len(model.predict(a.samples.x)) == 120
 
 
-@pytest.mark.ci("npz-0")
+@pytest.mark.release
 @pytest.mark.parametrize(("form", "first"), [("npz", 0), ("function", 2), ("dataset", 1)])
 @simulated
 async def test_a_change_brings_the_new_class_of_one_device_to_all(tmp_path, form, first):
@@ -113,7 +113,7 @@ def names(device):
     return stored_card(device.state).schema.class_names
 
 
-@pytest.mark.ci("-wishes1")
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("options", "wishes"),
     [("", {}), ("", {"tickets": False}), ("", {"share": "sums"}), ("#standardise=yes", {})],
@@ -180,6 +180,7 @@ async def test_a_function_that_draws_at_every_call_changes_nothing(tmp_path):
         assert not a.logged("training samples now")
 
 
+@pytest.mark.release
 @simulated
 async def test_a_rollout_keeps_the_classes_of_devices_with_the_old_code(tmp_path):
     async with fleet(tmp_path) as world:

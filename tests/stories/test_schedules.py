@@ -47,7 +47,7 @@ async def restart(device):
     device.start()
 
 
-@pytest.mark.ci("one_cycle-evaluate")
+@pytest.mark.release
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("measure", MEASURES)
 @pytest.mark.parametrize("schedule", ["falling", "one_cycle", "table", "rising_again", "cycling"])
@@ -78,7 +78,7 @@ async def test_a_schedule_ends_no_device_and_ruins_no_model(tmp_path, schedule, 
         assert devices[1].row.accuracy > 0.8
 
 
-@pytest.mark.ci("guess-auto")
+@pytest.mark.release
 @pytest.mark.parametrize("method", ["auto", "fedavg"])
 @pytest.mark.parametrize("measure", MEASURES)
 @simulated

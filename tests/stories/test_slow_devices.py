@@ -47,7 +47,7 @@ def is_averaged(site, others):
     return any(site.rounds.index in read_topology(other.state)[-1].neighbours for other in others)
 
 
-@pytest.mark.ci("30-too-slow-auto", "inf-hangs-cfl")
+@pytest.mark.ci("inf-hangs-cfl")
 @every_way
 @pytest.mark.parametrize(("seconds", "cause"), [(30, "too-slow"), (math.inf, "hangs")])
 @simulated
@@ -73,7 +73,7 @@ async def test_a_slow_device_costs_at_most_a_tenth_of_the_rounds(tmp_path, way, 
         assert is_averaged(slow, others)
 
 
-@pytest.mark.ci("30-auto")
+@pytest.mark.release
 @pytest.mark.parametrize("way", ["auto", "sums"])
 @pytest.mark.parametrize("seconds", [30, math.inf])
 @simulated
@@ -96,7 +96,7 @@ async def test_a_device_that_does_not_step_aside_is_passed_over(tmp_path, way, s
         assert is_averaged(slow, others)
 
 
-@pytest.mark.ci("sums")
+@pytest.mark.release
 @every_way
 @simulated
 async def test_the_first_rounds_go_on_without_a_hanging_device(tmp_path, way):

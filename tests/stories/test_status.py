@@ -160,6 +160,7 @@ async def test_a_broken_table_is_a_fault_until_it_is_mended(tmp_path, words):
         assert probe(a)[0]
 
 
+@pytest.mark.release
 @simulated
 async def test_the_advised_change_brings_in_a_class_and_a_column(tmp_path):
     async with World(tmp_path, keys={"rounds": 2, "final": {"sums": False}}) as world:

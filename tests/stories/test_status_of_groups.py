@@ -40,7 +40,7 @@ async def test_under_sums_only_the_odd_site_hears_that_it_is_like_nobody(tmp_pat
         assert at_node.summary["grouping"]["like_nobody"] == []
 
 
-@pytest.mark.ci("models")
+@pytest.mark.release
 @pytest.mark.parametrize("share", ["models", "sums"])
 @simulated
 async def test_everybody_sees_the_groups(tmp_path, share):

@@ -228,7 +228,7 @@ def test_a_finished_federation_takes_more_rounds_but_no_other_data_or_code(
         up(2, plan.format(4, 0.05), data="site-2.npz")
 
 
-@pytest.mark.ci("partition-id-given0-parts0", "cid-given2-parts2")
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("key", "given", "parts"),
     [

@@ -15,7 +15,7 @@ from tests.own_code.opaque.programs import federation, hits, last_scores, site, 
 pytestmark = pytest.mark.ci
 
 
-@pytest.mark.ci("-1000-5-True")
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("factor", "offset", "validates"), [(1, 0, False), (-1000, 5, True), (1e-4, -3, False)]
 )
@@ -31,7 +31,7 @@ def test_groups_are_found_whatever_the_scale_and_the_sign_of_the_measure(factor,
         assert peer.matcher.bag == {j for j in range(6) if j % 2 == index % 2 and j != index}
 
 
-@pytest.mark.ci("False")
+@pytest.mark.release
 @pytest.mark.parametrize("validates", [False, True])
 def test_sites_that_are_alike_stay_together(validates):
     population = federation([site(i, validates=validates) for i in range(6)])
@@ -39,6 +39,7 @@ def test_sites_that_are_alike_stay_together(validates):
     assert not any(peer.matcher.apart for peer in population.peers)
 
 
+@pytest.mark.release
 def test_the_test_loader_changes_no_model():
     def models(shift):
         sites = [(*site(i, validates=True)[:2], site(i, shift=shift)[1]) for i in range(3)]
@@ -49,6 +50,7 @@ def test_the_test_loader_changes_no_model():
     assert models(0) == models(1)
 
 
+@pytest.mark.release
 def test_small_sites_gain_by_their_own_measure():
     sites = [site(i, train=6, signal=1.5) for i in range(8)]
     verdicts = [scores.verdict for scores in last_scores(federation(sites, rounds=12))]
@@ -69,6 +71,7 @@ def test_a_layer_that_only_the_step_makes_is_refused_if_evaluate_needs_it():
         population.step()
 
 
+@pytest.mark.release
 def test_a_renewal_that_is_clearly_worse_is_not_taken():
     def ruining(module, batches, t):
         step(module, batches if t < 12 else [(x, (y + 1) % 3) for x, y in batches], t)
@@ -143,6 +146,7 @@ def test_samplers_may_divide_one_dataset_of_a_datamodule():
     assert loaders(24)[1] is None
 
 
+@pytest.mark.release
 def test_the_interval_allows_for_the_luck_of_training_alone():
     population = federation([site(i, train=12, validates=True) for i in range(3)])
     widened = 0

@@ -54,6 +54,7 @@ def complete(plan, **tables):
     return checked({"plan": plan, "topology": {"kind": "complete"}, **tables})
 
 
+@pytest.mark.ci("fedavg-step", "panm-loss-None")
 @pytest.mark.parametrize(
     ("method", "train"), [("auto", step), ("fedavg", step), ("panm-loss", None)]
 )

@@ -151,6 +151,7 @@ def test_no_default_method_chooses_on_the_test_loader():
         assert "panm-loss" not in simulate(sites, rounds=1).models_by_method
 
 
+@pytest.mark.release
 def test_evaluate_decides_where_panmesh_trains():
     sites = three_sites()
     result = simulate(sites, train=None, methods=["fedavg", "auto"], rounds=2)

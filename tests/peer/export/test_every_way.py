@@ -63,6 +63,14 @@ def test_the_blends_have_the_parts_that_could_disagree(kind, source):
     assert ("common-linear" in parts) == kind.startswith("sums")
 
 
+@pytest.mark.ci(
+    "sums-classes",
+    "blend-numbers",
+    "fedavg-classes",
+    "sklearn-several",
+    "personal-blend-numbers",
+    "common-classes",
+)
 @pytest.mark.parametrize("kind", KINDS)
 def test_rows_in_any_form(kind, source):
     model = load_model(source(kind))

@@ -425,7 +425,7 @@ def test_a_process_killed_fifty_times_over_its_whole_run_ends_the_same(tmp_path:
 # Clocks.
 
 
-@pytest.mark.ci
+@pytest.mark.release
 def test_a_clock_that_jumps_changes_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

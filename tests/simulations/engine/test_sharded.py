@@ -85,12 +85,7 @@ PLANS = {
 
 
 @pytest.mark.ci(
-    "sketch-stacked",
-    "vectors-exact",
-    "loss-stacked",
-    "weighted, local statistics-stacked",
-    "float16, gate-exact",
-    "float32-stacked",
+    "sketch-stacked", "vectors-exact", "loss-stacked", "float16, gate-exact", "float32-stacked"
 )
 @pytest.mark.parametrize("exact", [False, True], ids=["stacked", "exact"])
 @pytest.mark.parametrize("name", PLANS)

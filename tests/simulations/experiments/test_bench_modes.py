@@ -93,6 +93,7 @@ def test_the_profile_tells_convolutions_from_products(
     assert said.startswith("mlp: convolutions 0 %")
 
 
+@pytest.mark.release
 def test_an_own_module_beside_a_loop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for size in ("SITES", "ROUNDS", "STEPS"):
         monkeypatch.setattr(module_speed, size, 3)

@@ -86,6 +86,7 @@ def test_the_small_table_of_cfl_splits_by_the_papers_rule():
     assert read_plan(run).cfl.rule == "paper"
 
 
+@pytest.mark.ci("swap-cifar")
 @pytest.mark.usefixtures("_cifar", "small_forests")
 @pytest.mark.parametrize("table", ["vii-cifar", "swap-cifar"])
 def test_panm_runs_on_cifar_by_the_papers_rules(table):
@@ -98,6 +99,7 @@ def test_panm_runs_on_cifar_by_the_papers_rules(table):
     assert "--paper-rules" not in printed
 
 
+@pytest.mark.release
 def test_recall_grows_in_the_second_stage():
     keys = FEW | {"n": 24, "matching.l": 10, "matching.k": 2, "data": "digits", "rounds": 16}
     keys |= {"matching.t1": 6, "matching.tau": 1, "partition.train_per_peer": 50}

@@ -24,7 +24,7 @@ with workers.Workers([]) as pool:
 """
 
 
-@pytest.mark.ci("os._exit(1)-a worker process died")
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("ending", "told"),
     [("os.kill(top, 2)", "KeyboardInterrupt"), ("os._exit(1)", "a worker process died")],

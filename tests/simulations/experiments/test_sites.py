@@ -128,6 +128,7 @@ def test_plan_and_report_name_the_sites(study):
     assert not re.search(r"<b>2(?![\d.,]+</b>)", page)  # a score in bold is no name
 
 
+@pytest.mark.release
 def test_the_report_of_the_folder_is_the_same_page_again(study, tmp_path):
     out = shutil.copytree(study[1], tmp_path / "out")
     page = out / "report.html"

@@ -397,7 +397,7 @@ def run_program(folder, rate, **more_variables):
     )
 
 
-@pytest.mark.ci
+@pytest.mark.release
 def test_workers_compute_what_one_core_does_for_a_script_without_a_guard(tmp_path):
     done = run_program(tmp_path, 0.5)
     assert done.returncode == 0, done.stderr

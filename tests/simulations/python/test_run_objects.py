@@ -30,7 +30,7 @@ def test_real_peers_learn_what_the_simulation_has(method):
         assert np.array_equal(load_model(result.state).scores(x), expected)
 
 
-@pytest.mark.ci("auto")
+@pytest.mark.release
 @pytest.mark.parametrize("method", ["auto", "panm-grad"])
 def test_real_peers_name_the_groups_of_the_simulation(tmp_path, method):
     simulated = simulate_sites(

@@ -24,6 +24,7 @@ from tests.simulations.python.test_sources import PLAN, Smoothed, X, two_sites
 pytestmark = pytest.mark.filterwarnings("ignore::peer.errors.PanmeshWarning")
 
 
+@pytest.mark.ci("auto-keys0", "fedavg-keys3")
 @pytest.mark.parametrize(
     ("method", "keys"),
     [

@@ -104,6 +104,7 @@ def test_no_score_or_verdict_depends_on_the_other_methods_or_their_order(code, s
     assert lines == {name: of_all_methods(code)[name] for name in lines}
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("code", ["module", "both"])
 def test_the_further_lines_are_what_the_key_of_the_blend_gives(code, tmp_path):
     def scores(lines, name):
@@ -119,6 +120,7 @@ def test_the_further_lines_are_what_the_key_of_the_blend_gives(code, tmp_path):
     assert scores(blended, "fedavg") == scores(usual, "blended-fedavg")
 
 
+@pytest.mark.release
 def test_the_ending_saves_a_method_from_the_statistics_of_other_sites():
     sites = {name: site(at) for at, name in enumerate("abc")}
     result = simulate_sites(sites, model=network, methods=["cfl", "fedavg"], rounds=4)
@@ -134,6 +136,7 @@ def test_the_ending_saves_a_method_from_the_statistics_of_other_sites():
     assert all(torch.equal(state["4.weight"], states[0]["4.weight"]) for state in states)
 
 
+@pytest.mark.release
 def test_all_runs_train_alike_and_as_a_new_fleet_does(tmp_path):
     simulate_sites(**arguments("module"), methods=METHODS, rounds=1, out=tmp_path)
     runs = [Plan.load(file) for file in tmp_path.glob("cells/*/plan.toml")]
@@ -183,6 +186,7 @@ def test_a_rate_beside_an_own_step_is_named_but_not_the_usual_one():
         simulate_sites(**arguments("step"), methods="fedavg", rounds=1, plan={"training.lr": 0.5})
 
 
+@pytest.mark.release
 @pytest.mark.usefixtures("small_forests")
 def test_on_vectors_a_line_shows_its_method_and_no_models_from_sums():
     given = arguments("vectors") | {"rounds": 2}
@@ -244,7 +248,7 @@ def test_a_finished_experiment_makes_only_the_runs_of_further_methods(code, made
     assert len([*tmp_path.glob("models/fedavg/*")]) == 3
 
 
-@pytest.mark.ci("model", "data")
+@pytest.mark.ci("data")
 @pytest.mark.parametrize("edit", ["model", "data", "settings", "methods"])
 def test_other_inputs_are_refused_and_nothing_is_lost(edit, tmp_path, monkeypatch):
     out = tmp_path / "out"
@@ -263,6 +267,7 @@ def test_other_inputs_are_refused_and_nothing_is_lost(edit, tmp_path, monkeypatc
     assert compare(out=out, overwrite=True, **given) == compare(out=tmp_path / "fresh", **given)
 
 
+@pytest.mark.ci("True")
 @pytest.mark.parametrize("is_edited", [False, True])
 def test_a_stopped_experiment_goes_on_unless_its_code_has_changed(
     is_edited, made, tmp_path, monkeypatch

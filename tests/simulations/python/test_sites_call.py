@@ -145,6 +145,7 @@ def test_a_result_shows_itself_and_can_be_kept(learned, tmp_path):
         load_model(export)
 
 
+@pytest.mark.release
 def test_every_form_of_samples_and_factory_gives_one_result():
     expected = quickly(sites(), model=Net).scores
     datasets = sites(lambda index: tuple(loader.dataset for loader in loaders(index)))
@@ -210,6 +211,7 @@ def test_notes_are_warnings_at_the_callers_line_and_name_what_mends_them():
     assert "-999" not in quickly(frame, "price", "city", missing="area:-999").report
 
 
+@pytest.mark.ci("last0")
 @pytest.mark.parametrize("last", [nn.Sigmoid(), nn.Softmax(dim=1)])
 def test_probabilities_in_place_of_logits_are_warned_of(last):
     with pytest.warns(PanmeshWarning, match="ends in a sigmoid or softmax"):
@@ -280,6 +282,7 @@ print(shared.scores == alone.scores)
 """
 
 
+@pytest.mark.release
 @pytest.mark.cold("multiprocessing's own start of a script is what is tested")
 def test_workers_need_no_main_guard_and_change_no_score(tmp_path):
     (tmp_path / "script.py").write_text(SCRIPT)

@@ -133,7 +133,7 @@ def test_a_defended_run_under_attack_resumes():
     check_resuming(changed(PLAN, {"defence.rule": "median"}), lambda: compute, [5])
 
 
-@pytest.mark.ci("0-auto", "1-fedavg", "2-auto")
+@pytest.mark.ci("1-fedavg", "2-auto")
 @pytest.mark.parametrize("method", ["auto", "fedavg"])
 @pytest.mark.parametrize("code", [{}, {"step": step}, {"step": step, "evaluate": hits}], ids=len)
 def test_a_users_code_resumes(method, code):
@@ -154,6 +154,7 @@ def test_a_flower_app_resumes(method, tmp_path):
     check_resuming(plan, lambda: ComputeOptions(sources=Sources(flower=FlowerApp.of(app))), [3])
 
 
+@pytest.mark.release
 @pytest.mark.usefixtures("small_forests")
 def test_tables_with_models_from_sums_resume(tmp_path):
     plan, spec = sites(tmp_path, 3, rounds=6)
@@ -240,7 +241,7 @@ app()
 """
 
 
-@pytest.mark.ci("run")
+@pytest.mark.release
 @pytest.mark.parametrize(
     "command",
     [["run", "--backend", "laboratory"], ["compare", "--methods", "panm-grad"]],

@@ -51,7 +51,7 @@ def refusal(call: Callable[..., Any], *arguments: Any) -> str:
     return f"{raised.value.message}: {raised.value.hint}"
 
 
-@pytest.mark.release
+@pytest.mark.ci
 def test_shards_are_as_many_as_fit_and_nodes_may_have_another_build(
     cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -92,7 +92,7 @@ def test_nodes_get_the_users_modules_and_never_a_peer_py(
     assert flags.split()[1] in done.stdout
 
 
-@pytest.mark.release
+@pytest.mark.ci
 def test_a_lack_of_gpus_is_named_and_a_cluster_that_scales_up_is_waited_for(cluster: Any) -> None:
     """Ray counts GPUs that a node declares; none is needed for that."""
     with RayCluster(RayOptions(cluster.address, gpus=1, wait=0.1)) as ray:

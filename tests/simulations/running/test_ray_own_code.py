@@ -54,7 +54,7 @@ def project(tmp_path: Path) -> Path:
     return folder
 
 
-@pytest.mark.ci("step")
+@pytest.mark.release
 @pytest.mark.parametrize("command", COMMANDS.values(), ids=COMMANDS)
 def test_two_nodes_have_the_results_of_one_machine(
     address: str, project: Path, command: str

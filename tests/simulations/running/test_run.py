@@ -181,7 +181,7 @@ def test_every_shipped_plan_is_valid() -> None:
     assert demo_plan() == plans["demo.toml"]
 
 
-@pytest.mark.ci
+@pytest.mark.release
 def test_the_command_runs_a_plan_in_one_process_and_draws_it(tmp_path: Path) -> None:
     (tmp_path / "plan.toml").write_text(PLAN.to_toml())
     out = tmp_path / "run"

@@ -81,7 +81,7 @@ def test_invited_devices_agree_on_the_classes_of_their_texts(base, terminal, tmp
     assert Plan.load(tmp_path / "next" / "plan.toml").model == "hf:somebody/tiny"
 
 
-@pytest.mark.ci
+@pytest.mark.release
 @pytest.mark.usefixtures("engine_in_this_process")
 def test_live_language_models_have_the_bits_of_the_laboratory(
     base, terminal, tmp_path, monkeypatch

@@ -29,7 +29,7 @@ def borders_of(matcher):
     return matcher.state()["conference"]["groups"]
 
 
-@pytest.mark.ci
+@pytest.mark.ci("8")
 @pytest.mark.parametrize("n", [8, 50])
 def test_groups_are_found_among_few_and_many_with_bounded_traffic(n, monkeypatch):
     fleet, heard = halves(n).with_profiles(), []

@@ -80,7 +80,7 @@ def exchange_of(transport, swarm, snapshots, initial):
     )  # fmt: skip
 
 
-@pytest.mark.ci
+@pytest.mark.release
 async def test_a_model_and_its_change_go_on_from_where_they_were_cut():
     rng = np.random.default_rng(0)
     model = initial = rng.standard_normal(SIZE, np.float32)

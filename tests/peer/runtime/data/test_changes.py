@@ -183,7 +183,7 @@ async def test_a_crash_at_any_step_of_a_change_loses_no_model(tmp_path, monkeypa
         state.spent()
 
 
-@pytest.mark.ci
+@pytest.mark.release
 def test_the_commands_change_a_federation_although_node_and_device_are_killed(tmp_path):
     files = {name: write_site(tmp_path / f"{name}.csv", i) for i, name in enumerate("ab")}
     (tmp_path / "plan.toml").write_text(table_plan(**OPEN).to_toml())

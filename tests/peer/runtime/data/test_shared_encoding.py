@@ -79,6 +79,7 @@ async def stop(*tasks: asyncio.Task[Any]) -> None:
     await asyncio.gather(*tasks, return_exceptions=True)
 
 
+@pytest.mark.ci("keys", "two nodes", "broker and keys")
 @pytest.mark.parametrize(
     "way",
     [

@@ -85,6 +85,7 @@ def test_drawn_groups_are_found_without_their_number(seed):
     assert searched(sites, seed).groups == circles_of(groups)
 
 
+@pytest.mark.release
 def test_size_class_shares_and_the_mean_make_no_groups():
     divisions = [searched(dealt(seed), seed) for seed in range(45)]
     assert all(len(division.groups) == 1 for division in divisions)

@@ -116,7 +116,7 @@ def test_a_changed_federation_has_the_page_of_the_last_model(
     assert "its new model is not ready" in text and "The model is right for" in text
 
 
-@pytest.mark.ci
+@pytest.mark.release
 def test_errors_of_numbers_learned_from_sums(tmp_path: Path) -> None:
     data = table(tmp_path)
     text = text_of(site_report(learned(tmp_path, data, n=3, share="sums", **NUMBERS), data))

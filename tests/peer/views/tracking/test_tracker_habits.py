@@ -235,7 +235,7 @@ def test_mlflows_telemetry_is_off_unless_asked_for(
     assert os.environ["MLFLOW_DISABLE_TELEMETRY"] == then
 
 
-@pytest.mark.ci
+@pytest.mark.release
 @pytest.mark.timeout(300)
 def test_sigterm_ends_a_peers_run(store: Any, tmp_path: Path) -> None:
     plan = small(

@@ -114,7 +114,7 @@ def run_in(folder: Path) -> Path:
     return summary.parent
 
 
-@pytest.mark.ci("plain")
+@pytest.mark.release
 @pytest.mark.parametrize("variant", ["plain", "evaluate"])
 def test_the_objects_of_a_script_give_the_virtual_run(variant: str, tmp_path: Path) -> None:
     assert "refused" not in run_program(tmp_path, variant, "virtual", "processes")

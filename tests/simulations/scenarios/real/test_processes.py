@@ -109,7 +109,7 @@ def test_lockstep_with_a_script_is_the_virtual_network(tmp_path: Path) -> None:
     assert load(tmp_path / "real" / "scenario.toml") == scenario
 
 
-@pytest.mark.ci
+@pytest.mark.release
 def test_they_fit_the_models_from_sums_of_the_virtual_network(tmp_path: Path) -> None:
     plan, spec = sites(tmp_path, 3)
     scenario = Scenario.model_validate(

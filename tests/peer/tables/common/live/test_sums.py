@@ -37,7 +37,7 @@ def from_sums(verdict):
     return sum(verdict.parts.get(name, 0) for name in FROM_SUMS)
 
 
-@pytest.mark.ci("auto-1-pt2")
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("method", "classes", "ending"),
     [("auto", 1, "pt2"), ("fedavg", 2, "safetensors"), ("panm-loss", 3, "onnx")],
@@ -70,7 +70,7 @@ def test_they_are_blended_resumed_and_exported(method, classes, ending, tmp_path
     np.testing.assert_allclose(np.asarray(found), expected, rtol=1e-4, atol=1e-4)
 
 
-@pytest.mark.ci
+@pytest.mark.release
 @pytest.mark.usefixtures("small_forests")
 async def test_peers_with_tickets_and_relays_have_the_bits_of_the_laboratory(tmp_path):
     plan = summed_plan(n=4, partition={"kind": "sites", "names": [*"0123"]})
