@@ -203,7 +203,7 @@ def test_what_an_app_cannot_do_is_not_ignored(tmp_path, arguments):
         panmesh.simulate_topology(nx.cycle_graph(4), flower=write_app(tmp_path), **arguments)
 
 
-@pytest.mark.release
+@pytest.mark.ci("plan")
 @pytest.mark.parametrize("kind", ["plan", "scenario"])
 @pytest.mark.cold("a warm start has imported torch")
 def test_real_processes_need_no_torch_and_no_telemetry(tmp_path, kind):

@@ -187,7 +187,6 @@ async def test_a_crash_before_the_checkpoint_forgets_no_training(tmp_path, kind,
         assert row.metrics["train_counted"] == (t if kind == "fedavg" else t + 1)
 
 
-@pytest.mark.release
 @simulated
 async def test_the_stored_training_outlasts_a_damaged_checkpoint_and_a_change(tmp_path):
     async with World(tmp_path, model="flower", keys=OF_APP, method="panm-grad") as world:

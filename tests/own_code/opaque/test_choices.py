@@ -39,7 +39,6 @@ def test_sites_that_are_alike_stay_together(validates):
     assert not any(peer.matcher.apart for peer in population.peers)
 
 
-@pytest.mark.release
 def test_the_test_loader_changes_no_model():
     def models(shift):
         sites = [(*site(i, validates=True)[:2], site(i, shift=shift)[1]) for i in range(3)]

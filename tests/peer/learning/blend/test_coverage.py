@@ -68,7 +68,6 @@ def test_both_intervals_cover_the_truth_and_the_federations_can_tell():
     assert tally.said_gain()["federation"] > 2 * tally.said_gain()["site"]
 
 
-@pytest.mark.release
 def test_on_labels_of_chance_a_model_that_is_nearer_to_a_constant_is_no_gain():
     def overfitted(site):
         return ridge([replace(site, train_x=site.train_x[:8], train_y=site.train_y[:8])])
