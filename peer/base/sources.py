@@ -7,13 +7,21 @@ import inspect
 import sys
 import uuid
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, NamedTuple
 
 from peer.base.flower_app import FlowerApp
-from peer.base.user_code import BARE, HELD, import_callable, takes, user_code_errors
+from peer.base.user_code import (
+    BARE,
+    HELD,
+    SHAPED,
+    import_callable,
+    import_factory,
+    takes,
+    user_code_errors,
+)
 from peer.errors import UserError
 from peer.wording import flag
 
@@ -121,6 +129,32 @@ class Sources:
         """Whether the user's code both trains and measures the user's module, so that panmesh calls
         no `forward` and reads no sample. See `peer.learning.opaque`."""
         return self.has_own_module and self.step is not None and self.evaluate is not None
+
+    @property
+    def _has_plain_path(self) -> bool:
+        """Whether the model is an import path that does not say how its factory is called."""
+        is_path = self.has_own_module and isinstance(self.model, str)
+        return is_path and not self.model.endswith((BARE, SHAPED))
+
+    def has_two_ways_to_build(self) -> bool:
+        """Tell whether the model is a plain path of a factory that works both without arguments and
+        with a shape, as a class with two defaults does. This imports it."""
+        if self._has_plain_path:
+            with suppress(UserError):  # building the module says what is wrong
+                factory = import_factory(self.model)
+                return takes(factory, 0) and takes(factory, 2)
+        return False
+
+    def factory_for_card(self) -> str | None:
+        """Return the model's text for a card; see `as_on_card`."""
+        if self.has_two_ways_to_build():
+            return str(self.model) + BARE
+        return self.texts.model and self.texts.model.removesuffix(SHAPED)
+
+    def as_on_card(self) -> Sources:
+        """Return the sources with the meaning that a card gives to a plain path: the factory gets a
+        shape if it takes one. Nothing is imported, since a card may come from anybody."""
+        return self.changed(model=self.model + SHAPED) if self._has_plain_path else self
 
     def changed(self, **parts: Any) -> Sources:
         """Return these sources with other parts, and with the same `scans`.

@@ -27,6 +27,8 @@ HELD = "python-object:"
 """Begins the stored name of an object without an import path, which only its program holds."""
 BARE = "()"
 """Ends the path of a model's factory that is called without arguments."""
+SHAPED = "(shape, outputs)"
+"""Ends the path of a stored model's factory that gets these two arguments if it takes them."""
 _TWO_DEVICES = re.compile(r"the same device|torch\.cuda\.\w+Tensor.* should be the same")
 """How torch says that tensors of a GPU have met those of the CPU."""
 _ONE_DEVICE = (
@@ -117,6 +119,11 @@ def import_callable(
         state = "has no" if function is None else "has something that cannot be called as"
         raise UserError(f"{what}: module {module_name!r} {state} {name!r}")
     return cast(Callable[..., Any], function)
+
+
+def import_factory(path: str) -> Callable[..., Any]:
+    """Return the factory that a model's path names, which may end in `BARE` or `SHAPED`."""
+    return import_callable(path.removesuffix(BARE).removesuffix(SHAPED), "model")
 
 
 def import_data_function(path: str) -> Callable[[], Any]:

@@ -11,7 +11,7 @@ from torch.nn.parameter import is_lazy
 
 from peer.base.home import Home, home_in_use
 from peer.base.rng import Purpose, integer_seed
-from peer.base.user_code import BARE, import_callable, takes, user_code_errors
+from peer.base.user_code import BARE, SHAPED, import_factory, takes, user_code_errors
 from peer.compute.architectures import Factory, Shape
 from peer.compute.frozen_base import Original, is_mostly_base
 from peer.compute.lightning.trainers import make_layers
@@ -81,7 +81,7 @@ def load_factory(path: str | Callable[..., nn.Module]) -> Factory:
 
     Raises UserError when it cannot be had.
     """
-    factory = path if callable(path) else import_callable(path.removesuffix(BARE), "model")
+    factory = path if callable(path) else import_factory(path)
     return cast(Factory, _Bare(factory)) if takes_no_shape(path) else factory
 
 
@@ -89,5 +89,7 @@ def takes_no_shape(path: str | Callable[..., nn.Module]) -> bool:
     """Tell whether the factory of `Sources.model` is called without arguments."""
     if callable(path):
         return takes(path, 0)
-    factory = import_callable(path.removesuffix(BARE), "model")
-    return path.endswith(BARE) or (takes(factory, 0) and not takes(factory, 2))
+    factory = import_factory(path)
+    if path.endswith(SHAPED) and takes(factory, 2):
+        return False
+    return path.endswith(BARE) or takes(factory, 0)

@@ -143,7 +143,7 @@ def tell_of_batch(plan: Plan, dataset: Dataset) -> None:
 
 def card_of(plan: Plan, dataset: Dataset, sources: Sources) -> ModelCard:
     """Return the card of the plan's model of a data set."""
-    factory = sources.texts.model if dataset.base is None else None
+    factory = sources.factory_for_card() if dataset.base is None else None
     prepared = {name: getattr(dataset, name) for name in Preprocessing.__annotations__}
     return ModelCard(
         plan.model,

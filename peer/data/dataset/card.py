@@ -196,7 +196,7 @@ class ModelCard(Preprocessing):
     @property
     def sources(self) -> Sources:
         """The factory and the task, as objects where they were given so."""
-        return (self.code or Sources()).changed(model=self.factory, task=self.task)
+        return (self.code or Sources()).changed(model=self.factory, task=self.task).as_on_card()
 
     @property
     def cells(self) -> Encoding | None:

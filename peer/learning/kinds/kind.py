@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, ClassVar, Literal
 
 from peer.base.sources import Sources
-from peer.base.user_code import BARE, import_callable
+from peer.base.user_code import import_factory
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Dataset
 from peer.data.pretrained.base import uses_base
@@ -67,7 +67,7 @@ class Kind:
         factory = self.sources.model
         if isinstance(factory, str):
             with suppress(UserError):  # building the learner says what is wrong
-                factory = import_callable(factory.removesuffix(BARE), "model")
+                factory = import_factory(factory)
         return "step" if has_training_step(factory) else "none"
 
     def check_all_sites(self, plan: Plan) -> None:

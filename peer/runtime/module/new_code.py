@@ -39,7 +39,7 @@ _PERSONAL = "personal/"
 
 def with_module(card: ModelCard, sources: Sources) -> ModelCard:
     """Return a stored card with the module and the task that the device was started with."""
-    return replace(card, factory=sources.texts.model, code=sources.code())
+    return replace(card, factory=sources.factory_for_card(), code=sources.code())
 
 
 def module_name(card: ModelCard, personal: Collection[str], classes: int | None = None) -> str:

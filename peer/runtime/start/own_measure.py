@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 
+from peer.base.user_code import BARE
 from peer.errors import MetricError
 from peer.plan import Plan
 from peer.runtime.data.data_source import blaming_data
@@ -20,9 +21,12 @@ def with_own_measure(settings: PeerSettings, plan: Plan) -> PeerSettings:
     """
     from peer.learning.kinds.decision import with_measure
 
+    card = stored_card(settings.state) if any(settings.state.glob(CHECKPOINTS)) else None
+    had_shape = card is not None and not (card.factory or BARE).endswith(BARE)
+    if had_shape and settings.sources.has_two_ways_to_build():
+        settings = settings.with_sources(settings.sources.as_on_card())
     if settings.data is None:  # the plan's data come without loaders
         return settings
-    card = stored_card(settings.state) if any(settings.state.glob(CHECKPOINTS)) else None
     with blaming_data():
         sources = with_measure(
             settings.sources, metric=plan.task.metric, device=settings.device, card=card

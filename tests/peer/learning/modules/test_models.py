@@ -8,7 +8,10 @@ import pytest
 import torch
 from torch import nn
 
+from peer.base.sources import Sources
 from peer.compute.architectures import MODELS
+from peer.data.dataset.card import ModelCard
+from peer.data.dataset.schema import NO_SCHEMA
 from peer.errors import UserError
 from peer.learning.modules.models import build_model, instantiate, load_factory
 from peer.plan.catalog import model_of
@@ -109,3 +112,33 @@ def test_factory_by_import_path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
 def test_unusable_import_paths(path: str, message: str) -> None:
     with pytest.raises(UserError, match=message):
         load_factory(path)
+
+
+TWO_DEFAULTS = """
+from torch import nn
+def network(shape=(7,), outputs=2):
+    return nn.Linear(shape[0], outputs)
+"""
+
+
+def test_a_factory_with_two_defaults_gets_no_arguments_unless_a_card_says_so(tmp_path, monkeypatch):
+    (tmp_path / "two_defaults.py").write_text(TWO_DEFAULTS)
+    monkeypatch.chdir(tmp_path)
+
+    def inputs_of(sources):
+        return instantiate(load_factory(sources.model), (5,), 3, seed=1).in_features
+
+    def stored(factory):
+        return ModelCard("custom", factory, 0, NO_SCHEMA).sources
+
+    given = Sources(model="two_defaults:network")
+    assert inputs_of(given) == inputs_of(stored(given.factory_for_card())) == 7
+    earlier = stored("two_defaults:network")
+    assert inputs_of(earlier) == inputs_of(stored(earlier.factory_for_card())) == 5
+
+
+def test_a_card_imports_nothing_by_itself(tmp_path, monkeypatch):
+    (tmp_path / "named_by_a_card.py").write_text("open('imported', 'w').close()")
+    monkeypatch.chdir(tmp_path)
+    assert ModelCard("custom", "named_by_a_card:Net", 0, NO_SCHEMA).sources.has_own_module
+    assert not (tmp_path / "imported").exists()
