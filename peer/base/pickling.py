@@ -11,29 +11,28 @@ import mmap
 import sys
 from collections.abc import Collection, Iterator
 from contextlib import ExitStack
-from pathlib import Path
 from types import CodeType, ModuleType
 from typing import Any
 
 import cloudpickle
 import numpy as np
 
-_ROOT = Path(__file__).resolve().parents[2]
-_OURS = ("peer", "bootstrap", "simulations", "panmesh")
+from peer.base.user_code import is_users_module
+
 _TOO_LARGE = "there is no room for a copy of the data in each worker"
 
 
 def pickled(value: object, imported: Collection[str] = (), most_bytes: int = sys.maxsize) -> bytes:
     """Return the bytes of a value. Raises what pickling raises, and MemoryError over `most_bytes`.
 
-    Code from the files beside the program is sent as it is now, unless the workers have `imported`
-    it. A new import would lose what the program has set there, such as `config.WIDTH = 64`.
+    The user's code is sent as it is now, unless it is installed or the workers have `imported` it.
+    A new import would lose what the program has set there, such as `config.WIDTH = 64`.
     """
     settled = {name.partition(".")[0] for name in imported}
     settled |= cloudpickle.list_registry_pickle_by_value()
     file = io.BytesIO()
     with ExitStack() as stack:
-        for module in _modules_beside_program():
+        for module in _users_modules():
             if module.__name__ not in settled:
                 cloudpickle.register_pickle_by_value(module)
                 stack.callback(cloudpickle.unregister_pickle_by_value, module)
@@ -48,19 +47,11 @@ def unpickled(content: bytes | mmap.mmap) -> Any:
     return cloudpickle.loads(content)
 
 
-def _modules_beside_program() -> Iterator[ModuleType]:
-    """Yield the loaded modules and packages of the script's folder and the working directory."""
-    folders = {Path.cwd()}
-    if script := getattr(sys.modules["__main__"], "__file__", None):
-        folders.add(Path(script).resolve().parent)
-    folders.discard(_ROOT)  # libraries may be installed there
+def _users_modules() -> Iterator[ModuleType]:
+    """Yield the user's loaded top-level modules and packages, wherever their folder is."""
     for name, module in sys.modules.copy().items():
-        if "." in name or name in _OURS or type(module) is not ModuleType:
-            continue
-        attributes = vars(module)
-        places = attributes.get("__path__") or [attributes.get("__file__")]
-        is_beside = any(place and Path(place).parent.resolve() in folders for place in places)
-        if is_beside and module.__name__ == name:
+        is_top_level = type(module) is ModuleType and module.__name__ == name and "." not in name
+        if is_top_level and is_users_module(module):
             yield module
 
 

@@ -9,6 +9,7 @@ import importlib
 import inspect
 import re
 import sys
+import sysconfig
 import traceback
 from asyncio import CancelledError
 from collections.abc import Callable, Iterator
@@ -81,9 +82,15 @@ def with_place(error: UserError | StateError) -> str:
 
 def is_users_module(module: ModuleType) -> bool:
     """Tell whether a module is neither of Python nor an installed library."""
-    places = [*getattr(module, "__path__", ()), getattr(module, "__file__", None)]
-    is_installed = any("-packages" in str(place) for place in places)
-    return any(places) and not is_installed and module.__name__.split(".")[0] not in _NOT_OWN
+    if module.__name__.partition(".")[0] in _NOT_OWN:
+        return False
+    attributes = vars(module)  # a lazy module would import in `getattr`
+    places = [*(attributes.get("__path__") or ()), attributes.get("__file__")]
+    return any(places) and not any(_is_installed(str(place)) for place in places)
+
+
+def _is_installed(path: str) -> bool:
+    return "-packages" in path or path.startswith(sysconfig.get_path("stdlib"))
 
 
 def is_of_library(kind: type) -> bool:

@@ -8,14 +8,15 @@ import multiprocessing
 import os
 import sys
 import threading
+import traceback
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import FIRST_COMPLETED, BrokenExecutor, Future, ProcessPoolExecutor, wait
 from contextlib import contextmanager
-from functools import partial
+from functools import cache, partial
 from multiprocessing import forkserver
 from types import ModuleType
-from typing import Any, Self
+from typing import Any, NamedTuple, Self
 
 import psutil
 
@@ -24,11 +25,13 @@ from peer.base.logs import collected_warnings, warn_once
 from peer.base.pickling import pickled, unpickled
 from peer.base.user_code import first_line, import_module
 from peer.errors import FederationError
+from peer.runtime.python.calls import is_python_call
 from peer.system.abilities import can_fork
 from peer.system.children import KILL
 from peer.system.limits import cores
 from peer.system.signals import deaf_to_ctrl_c
 from simulations.engine.children import ONE_THREAD, search_path
+from simulations.running import program_state
 
 MOST_WORKERS = 8
 """Each holds torch and a copy of the data."""
@@ -44,13 +47,16 @@ _SERVER: Any = forkserver._forkserver
 
 
 class _CannotTravelError(Exception):
-    """The jobs cannot be pickled, or a worker cannot load them."""
+    """The jobs cannot be pickled, or a worker cannot have them as the program does."""
 
 
-class _JobError(Exception):
-    """Carries the pickle of what a job has raised, whose class may have no import path."""
+class _Outcome(NamedTuple):
+    """The pickle of what a job has returned, or else of what it has raised, whose class may have no
+    import path. The `variables` are those of the modules that the worker has imported for it."""
 
     content: bytes
+    variables: program_state.Variables
+    traceback: str = ""
 
 
 class Workers:
@@ -78,9 +84,10 @@ class Workers:
         self.in_process = in_process or is_daemon or (count == 1 and not isolated)
         self._pool = None
         self._isolated = isolated
-        self._pools_of_jobs: dict[Future[bytes], ProcessPoolExecutor] = {}
+        self._pools_of_jobs: dict[Future[_Outcome], ProcessPoolExecutor] = {}
         self._count = count
         self._modules = modules
+        self._follows_program = is_python_call()  # a command has set nothing in any module
         self._others = set(multiprocessing.active_children())
         # A fork server that this program has already is not ours to prepare, or to end.
         self._forks = can_fork() and _SERVER._forkserver_pid is None
@@ -158,8 +165,6 @@ class Workers:
         except _CannotTravelError as error:
             warn_once(f"one core does the work, as it cannot be sent to workers: {error}")
             self.in_process = True
-        except _JobError as error:
-            raise unpickled(error.content) from error.__cause__
         except BrokenExecutor:
             raise FederationError("a worker process died, most likely for lack of memory") from None
 
@@ -173,7 +178,7 @@ class Workers:
             raise _CannotTravelError(first_line(error)) from error
         at_once = self._count if self._isolated else len(items)
         unsent = deque(items)
-        names: dict[Future[bytes], str] = {}
+        names: dict[Future[_Outcome], str] = {}
         refusal = None
         while unsent or names:
             while unsent and len(names) < at_once:
@@ -183,20 +188,21 @@ class Workers:
                 if self._isolated:
                     self._pools_of_jobs.pop(future).shutdown(wait=self._forks)
                 try:
-                    yield names.pop(future), unpickled(future.result())
+                    yield names.pop(future), _result_in(future.result())
                 except _CannotTravelError as error:
-                    refusal = error  # the others are awaited, so that no job runs twice
+                    refusal = error  # the others are awaited, so that no job runs twice at once
+                    unsent.clear()
             waiting()
         if refusal is not None:
             raise refusal
 
-    def _submit(self, content: bytes, item: Any) -> Future[bytes]:
+    def _submit(self, content: bytes, item: Any) -> Future[_Outcome]:
         # With max_tasks_per_child, a pool's thread would start workers outside `_starting_workers`.
         pool = self._new_pool() if self._isolated else self._pool
         assert pool is not None
         path = search_path()
         with _starting_workers():
-            future = pool.submit(_work, content, item, path)
+            future = pool.submit(_work, content, item, path, self._follows_program)
             if self._isolated:
                 self._pools_of_jobs[future] = pool
         return future
@@ -219,20 +225,33 @@ def _after_notes(outcomes: Iterator[tuple[str, Any]]) -> Iterator[tuple[str, Any
         yield name, result
 
 
-def _work(content: bytes, item: Any, path: Sequence[str]) -> bytes:
-    """Call the pickled function with an item in a worker, and return the pickle of its result."""
+def _work(content: bytes, item: Any, path: Sequence[str], follows_program: bool) -> _Outcome:
+    """Call the pickled function with an item in a worker."""
     # The program's search path may have grown since this worker began.
     sys.path.extend(folder for folder in path if folder not in sys.path)
+    libraries = _packages_at_start()
     try:
         function = unpickled(content)
     except (Exception, SystemExit) as error:
         raise _CannotTravelError(first_line(error)) from None
     try:
-        return pickled(function(item))
+        content, failure = pickled(function(item)), ""
     except Exception as error:
-        carrier = _JobError()
-        carrier.content = pickled(error)
-        raise carrier from error
+        content, failure = pickled(error), traceback.format_exc()
+    variables = program_state.variables_beyond(libraries) if follows_program else {}
+    return _Outcome(content, variables, failure)
+
+
+_packages_at_start = cache(program_state.loaded_packages)
+
+
+def _result_in(outcome: _Outcome) -> Any:
+    """Return what a job has returned, or raise what it has raised."""
+    if (variable := program_state.first_difference(outcome.variables)) is not None:
+        raise _CannotTravelError(f"they import {variable} anew, and it has another value there")
+    if outcome.traceback:
+        raise unpickled(outcome.content) from RuntimeError(outcome.traceback)
+    return unpickled(outcome.content)
 
 
 def _start_fork_server(further: Sequence[str]) -> bool:

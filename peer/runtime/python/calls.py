@@ -7,6 +7,7 @@ import logging
 import warnings
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
+from contextvars import ContextVar
 from types import FrameType
 
 from peer.base.logs import message_of, warn_once
@@ -14,6 +15,12 @@ from peer.errors import PanmeshWarning, StateError, UserError
 from peer.wording import argument_of, for_python
 
 _OWN_MODULES = ("peer.", "bootstrap.", "simulations.", "contextlib")
+_IS_CALL = ContextVar("is a call from Python", default=False)
+
+
+def is_python_call() -> bool:
+    """Tell whether a user's program has asked for the present work, and no command."""
+    return _IS_CALL.get()
 
 
 @contextmanager
@@ -38,6 +45,7 @@ def python_call(arguments: Collection[str]) -> Iterator[list[str]]:
 
     warn_once.cache_clear()
     logger.addFilter(warn)
+    token = _IS_CALL.set(True)
     try:
         yield notes
     except (UserError, StateError) as error:
@@ -54,6 +62,7 @@ def python_call(arguments: Collection[str]) -> Iterator[list[str]]:
         raise
     finally:
         logger.removeFilter(warn)
+        _IS_CALL.reset(token)
 
 
 def _calling_frame() -> FrameType:

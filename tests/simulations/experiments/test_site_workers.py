@@ -100,3 +100,40 @@ def test_the_rows_of_a_tensor_are_sent_once():
 def test_data_without_room_are_not_sent(data):
     with pytest.raises(MemoryError, match="no room"):
         pickled(data, most_bytes=1000)
+
+
+SETS_VALUES = """
+import os, sys, warnings
+sys.path[:0] = [os.path.abspath("src"), os.path.abspath("site-packages")]
+from peer.runtime.python.calls import python_call
+from simulations.running import workers
+import installed, late, project.settings
+
+workers.cores = lambda: 2
+installed.RATE = late.RATE = project.settings.RATE = 2
+
+def of_project():
+    return project.settings.RATE, os.getpid()
+
+def of_installed():
+    return installed.RATE, os.getpid()
+
+def of_late():
+    import late
+    return late.RATE, os.getpid()
+
+warnings.simplefilter("ignore")
+for job in of_project, of_installed, of_late:
+    with python_call(()) as notes, workers.Workers([], fits_tables=False) as pool:
+        [(_, (rate, process))] = pool.run({"job": job})
+    print(rate, process == os.getpid(), *(".RATE" in note for note in notes))
+"""
+
+
+def test_a_job_sees_what_the_program_has_set_or_runs_without_workers(tmp_path):
+    for name in "src/project/settings.py", "src/late.py", "site-packages/installed.py":
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text("RATE = 1")
+    command = [sys.executable, "-c", SETS_VALUES]
+    done = subprocess.run(command, capture_output=True, text=True, cwd=tmp_path, check=True)
+    assert done.stdout.splitlines() == ["2 False", "2 True True", "2 True True"]
