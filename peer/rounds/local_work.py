@@ -112,6 +112,8 @@ class LocalWork:
         """The peer's row of the last round's mixing matrix; None if it took no weighted mean."""
         self.account: Account | None = None
         """What the peer tells the others after its last training, if its matcher seeks groups."""
+        self.offers_model = True
+        """False while the last training has diverged: the others then get nothing of it."""
         self._models: dict[int, Values] = {}
         self._as_sent: dict[int, Values] = {}  # those of them that were renamed, before that
         self._samples: Mapping[int, int] = {}
@@ -246,10 +248,13 @@ class LocalWork:
         done = rules.train(
             partial(self._fit, t), state.model, self._own, plan, self.learner.manifest, first=first
         )
+        divergence = rules.Divergence(done.diverged, done.went_back)
+        self.offers_model = divergence.offers_model
         if seeks_groups(self.matcher):
-            self.account = self.matcher.account(
+            account = self.matcher.account(
                 t, SiteDescriptions(self.learner, self.finisher, plan.seed, done.start, done.model)
             )
+            self.account = account if self.offers_model else None
         state.model, state.packed = set_aside(done.start), None
         sent = self._rounded(t, done.start, done.model)
         error = rules.rounding_error(plan, t, done.model, sent)
@@ -264,7 +269,7 @@ class LocalWork:
         if is_set_aside(state.model):
             del done
             _shrink()
-        return rules.Divergence(began.diverged, began.went_back), sent
+        return divergence, sent
 
     def start_of(self, t: int, model: Vector) -> Vector:
         """Return the vector [e] at which the training of a `model` [e] in round t begins."""
@@ -337,7 +342,8 @@ class LocalWork:
     def messages(self) -> dict[int, Arrays]:
         """Return what an algorithm sends in this round, by receiver, once `train` has run."""
         assert runs_algorithm(self.matcher)
-        return self.matcher.messages(self.plan, self.learner, self.state.model, self.state.own)
+        messages = self.matcher.messages(self.plan, self.learner, self.state.model, self.state.own)
+        return messages if self.offers_model else {}
 
     def _mix_messages(self, t: int, received: Mapping[int, Arrays]) -> bool:
         assert runs_algorithm(self.matcher)
@@ -368,7 +374,8 @@ class LocalWork:
         """Return what this peer gives to an `AddUp`."""
         if of is Of.NETWORKS:
             weight = self.learner.samples if self.plan.matching.weighting == "samples" else 1
-            return Part((self.initial.size,), self.state.own, weight, self.learner.manifest)
+            values = self.state.own if self.offers_model else None
+            return Part((self.initial.size,), values, weight, self.learner.manifest)
         return self.finisher.part(self.learner, self.matcher.bag, of)
 
     def _take(self, t: int, mean: Mean | None) -> bool:

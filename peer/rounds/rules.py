@@ -52,6 +52,11 @@ class Divergence(NamedTuple):
     diverged: bool = False
     went_back: bool = False
 
+    @property
+    def offers_model(self) -> bool:
+        """Whether a training has succeeded. Weights that stand still would hold the others back."""
+        return self.went_back or not self.diverged
+
 
 class Trained(NamedTuple):
     """A peer's training of a round: w^{t-1/2}, `model` [e], and what it was trained from, `start`

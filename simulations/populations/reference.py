@@ -7,6 +7,7 @@ with it.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from peer.base.sources import Sources
@@ -203,8 +204,10 @@ class ReferencePopulation(Lockstep):
     def _publish(self) -> None:
         """Make the snapshots: of attackers also those of what they send instead."""
         before, trained = self.models, [peer.state.own for peer in self.peers]
-        pairs = zip(before, trained, strict=True)
-        self._honest = [SimulatedSnapshot(self._rules, *pair) for pair in pairs]
+        self._honest = [
+            SimulatedSnapshot(self._rules, before[i], trained[i], offers_model=peer.offers_model)
+            for i, peer in enumerate(self.peers)
+        ]
         self._sent = self._honest.copy()
         if self.threat is None:
             return
@@ -212,7 +215,7 @@ class ReferencePopulation(Lockstep):
             if forged is not trained[i]:
                 sent, self._rounded[i] = self.peers[i].as_sent(self.t, before[i], forged)
                 feigned = self._honest[i] if self.threat.feign else None
-                self._sent[i] = SimulatedSnapshot(self._rules, before[i], sent, feigned=feigned)
+                self._sent[i] = replace(self._honest[i], sent=sent, feigned=feigned)
 
     def _encode(self) -> None:
         """Do with this round's rounded models what live peers do, to count their bytes."""

@@ -86,10 +86,13 @@ class SimulatedSnapshot:
     sent: Vector
     sketches: GradientEvidence | None = None
     feigned: SimulatedSnapshot | None = None
+    offers_model: bool = True
 
     @cached_property
     def model(self) -> Vector | None:
         """The model [e] as it arrives."""
+        if not self.offers_model:
+            return None
         return arrive(self.sent, self.rules.plan, trainable=len(self.rules.initial))
 
     @cached_property

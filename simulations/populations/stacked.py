@@ -154,7 +154,9 @@ class StackedPopulation(Lockstep):
             case program.Train(t):
                 told = self.engine.train(t, go_back=True)
                 self._lap("train")
-                return [rules.Divergence(i in told, told.get(i, False)) for i in everyone]
+                trainings = [rules.Divergence(i in told, told.get(i, False)) for i in everyone]
+                self._similarity.withheld = {i for i in told if not trainings[i].offers_model}
+                return trainings
             case program.Publish(t) if self.plan.quantisation:
                 self._quantised = self.engine.quantise(t)
             case program.Compare():

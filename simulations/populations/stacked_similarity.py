@@ -34,6 +34,8 @@ class StackedSimilarity:
         self.plan, self.engine, self.evidence, self.method = plan, engine, evidence, method
         self._is_users = similarity_of(method) is not None
         self._sketched = rules.sketches(plan, evidence)
+        self.withheld: set[int] = set()
+        """The peers that offer no model in this round."""
 
     def of(self, t: int, asked: list[tuple[int, int]]) -> Similarities:
         """Return s_ij of the pairs asked for whose evidence arrives."""
@@ -136,8 +138,8 @@ class StackedSimilarity:
         )
 
     def arrives(self, j: int) -> bool:
-        """Tell whether others would take the model of peer j: finite, and within the norm limit."""
-        return bool(self.engine.norms[j] <= self.plan.network.norm_limit)
+        """Tell whether others get the model of peer j: offered, finite, and within the limit."""
+        return j not in self.withheld and bool(self.engine.norms[j] <= self.plan.network.norm_limit)
 
 
 def _heard(asked: list[tuple[int, int]], arrives: Sequence[bool]) -> dict[int, list[int]]:

@@ -6,6 +6,7 @@ import sys
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
+from peer.base.names import shown
 from peer.errors import UserError
 from peer.learning.trial import APP_HINT, SCALE_HINT
 from peer.text.terminal import print
@@ -29,9 +30,10 @@ def tell_divergence(
     diverged = sum(summary["diverged_peers"] for summary in runs)
     peers = sum(summary["peers"] for summary in runs)
     of_runs = f"in {len(runs)} of {len(summaries)} runs, " if len(summaries) > 1 else ""
+    names = [*dict.fromkeys(name for summary in runs for name in summary.get("diverged_at", ()))]
     warn(
         f"training diverged {of_runs}at {diverged} of {peers} peers, in {rounds} of their rounds "
-        "(diverged in metrics.jsonl)"
+        f"(diverged in metrics.jsonl){f': {shown(names)}' if names else ''}"
     )
     if all(summary.get("untrained_peers") == summary["peers"] for summary in summaries):
         hint = APP_HINT if "by_app" in summaries[0] else SCALE_HINT

@@ -45,7 +45,7 @@ def summary() -> Record:
     }
     unlisted = (
         "partition options bytes_sent bytes_received wire_sent wire_received loss_mean peers late "
-        "missing diverged_rounds diverged_peers untrained_peers version format "
+        "missing diverged_rounds diverged_peers diverged_at untrained_peers version format "
         "scenario products compute graph"
     )
     opening = "A run's summary has each peer at its last round. Scores leave attackers out."

@@ -270,7 +270,10 @@ class SnapshotExchange:
         return reply_with((await self._snapshot_for(request)).directory, request)
 
     async def _answer_pull(self, request: Pull) -> Response:
-        return await self._models.answer(request, await self._snapshot_for(request), self.samples)
+        snapshot = await self._snapshot_for(request)
+        if not snapshot.offers_model:
+            raise RefusedError(Reason.GONE, "its training has diverged")
+        return await self._models.answer(request, snapshot, self.samples)
 
     async def _answer_for_algorithm(self, request: PullArrays) -> Response:
         assert self._messages is not None
@@ -279,7 +282,7 @@ class SnapshotExchange:
 
     async def _answer_confer(self, request: Confer) -> Response:
         if (account := (await self._snapshot_for(request)).account) is None:
-            raise RefusedError(Reason.BAD_REQUEST, "this plan has no accounts")
+            raise RefusedError(Reason.BAD_REQUEST, "this round has no account")
         return account_messages.to_wire(account)
 
     async def _answer_consult(self, request: Consult) -> Summary:

@@ -410,7 +410,7 @@ class GossipRounds(LiveRounds):
         if training.went_back:
             self._recorder.warn_of_divergence(t, "this peer's own last model was trained instead")
         elif training.diverged:
-            self._recorder.warn_of_divergence(t, "this peer's own last model stays as it is")
+            self._recorder.warn_of_divergence(t, "this peer offers the others no model")
         return training, rounded
 
     async def _publish(
@@ -443,6 +443,7 @@ class GossipRounds(LiveRounds):
         snapshot, own = self.exchange.snapshot(t, before, shown, self._matcher.evidence, rounded)
         if isinstance(snapshot.model, Packed) and shown is self._work.state.own:
             self._work.packed = snapshot.model
+        snapshot = replace(snapshot, offers_model=self._work.offers_model)
         return replace(snapshot, summary=summary, account=self._work.account), own
 
     async def _pull(

@@ -36,7 +36,7 @@ class Snapshot:
     own first. `summary` is that of its blend's candidates, if it gives one. `checksums` are those
     of the contents that were asked for, by their base and by whether they have g. Of a user's
     algorithm, a snapshot has no model, but its `messages` by receiver. Under `auto` it has the
-    peer's `account`.
+    peer's `account`. Unless it `offers_model`, the training has diverged.
     """
 
     t: int
@@ -48,6 +48,7 @@ class Snapshot:
     checksums: dict[tuple[str, bool], str] = field(default_factory=dict)
     messages: dict[int, Arrays] = field(default_factory=dict)
     account: Account | None = None
+    offers_model: bool = True
 
 
 class SnapshotStore:

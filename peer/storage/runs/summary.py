@@ -65,8 +65,9 @@ class RunTally:
         `bytes_received` are payload (models and evidence), `wire_sent` and `wire_received`
         everything; all in bytes, summed over peers, attackers too; all other figures are of honest
         peers. `epsilon_most` is the largest that any has spent, null without privacy. Training
-        diverged in `diverged_rounds` rounds of `diverged_peers` peers; `untrained_peers` counts
-        those with no successful training. `extra` is added as it is. `score_mean` and
+        diverged in `diverged_rounds` rounds of `diverged_peers` peers, which `diverged_at` names;
+        `untrained_peers` counts those with no successful training. `extra` is added as it is.
+        `score_mean` and
         `score_worst` are of the headline `metric`, which is better in its `direction`. So is
         `score_over_samples`, in which every test sample counts alike: see `Headline.over_samples`.
         """
@@ -80,6 +81,7 @@ class RunTally:
         judged = (self._judged.get(row.index, row) for row in honest)
         verdicts = [verdict_in(plan, row, self._judged_choices.get(row.index)) for row in judged]
         common = most_common(filter(None, (Chosen.in_json(row.notes) for row in honest)))
+        diverged_at = [plan.name_of(index) for index in sorted(+self._diverged)]
         return {
             "method": plan.method,
             "dataset": plan.data,
@@ -111,6 +113,7 @@ class RunTally:
             "missing": self._missing,
             "diverged_rounds": self._diverged.total(),
             "diverged_peers": sum(count > 0 for count in self._diverged.values()),
+            **({"diverged_at": diverged_at} if diverged_at else {}),
             "untrained_peers": sum(self._untrained.values()),
             **({TRAINING: common[0].to_json()} if common else {}),
             "wall_s": round(wall_s, 3),

@@ -22,7 +22,7 @@ from peer.network.wire.changes import Packed
 from peer.network.wire.named_arrays import Arrays
 from peer.network.wire.quantisation import Rounded
 from peer.rounds.local_work import LocalWork
-from peer.rounds.rules import sketches
+from peer.rounds.rules import Divergence, sketches
 from simulations.engine.common_samples import has_own_tests
 from simulations.populations.snapshots import Rules, SimulatedSnapshot
 from simulations.running.maker import ComputeOptions
@@ -283,7 +283,8 @@ class VirtualSnapshot:
         if sent is not own.after and own.work is not None:
             sent, own.rounded = own.work.as_sent(own.t, before, sent)
         sketches = own.sketches if self.attack is None else None
-        return SimulatedSnapshot(self.rules, before, sent, sketches)
+        offers_model = Divergence(own.diverged, own.went_back).offers_model
+        return SimulatedSnapshot(self.rules, before, sent, sketches, offers_model=offers_model)
 
     @cached_property
     def messages(self) -> dict[int, Arrays]:
@@ -294,11 +295,10 @@ class VirtualSnapshot:
         return self.training.work.messages()
 
     @property
-    def account(self) -> Account:
+    def account(self) -> Account | None:
         """What a peer that seeks groups tells: with this, the training is computed."""
         if self.training.after is None:
             self.backlog.clear()
-        assert self.training.account is not None
         return self.training.account
 
     @property

@@ -268,7 +268,7 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
             case program.Confer(t):
                 _ = peer.snapshots[t].account  # computes its own training, if nothing else has
                 peer.heard = {}
-                self._answer(peer, {j: heard[j].account for j in sorted(heard)})
+                self._answer(peer, {j: told for j in sorted(heard) if (told := heard[j].account)})
             case program.Compare(t) if heard:
                 asked = {j: snapshot.content for j, snapshot in heard.items()}
                 own = peer.snapshots[t].content
@@ -483,7 +483,7 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
         if kind == "message":
             return size_of(snapshot.messages.get(exchange.i))
         if kind == "confer":
-            return snapshot.account.size
+            return snapshot.account.size if snapshot.account else 0
         if kind == "consult":
             return 0
         if self.plan.sends_changes and (rounded := snapshot.rounded) is not None:

@@ -308,3 +308,22 @@ def test_an_estimator_diverges_as_any_other_model(kind: str) -> None:
         assert learner.train_losses([broken], 1) == [math.inf]
         assert 0 <= learner.evaluate(broken).accuracy <= 1
         assert len(learner.predict(broken, x)) == 40
+
+
+class Broken(Softmax):
+    """Peer 2 has a sample that makes every training diverge."""
+
+    def __init__(self, plan: Plan, index: int, *_: Any) -> None:
+        super().__init__(plan, index)
+        self._is_broken = index == 2
+
+    def fit(self, model: Vector, t: int) -> Vector:
+        return super().fit(model, t) * np.float32(np.nan if self._is_broken else 1)
+
+
+@pytest.mark.parametrize("method", ["auto", "panm-grad", "panm-loss", "random", "dpsgd"])
+def test_nobody_gets_a_model_of_a_training_that_has_diverged(method):
+    plan = four(method, rounds=3)
+    population = ReferencePopulation(plan, method, learners=[Broken(plan, i) for i in range(4)])
+    rows = [row for rows in population.run() for row in rows]
+    assert {j for row in rows for j in row["neighbours"]} == {0, 1, 3}
