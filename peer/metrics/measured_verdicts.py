@@ -76,7 +76,7 @@ def _margin(sites: Sequence[Verdict], gains: Sequence[float]) -> float | None:
     The sites' margins add up like standard errors, each with its own quantile of Student's t. That
     is on the safe side (S. Banerjee, 1961).
     """
-    if any(own.flaw for own in sites):  # it may score the same rows or network at all sites
+    if any(own.flaw for own in sites):
         return None
     margins = [margin for margin in map(_margin_of_site, sites) if margin is not None]
     is_shared = all(own.shared for own in sites)

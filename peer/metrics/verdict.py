@@ -19,7 +19,7 @@ OMITTED_IF_NONE = Field(exclude_if=lambda value: value is None)
 """For a key that is mostly without a value, and is then left out of files and messages."""
 Score = Annotated[float, Field(ge=-MAX_SCORE, le=MAX_SCORE)]
 PartName = Annotated[str, Field(pattern=r"^[a-z-]{1,32}$")]
-Flaw = Literal["ignores-module", "ignores-loader", "not-finite"]
+Flaw = Literal["not-finite"]
 _Sentence = Annotated[str, Field(max_length=300)]
 MOST_NEEDED = 1_000_000
 """`rows_needed` at most."""

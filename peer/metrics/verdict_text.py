@@ -22,7 +22,6 @@ from peer.metrics.verdict import (
     MOST_NEEDED,
     STEP_FAILS,
     WITHOUT_FEDERATION,
-    Flaw,
     Outcome,
     Verdict,
 )
@@ -57,11 +56,7 @@ _NO_INTERVAL = (
     "evaluate gives no values of single samples, and its number shows no spread without parts of "
     "the test loader: there are too few batches, it needs them all, or all score alike"
 )
-_FLAWS: Mapping[Flaw, str] = {
-    "ignores-module": "evaluate does not use the module that it gets",
-    "ignores-loader": "evaluate does not use the loader that it gets",
-    "not-finite": "the number that evaluate returns on the test loader is not finite",
-}
+_NOT_FINITE = "the number that evaluate returns on the test loader is not finite"
 _NO_JOINT_INTERVAL = (
     f"some sites have no interval, and then it takes {LEAST_SITES} sites with test rows of their "
     "own, which have chosen no model, and unequal differences"
@@ -126,7 +121,7 @@ def why_untold(verdict: Verdict) -> str:
     if not lacks_interval(verdict):
         return ""
     if verdict.flaw is not None:
-        return _FLAWS[verdict.flaw]
+        return _NOT_FINITE
     if verdict.by_app:
         return _NO_SCORE_OF_APP if verdict.difference is None else _NO_INTERVAL_OF_APP
     return _NO_SCORE if verdict.difference is None else _NO_INTERVAL

@@ -10,7 +10,12 @@ from typing import Any
 
 
 def converted(fields: Any) -> Any:
-    """Release 0.8.0 repeated `augmented` as a `measured_by` of "task", the same as none."""
-    if isinstance(fields, dict) and fields.get("measured_by") == "task":
+    """Release 0.8.0 repeated `augmented` as a `measured_by` of "task", the same as none. It also
+    went on with an `evaluate` that ignored an argument, by which nothing was measured."""
+    if not isinstance(fields, dict):
+        return fields
+    if fields.get("flaw") in ("ignores-module", "ignores-loader"):
+        return fields | {"flaw": None, "measured_by": "nothing"}
+    if fields.get("measured_by") == "task":
         return fields | {"measured_by": None}
     return fields

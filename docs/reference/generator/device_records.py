@@ -15,7 +15,7 @@ from peer.data.dataset.card import ModelCard
 from peer.data.dataset.schema import Schema
 from peer.metrics.bag_groups import BagGroups
 from peer.metrics.groups import Answer
-from peer.metrics.verdict import Flaw, Verdict
+from peer.metrics.verdict import Verdict
 from peer.network.wire.conditions import ToldFit
 from peer.observing.findings import Finding
 from peer.storage.kept_models import KeptModel
@@ -102,7 +102,7 @@ def site_verdict() -> Record:
         "metrics": "of two classes, `sensitivity`, `specificity` and `auc`",
         "warnings": "the kinds are `constant`, `baseline`, `one-class`, `at-chance`, `kept-model` "
         "and `step-fails`",
-        "flaw": f"it is {one_of(get_args(Flaw))}",
+        "flaw": "it is `not-finite`",
         "by_app": "otherwise fair. Its `measured_by` is `evaluate`",
     }
     opening = (

@@ -13,19 +13,21 @@ from typing import Any, Final, Literal, NoReturn, Self
 import numpy as np
 from torch.utils.data import DataLoader
 
-from peer.base.logs import warn_once
 from peer.errors import UserError
 from peer.learning.ending.network import Network
 from peer.learning.measured.judge import Judge
 from peer.learning.measured.measure import Result
 
 Argument = Literal["module", "loader"]
-_NOTES: Final[dict[Argument, str]] = {
-    "module": "evaluate does not use the module that it gets, so its numbers are not those of "
-    "these models, and choose nothing; let it score its first argument",
-    "loader": "evaluate does not use the loader that it gets, and may read test data, so it "
-    "chooses nothing: no partner, no best round and no final network; let it score its second "
-    "argument",
+_REFUSALS: Final[dict[Argument, tuple[str, str]]] = {
+    "module": (
+        "evaluate does not use the module that it gets, so its numbers are not those of the models",
+        "let it score its first argument, and no global network",
+    ),
+    "loader": (
+        "evaluate does not use the loader that it gets, so it may choose by test data",
+        "let it score its second argument, and no global loader",
+    ),
 }
 _OPTIONS: Final = ("batch_size", "collate_fn", "drop_last", "num_workers", "pin_memory")
 """These attributes of a DataLoader lead to no sample, so reading them is no use of it."""
@@ -57,16 +59,11 @@ class _Unusable:
     eval = train = to = cpu = cuda = zero_grad = _prepare  # none of these scores a module
 
 
-class Ignored:
-    """Each check runs until it has an answer. `argument` is one that has proved to be ignored."""
+class ArgumentChecks:
+    """Each check runs until its argument has passed, and raises UserError if that is ignored."""
 
     def __init__(self) -> None:
-        self.argument: Argument | None = None
-        self._answered: set[Argument] = set()
-
-    def is_open(self, argument: Argument) -> bool:
-        """Tell whether a check of this argument is still needed."""
-        return self.argument is None and argument not in self._answered
+        self.open: set[Argument] = {"module", "loader"}
 
     def check_module(
         self, judge: Judge, result: Result, network: Network, initial: Network, loader: Any
@@ -74,12 +71,13 @@ class Ignored:
         """Compare the `result` of a network on a loader with that of the `initial` one."""
         if not math.isfinite(result.merit) or np.array_equal(network.vector, initial.vector):
             return
-        self._answered.add("module")
+        is_ignored = False
         with suppress(UserError):
             if _ties(result, judge.result(initial, loader)):
                 module: Any = _Unusable()
                 judge.measure.call(module, loader)
-                self._conclude("module", module)
+                is_ignored = not module.was_used
+        self._conclude("module", is_ignored=is_ignored)
 
     def check_loader(
         self, judge: Judge, result: Result, network: Network, given: Any, other: Any
@@ -87,19 +85,20 @@ class Ignored:
         """Compare a network's `result` on the `given` loader with that on an `other`, if any."""
         if not math.isfinite(result.merit):
             return
-        self._answered.add("loader")
+        is_ignored = False
         with suppress(UserError):
             if other is None or _ties(result, judge.result(network, other)):
                 loader = _Unusable()
                 if isinstance(given, DataLoader):
                     vars(loader).update({name: getattr(given, name, None) for name in _OPTIONS})
                 judge.measure.call(judge.module_of(network), loader, is_loader=False)
-                self._conclude("loader", loader)
+                is_ignored = not loader.was_used
+        self._conclude("loader", is_ignored=is_ignored)
 
-    def _conclude(self, argument: Argument, given: _Unusable) -> None:
-        if not given.was_used:
-            self.argument = argument
-            warn_once(_NOTES[argument])
+    def _conclude(self, argument: Argument, *, is_ignored: bool) -> None:
+        if is_ignored:
+            raise UserError(*_REFUSALS[argument])
+        self.open.discard(argument)
 
 
 def _ties(one: Result, other: Result) -> bool:

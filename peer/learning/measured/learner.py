@@ -32,7 +32,7 @@ from peer.learning.learner import (
     rest,
     restore,
 )
-from peer.learning.measured.ignored import Ignored
+from peer.learning.measured.ignored import ArgumentChecks
 from peer.learning.measured.judge import Judge
 from peer.learning.measured.measure import Measure, Result
 from peer.learning.measured.parts import beginning_of
@@ -64,8 +64,7 @@ class Measured(Scored):
     loader, if that can be done.
 
     Choices go by the validation loader, or else by the first batches of the training loader. The
-    test loader only gives scores. Without a `measure`, or with one that has `ignored` an argument,
-    all networks count as equally good.
+    test loader only gives scores. Without a `measure`, all networks count as equally good.
     """
 
     has_own_measure = True
@@ -83,9 +82,10 @@ class Measured(Scored):
         self.whole = whole
         self.measure = measure
         self.loaders = loaders
-        self.ignored = Ignored()
         self.validates = measure is not None and loaders.validation is not None
+        self.can_choose = self.validates
         self.can_train_alone = measure is not None
+        self._checks = ArgumentChecks()
         self._make_judge = make_judge
         self._held_out = held_out
         self._plan = plan
@@ -99,11 +99,6 @@ class Measured(Scored):
         """It is made late, since the layout may change until the learner is used."""
         assert self.measure is not None
         return self._make_judge(self.manifest, self.measure)
-
-    @property
-    def can_choose(self) -> bool:  # type: ignore[override]
-        """See `Scored`."""
-        return self.validates and not self.ignored.argument
 
     @cached_property
     def for_choices(self) -> Any:
@@ -186,21 +181,21 @@ class Measured(Scored):
         return self.judge.result(network, self.loaders.test).merit
 
     def _check_module(self, result: Result, network: Network, loader: Any) -> None:
-        if self.ignored.is_open("module"):
+        if "module" in self._checks.open:
             initial = Network(self.initial(), network.local)
-            self.ignored.check_module(self.judge, result, network, initial, loader)
+            self._checks.check_module(self.judge, result, network, initial, loader)
 
     def check_arguments(self, result: Result, network: Network, loader: Any) -> None:
-        """Find out whether `evaluate` has `ignored` the network or the loader of a result, which is
+        """Raise UserError if `evaluate` has ignored the network or the loader of a result, which is
         the test loader or one for choices. Only the use of the arguments decides that."""
         self._check_module(result, network, loader)
-        if self.ignored.is_open("loader"):
+        if "loader" in self._checks.open:
             other = self.for_choices if loader is self.loaders.test else self.loaders.test
-            self.ignored.check_loader(self.judge, result, network, loader, other)
+            self._checks.check_loader(self.judge, result, network, loader, other)
 
     def score(self, network: Network) -> float:
         """Return a network's merit on the loader `for_choices`; NaN if that cannot be measured."""
-        if self.for_choices is None or self.ignored.argument:
+        if self.for_choices is None:
             return math.nan
         try:
             result = self._result_noting_reads(network, self.for_choices)
@@ -213,7 +208,7 @@ class Measured(Scored):
             )
             return math.nan
         self.check_arguments(result, network, self.for_choices)
-        return math.nan if self.ignored.argument else result.merit
+        return result.merit
 
     def lead(self, ours: Network, theirs: Network) -> Lead:
         """See `Scored`."""
@@ -227,11 +222,9 @@ class Measured(Scored):
         def score(network: Network) -> float:
             result = self.judge.result(network, divided.loader)
             self.check_arguments(result, network, divided.loader)
-            return math.nan if self.ignored.argument else result.merit
+            return result.merit
 
         def lead(ours: Network, theirs: Network) -> Lead:
-            if self.ignored.argument:
-                return Lead(math.nan, math.nan)
             return self.judge.lead(ours, theirs, divided.loader)
 
         return HeldOut(divided.learner, score, lead)
@@ -265,8 +258,6 @@ class Measured(Scored):
             scores = [self.judge.result(form, loader).merit for form in last]
             luck = luck_of_training(lead.theirs, scores, self._plan.rounds)
         verdict = with_lead(verdict, lead, luck, self.measure.to_score)
-        if ignored := self.ignored.argument:
-            return verdict.model_copy(update={"flaw": f"ignores-{ignored}", "interval": None})
         return (
             verdict.model_copy(update={"flaw": "not-finite"}) if math.isnan(lead.size) else verdict
         )

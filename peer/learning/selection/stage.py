@@ -194,8 +194,6 @@ class SelectionStage(FinalStage[_Choice]):
         scored = self.whole
         name, best = FEDERATED, federated
         most = scored.score(federated)
-        if not scored.can_choose:  # that score has shown a flaw
-            return name, best
         scored.rest()
         for other, network in self._candidates(federated, t):
             score = scored.score(network)

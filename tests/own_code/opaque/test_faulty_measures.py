@@ -12,6 +12,7 @@ from peer.errors import UserError
 from peer.learning.measured.measure import Measure
 from peer.learning.measured.parts import SomeBatches
 from peer.learning.task_check import measure_keys
+from peer.metrics.verdict import Verdict
 from peer.metrics.verdict_text import outcome_text
 from peer.network.wire.contents import MASKED, contents_of
 from peer.plan import Plan
@@ -77,23 +78,16 @@ def finished(evaluate, *, validates=True, **keys):
 
 
 @pytest.mark.parametrize("validates", [False, True])
-def test_a_global_loader_chooses_nothing(validates):
-    def with_global(shift):
-        test = loader(40, 9, shift=shift, shuffle=True)
-        return finished(lambda module, _: hits(module, test), validates=validates)
-
-    models, verdicts, notes = with_global(0)
-    assert models == with_global(1)[0]
-    assert sum("does not use the loader" in note for note in notes) == 1
-    for verdict in verdicts:
-        assert verdict.parts == {"federated": 1.0}
-        assert "evaluate does not use the loader" in outcome_text(verdict)
+def test_a_global_loader_ends_the_run(validates):
+    test = loader(40, 9, shuffle=True)
+    with pytest.raises(UserError, match="does not use the loader"):
+        finished(lambda module, _: hits(module, test), validates=validates)
 
 
 def test_the_batch_size_is_no_use_of_the_loader():
     test = loader(40, 9).dataset
-    _, _, notes = finished(lambda module, given: hits(module, DataLoader(test, given.batch_size)))
-    assert sum("does not use the loader" in note for note in notes) == 1
+    with pytest.raises(UserError, match="does not use the loader"):
+        finished(lambda module, given: hits(module, DataLoader(test, given.batch_size)))
 
 
 def test_a_list_of_measures_is_named_before_the_missing_metric():
@@ -107,11 +101,16 @@ def test_a_mistyped_metric_gets_a_suggestion():
     assert "did you mean accuracy" in caught.value.hint
 
 
-def test_a_global_network_is_named():
+def test_a_global_network_ends_the_run():
     other = network()
-    _, verdicts, notes = finished(lambda module, data: (module.eval(), hits(other, data))[1])
-    assert sum("does not use the module" in note for note in notes) == 1
-    assert "evaluate does not use the module" in outcome_text(verdicts[0])
+    with pytest.raises(UserError, match="does not use the module"):
+        finished(lambda module, data: (module.eval(), hits(other, data))[1])
+
+
+def test_a_stored_verdict_of_such_a_function_opens_as_one_without_a_measure():
+    fields = finished(hits)[1][0].model_dump() | {"flaw": "ignores-loader", "interval": None}
+    verdict = Verdict.model_validate(fields)
+    assert (verdict.flaw, verdict.measured_by) == (None, "nothing")
 
 
 def test_honest_ties_are_no_fault():
