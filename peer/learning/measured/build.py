@@ -60,7 +60,9 @@ def opaque_learner(site: Site, sources: Sources) -> tuple[Learner, ModelCard]:
     step = step_of(train, setting)
 
     def make(loader: Any = loaders.train) -> Learner:
-        learner = OpaqueLearner(make_module, step, loader, plan, index, device=place)
+        learner = OpaqueLearner(
+            make_module, step, loader, plan, index, device=place, validation=loaders.validation
+        )
         if site.start is not None:
             learner.start_from(initial_vector(learner, site.start))
         return learner

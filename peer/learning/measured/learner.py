@@ -13,6 +13,7 @@ import numpy as np
 from peer.base.contrast import Contrast
 from peer.base.logs import warn_once
 from peer.base.names import shown
+from peer.base.rng import GLOBAL_RNG
 from peer.errors import EvaluationError, StepError, UserError
 from peer.learning.blend.candidates import INITIAL, NETWORK
 from peer.learning.blend.comparison import empty_verdict
@@ -36,8 +37,9 @@ from peer.learning.measured.ignored import ArgumentChecks
 from peer.learning.measured.judge import Judge
 from peer.learning.measured.measure import Measure, Result
 from peer.learning.measured.parts import beginning_of
+from peer.learning.opaque.counting import counting, samples_given, samples_in
 from peer.learning.opaque.learner import OpaqueLearner
-from peer.learning.opaque.loaders import Loaders, length_of, samples_in
+from peer.learning.opaque.loaders import Loaders, length_of
 from peer.learning.selection.scored import HeldOut, Scored
 from peer.learning.selection.verdicts import luck_of_training, with_lead
 from peer.metrics.verdict import Verdict
@@ -89,6 +91,7 @@ class Measured(Scored):
         self._make_judge = make_judge
         self._held_out = held_out
         self._plan = plan
+        self._test_samples = samples_given(loaders.test)  # of a stream, known once it is scored
         self._checked_without: list[str] = []
         self._read: set[str] | None = None  # see `peer.learning.idle`
         # The merit of w_0, the noise in it, and the best merit that a choice has seen.
@@ -159,12 +162,14 @@ class Measured(Scored):
         loader = self.loaders.test
         if self.measure is None or loader is None:
             return UNTESTED
-        result = self._result_noting_reads(network, loader)
+        with GLOBAL_RNG, counting(None if self._test_samples else loader) as passes:
+            result = self._result_noting_reads(network, loader)
+        self._test_samples = self._test_samples or max(passes, default=None)
         if not math.isfinite(result.merit):
             warn_once(f"a model's {self.measure.headline.name} is not finite, so it has no score")
         self._check_module(result, network, loader)
         scores = self.measure.scores(result)
-        scores.samples = samples_in(loader)
+        scores.samples = self._test_samples
         return scores
 
     def _result_noting_reads(self, network: Network, loader: Any) -> Result:
@@ -239,11 +244,13 @@ class Measured(Scored):
     ) -> Verdict | None:
         """See `Scored`. A site without a measure gets a verdict that says so."""
         if self.measure is None:
-            return empty_verdict(self._plan, samples_in(self.loaders.test), "nothing")
+            return empty_verdict(self._plan, self._test_samples, "nothing")
         if alone is None:
             return None
         loader = self.loaders.test
-        verdict = empty_verdict(self._plan, samples_in(loader), "evaluate")
+        if self._test_samples is None:
+            self.test_scores(final)
+        verdict = empty_verdict(self._plan, self._test_samples, "evaluate")
         has_common_tests = self._plan.data != OWN and self._plan.partition.kind != "sites"
         verdict = verdict.model_copy(update={"shared": has_common_tests or None})
         if loader is None:
@@ -284,7 +291,7 @@ class Measured(Scored):
         # As under LoRA, a model that ends in a frozen layer may do well without any training.
         if loader is None or not last.requires_grad:
             return Lead(math.nan, math.nan), None
-        return self.judge.lead(network, untrained, loader), samples_in(loader)
+        return self.judge.lead(network, untrained, loader), samples_given(loader)
 
     def note_alone(self, failure: UserError | None, t: int) -> None:
         """See `Scored`. After round T, a failing step ends no device."""

@@ -20,7 +20,8 @@ from peer.data.dataset.dataset import Array
 from peer.errors import EvaluationError, UserError
 from peer.learning.learner import Scores
 from peer.learning.measured.parts import half_of
-from peer.learning.opaque.loaders import length_of, samples_in
+from peer.learning.opaque.counting import samples_in
+from peer.learning.opaque.loaders import length_of
 from peer.learning.task_check import UNNAMED, asking_for_metric, metric_name, nearest_name
 from peer.metrics.headline import headline_named, headline_of
 from peer.metrics.rows import MetricRow

@@ -10,7 +10,6 @@ import torch
 from torch import nn
 
 from peer.base.files.shelf import set_aside
-from peer.base.logs import warn_once
 from peer.base.rng import Purpose, integer_seed
 from peer.compute.device import CPU
 from peer.compute.frozen_base import placed
@@ -21,7 +20,7 @@ from peer.errors import UserError
 from peer.learning.learner import ATTRIBUTES, STEP, THAWED, UNTESTED, LocalState, Scores, Vector
 from peer.learning.modules.buffers import tell_of_buffers
 from peer.learning.modules.weights import UNROUNDED, Weights, manifest_of, not_finite_at_start
-from peer.learning.opaque.loaders import is_keyed, length_of, samples_in
+from peer.learning.opaque.counting import counting, samples_given, stream_in
 from peer.learning.training.own_step.attributes import Attributes
 from peer.learning.training.own_step.step import OwnStep
 from peer.plan import Plan
@@ -32,7 +31,7 @@ _MODES: Final = f"{STEP}modes"
 
 class OpaqueLearner:
     """Trains the module that `make` returns on a `device`, by a `step` on a `loader`, at peer
-    `index`.
+    `index`. The loader may hold the site's `validation` loader, which is not trained on.
 
     No other network uses this module, and nothing scores it: see `peer.learning.measured`. So all
     that the step leaves on it is there in the next round, whether it can be stored or not. Making
@@ -50,6 +49,7 @@ class OpaqueLearner:
         index: int,
         *,
         device: torch.device = CPU,
+        validation: Any = None,
     ) -> None:
         self._make = make
         self._device = device
@@ -63,13 +63,9 @@ class OpaqueLearner:
         self._bind(None, plan.training.buffers)
         if loader is not None:
             tell_of_buffers(self._module, self.manifest.local, plan.training.buffers)
-        batches = None if is_keyed(loader) else length_of(loader)
-        self.samples = samples_in(loader) or batches or 1
-        if loader is not None and samples_in(loader) is None:
-            warn_once(
-                "the training loader has no dataset with a length, so where sites are weighed by "
-                "their samples, this one counts by its batches, or as one"
-            )
+        samples = samples_given(loader, without=validation)
+        self.samples = samples or 1
+        self._stream = None if samples else stream_in(loader)  # it is counted in its first round
 
     def _bind(self, frozen_names: Collection[str] | None, buffers: Sequence[str]) -> None:
         self.manifest = manifest_of(self._module, frozen_names, buffers)
@@ -108,8 +104,10 @@ class OpaqueLearner:
                 part.training = bool(mode)
 
         seed = integer_seed(self._seed, Purpose.DROPOUT, index=self._index, t=t)
-        with seeded(seed), self._weights.watching_frozen():
+        with seeded(seed), self._weights.watching_frozen(), counting(self._stream) as passes:
             has_trained = self._step.run(lambda: self._loader, t, load_weights)
+        if any(passes):
+            self.samples, self._stream = max(passes), None
         local = self._weights.local_state()
         if not has_trained:
             return model.copy()

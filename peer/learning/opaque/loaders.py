@@ -148,18 +148,6 @@ def _check_names_function(sources: Sources) -> None:
         )
 
 
-def samples_in(loader: Any) -> int | None:
-    """Return the number of samples of a pass, as far as a loader tells it without one. Of anything
-    but a DataLoader, a Dataset or an array, that is None."""
-    batcher = getattr(loader, "batch_sampler", None)
-    counted = (
-        getattr(batcher, "sampler", None),
-        getattr(loader, "dataset", None),
-        loader if is_dataset(loader) or is_array(loader) else None,
-    )
-    return next((count for count in map(length_of, counted) if count is not None), None)
-
-
 def is_dataset(given: Any) -> bool:
     """Tell whether it is a Dataset of torch or of Hugging Face, whose items are single samples."""
     return any(kind.__name__ == "Dataset" for kind in type(given).__mro__)

@@ -13,13 +13,7 @@ from peer.base.rng import GLOBAL_RNG
 from peer.base.sources import Sources, is_object
 from peer.data.dataset.card import ModelCard
 from peer.errors import UserError
-from peer.learning.opaque.loaders import (
-    Loaders,
-    check_all_sites,
-    length_of,
-    samples_in,
-    site_loaders,
-)
+from peer.learning.opaque.loaders import Loaders, check_all_sites, length_of, site_loaders
 from peer.learning.task_check import check_measured_plan
 from peer.plan import Plan
 from peer.runtime.data.data_source import DataSource, blaming_data
@@ -94,4 +88,6 @@ def _lengths_now(sources: Sources, plan: Plan, index: int) -> tuple[int | None, 
 
 
 def _lengths_of(loaders: Loaders) -> tuple[int | None, ...]:
+    from peer.learning.opaque.counting import samples_in  # it imports torch
+
     return tuple(samples_in(loader) or length_of(loader) for loader in loaders)

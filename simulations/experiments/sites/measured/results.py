@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from peer.learning.opaque.loaders import samples_in
+from peer.learning.opaque.counting import samples_given
 from peer.learning.training.tasks import Metrics
 from peer.metrics.rows import MetricRow
 from peer.plan.methods import ALONE, AUTO
@@ -31,8 +31,8 @@ class MeasuredResults(Results):
 
     def __init__(self, first: MeasuredTrial) -> None:
         loaders = [*map(first.loaders, range(first.plan.n))]
-        trained = [samples_in(site.train) for site in loaders]
-        tested = [samples_in(site.test) for site in loaders]
+        trained = [samples_given(site.train, without=site.validation) for site in loaders]
+        tested = [samples_given(site.test) for site in loaders]
         super().__init__(first, [trained, tested])
         self._validating = sum(site.validation is not None for site in loaders)
         tests = [getattr(site.test, "dataset", site.test) for site in loaders]
