@@ -127,9 +127,14 @@ def attached(trainer: Any, module: Any, datamodule: Any = None) -> Iterator[None
         yield
 
 
+def _configures_model(module: Any) -> bool:
+    """Lightning has that hook from 2.1 on."""
+    return hasattr(module, "configure_model") and is_users(module.configure_model)
+
+
 def make_layers(module: Any) -> None:
     """Let a LightningModule make the layers of its `configure_model`, since w_0 needs them."""
-    if library_of(module) and is_users(module.configure_model):
+    if library_of(module) and _configures_model(module):
         with attached(new_trainer(module, Setting()), module):
             module.configure_model()
 
@@ -157,7 +162,7 @@ def set_up(trainer: Any, stage: str, datamodule: Any, **loaders: Any) -> list[An
         stack.enter_context(lent(trainer._signal_connector, register_signal_handlers=nothing))
         # These hooks have run already.
         stack.enter_context(lent(trainer._callback_connector, _attach_model_callbacks=nothing))
-        if is_users(module.configure_model):
+        if _configures_model(module):
             stack.enter_context(lent(module, configure_model=nothing))
         if datamodule is not None:
             stack.enter_context(lent(datamodule, prepare_data=nothing, setup=nothing))

@@ -109,7 +109,8 @@ class Login:
         if not letters or len(federation) > 64:
             raise UserError(f"{federation!r} is not the name of a federation", example)
         tls = parts.scheme == "mqtts"
-        host, port = parse_address(f"{parts.hostname}:{port or (TLS_PORT if tls else PORT)}")
+        written = f"[{parts.hostname}]" if ":" in parts.hostname else parts.hostname
+        host, port = parse_address(f"{written}:{port or (TLS_PORT if tls else PORT)}")
         if password is not None and not tls and not is_loopback(host):
             raise UserError(
                 f"the password would go to {host} in clear text", "use mqtts://, or no password"

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import socket
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager
 
@@ -49,6 +50,9 @@ async def metrics_served(address: HostPort, look: Look) -> AsyncIterator[None]:
     )
     registry.register(PeersCollector(look, asyncio.get_running_loop()))
     try:
+        # On Windows the library's server would share a port that is taken, and this one does not.
+        family = socket.getaddrinfo(address.host, address.port)[0][0]
+        socket.create_server((address.host, address.port), family=family).close()
         server, thread = start_http_server(address.port, address.host, registry)
     except OSError as error:
         raise UserError(
