@@ -179,7 +179,10 @@ def infer_task(data: Sources | str, roles: TablePlan, device: str = "cpu") -> tu
     if roles.positive:
         return "classification", wording.flag("positive") + " makes two classes"
     _, request = reader_of(sources)
-    request = replace(request, roles=roles.model_copy(update={"text": ()}), targets="number")
+    # No base is loaded for this, and the label does not depend on the texts.
+    options = {name: value for name, value in request.options.items() if name != "text"}
+    roles = roles.model_copy(update={"text": ()})
+    request = replace(request, options=options, roles=roles, targets="number")
     read = read_object if spec.startswith(HELD) else table_files
     is_own = sources.model is not None and not str(sources.texts.model).startswith(HUB)
     request = replace(request, model=CUSTOM, as_written=is_own, infers_task=True, device=device)
