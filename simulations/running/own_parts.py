@@ -59,6 +59,12 @@ def modules_by_path(sources: Sources) -> list[str]:
     return [path[0] for path in paths if path is not None and not is_library(path[0])]
 
 
+def data_function(sources: Sources) -> str | None:
+    """Return the import path of the sources' data without its options, if they are a function."""
+    is_path = isinstance(sources.data, str) and _import_path(sources.data, DATA) is not None
+    return sources.data.partition("#")[0] if is_path else None
+
+
 def _import_path(text: str, argument: str) -> tuple[str, str] | None:
     """Return the module and the attribute that a text names, if it is an import path."""
     module, _, rest = text.removesuffix(BARE).partition("#")[0].partition(":")

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
+from functools import cache, partial
 from pathlib import Path
 from typing import Self
 
@@ -24,10 +25,12 @@ from simulations.running.checkpoints import discard_checkpoint
 from simulations.running.maker import ComputeOptions
 from simulations.running.own_parts import fingerprints, method_part, own_parts
 from simulations.running.run import check_out, is_finished
+from simulations.running.sample_digests import samples_digest
 
 INPUTS = "inputs.json"
 """The file of a run directory that has the fingerprints of all that the run was made of."""
 _PLAN = "the plan"
+_SAMPLES = "the samples"
 _VERSION = "the version of panmesh"
 _FORMAT = "format"
 
@@ -68,6 +71,7 @@ class StudyFolder:
         self._overwrite = overwrite
         self._arguments = ["overwrite"] if from_python else []
         self._parts = fingerprints(own_parts(compute.sources, own_methods()), reads_files=True)
+        self._samples = cache(partial(samples_digest, compute.sources))
         self._unmade: dict[Path, Inputs] = {}
         self._outdated: set[Path] = set()
         self._has_made_one = False
@@ -132,9 +136,11 @@ class StudyFolder:
         return {name: digest for name, digest in self._parts.items() if name not in unused}
 
     def _inputs_of(self, run: Wanted) -> Inputs:
+        samples = self._samples(run.plan.n)
         return {
             _PLAN: run.plan.fingerprint,
             **self._parts_of([run.plan.method]),
+            **({} if samples == "" else {_SAMPLES: samples}),
             **run.further,
             "device": self._compute.device,
         }
@@ -150,7 +156,7 @@ class StudyFolder:
         stored, inputs = _stored(folder), self._inputs_of(run)
         if opaque := [name for name, digest in inputs.items() if digest is None]:
             unknown = f"whether {opaque[0]} has changed cannot be told"
-            raise _refusal(folder, f"and {unknown}, as it cannot be pickled")
+            raise _refusal(folder, f"and {unknown}, as it cannot be pickled or read")
         # A part that only one of the two has is a difference, too.
         absent: dict[str, str | None] = dict.fromkeys([*inputs, *stored])
         if changed := _changed({**absent, **stored}, {**absent, **inputs}):
