@@ -8,7 +8,7 @@ and notices a single corrected label.
 from __future__ import annotations
 
 import zlib
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
 from operator import length_hint
@@ -57,24 +57,31 @@ def note_glance(sources: Sources, data: Any) -> None:
             sources.scans[_WHOLE] = _glance_at(data, is_whole=True)
 
 
-def has_other_samples(sources: Sources, path: str, *, is_whole: bool = False) -> bool:
-    """Look at the sources' object, or call their function, whose import `path` may be given.
+def present_data(sources: Sources, path: str) -> Any:
+    """Return the sources' object, or call their function, whose import `path` may be given."""
+    data = sources.data if is_object(sources.data) else import_data_function(path)
+    return data() if callable(data) else data
+
+
+def has_other_samples(
+    sources: Sources, data_now: Callable[[], Any], *, is_whole: bool = False
+) -> bool:
+    """Tell whether `data_now` gives other samples than the sources had at their last reading.
 
     Both a new failure and its end count as a change.
     """
     before: _Glance | None = sources.scans.get(_WHOLE if is_whole else _GLANCE)
-    now = _glance_now(sources, path, is_whole=is_whole)
+    now = _glance_now(data_now, is_whole=is_whole)
     if before is None or now is None or now.lengths != before.lengths:
         return now != before
     # Data that are shuffled or drawn anew at every call have not changed by that.
-    return now != before and now == _glance_now(sources, path, is_whole=is_whole)
+    return now != before and now == _glance_now(data_now, is_whole=is_whole)
 
 
-def _glance_now(sources: Sources, path: str, *, is_whole: bool) -> _Glance | None:
+def _glance_now(data_now: Callable[[], Any], *, is_whole: bool) -> _Glance | None:
     # The function may seed a global generator, by which another peer of this process trains.
     with GLOBAL_RNG, suppress(UserError), user_code_errors("data"):
-        data = sources.data if is_object(sources.data) else import_data_function(path)
-        return _glance_at(data() if callable(data) else data, is_whole=is_whole)
+        return _glance_at(data_now(), is_whole=is_whole)
     return None
 
 
@@ -92,7 +99,7 @@ def _parts(data: Any) -> Iterator[Any]:
         for part in data.values() if isinstance(data, Mapping) else data:
             yield from _parts(part)
     elif hasattr(data, "batch_sampler"):  # the length of a DataLoader counts its batches
-        yield from (data.dataset, data.sampler)
+        yield from (data.dataset, getattr(data.sampler, "indices", data.sampler))
     else:
         yield data
 

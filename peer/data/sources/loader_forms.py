@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import sys
+import zlib
 from collections.abc import Iterable, Iterator, Mapping, MappingView, Sequence, Set
+from contextlib import AbstractContextManager
 from typing import Any
 
 from peer.data.sources.tabular import is_frame
@@ -31,6 +33,15 @@ def loaders_in(site: Any) -> tuple[Any, ...]:
             "give (train, test), or other samples to validate",
         )
     return parts
+
+
+def seeded_for_data(function: Any, *arguments: int) -> AbstractContextManager[None]:
+    """Seed the global generators for a call of a data function, so that a random split repeats in
+    every call and process. Each site's number, as in `loaders(3)`, has draws of its own."""
+    from peer.compute.seeding import seeded  # it imports torch
+
+    numbers = [own for own in (*getattr(function, "args", ()), *arguments) if type(own) is int]
+    return seeded(zlib.crc32(str(numbers).encode()))
 
 
 def have_same_samples(first: Any, second: Any) -> bool:

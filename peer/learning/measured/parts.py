@@ -104,6 +104,28 @@ def divided_for_trial(loader: Any, rng: np.random.Generator) -> tuple[Any, Any] 
     return _of_samples(loader, rest, shuffles=shuffles), _of_samples(loader, held)
 
 
+def samples_of(loader: Any) -> tuple[Any, Sequence[int]]:
+    """Return the Dataset of a loader, and the numbers of the samples that it takes; none unless
+    torch's own samplers choose these. Of (train, validation), the first counts."""
+    if isinstance(loader, tuple) and loader and isinstance(loader[0], torch_data.DataLoader):
+        return samples_of(loader[0])
+    if is_dataset(loader) or is_array(loader):
+        return loader, range(length_of(loader) or 0)
+    sampler = getattr(getattr(loader, "batch_sampler", None), "sampler", None)
+    if type(sampler) is torch_data.SubsetRandomSampler:
+        return loader.dataset, [*map(int, sampler.indices)]
+    if _batches_single_samples(loader) or type(sampler) is torch_data.WeightedRandomSampler:
+        return loader.dataset, range(len(loader.dataset))
+    return None, ()
+
+
+def with_only(loader: Any, places: Sequence[int]) -> Any:
+    """Return a loader like this one with only some `places` of its `samples_of`."""
+    dataset, numbers = samples_of(loader)
+    kept = [numbers[place] for place in places]
+    return _some_samples(dataset, kept) if dataset is loader else _of_samples(loader, kept)
+
+
 def jackknives(loader: Any) -> Iterator[list[Any]]:
     """Yield ways to divide a loader, the best one first. Each way is a list of loaders, of which
     each lacks one group. An `evaluate` may use its loader so that only a later way changes it."""

@@ -10,11 +10,13 @@ from peer.base.names import printable, shown
 from peer.base.sources import Sources, is_object
 from peer.base.user_code import import_data_function, takes, user_code_errors
 from peer.compute.lightning.datamodules import is_datamodule, loaders_in
-from peer.data.sources.loader_forms import have_same_samples
+from peer.data.sources.loader_forms import have_same_samples, seeded_for_data
 from peer.errors import UserError
 from peer.plan import Plan
 from peer.wording import flag
 
+IN_USE = "loaders in use"
+"""The key in `Sources.scans` of what a device has kept of its loaders."""
 _FORMS = "give (train, test) or (train, validation, test), as loaders or any other iterables"
 
 
@@ -24,6 +26,13 @@ class Loaders(NamedTuple):
     train: Any
     validation: Any = None
     test: Any = None
+
+    def changed(self, **loaders: Any) -> Loaders:
+        """Return these loaders with some others, and with their DataModule if they have one."""
+        other = self._replace(**loaders)
+        if isinstance(other, _OfDataModule):
+            other.datamodule = datamodule_of(self)
+        return other
 
 
 class _OfDataModule(Loaders):
@@ -76,6 +85,8 @@ def site_loaders(sources: Sources, plan: Plan, index: int) -> Loaders:
     The data are those of one site, a dict or a list of all sites' data, or a function or its import
     path that returns either. A function of one argument gets the index.
     """
+    if IN_USE in sources.scans:
+        return sources.scans[IN_USE]  # type: ignore[no-any-return]
     data = _given(sources, index)
     if _lists_sites(data, plan):
         return loaders_once(sources, data[index], f"data[{index}]")
@@ -132,7 +143,7 @@ def _called(sources: Sources, index: int) -> Any:
     arguments = () if takes(function, 0) else (index,)
     key = ("result of", str(sources.texts.data).replace("{index}", str(index)), *arguments)
     if key not in sources.scans:
-        with user_code_errors("data: the function failed"):
+        with user_code_errors("data: the function failed"), seeded_for_data(function, *arguments):
             sources.scans[key] = function(*arguments)
     return sources.scans[key]
 

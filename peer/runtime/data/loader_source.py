@@ -1,5 +1,5 @@
-"""The data of a live peer whose step and `evaluate` are the user's: loaders, which nobody else
-iterates. Their lengths are all that is known of them.
+"""The data of a live peer whose step and `evaluate` are the user's: loaders, whose samples
+are read only to tell whether they have changed.
 """
 
 from __future__ import annotations
@@ -7,22 +7,19 @@ from __future__ import annotations
 import copy
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final
 
-from peer.base.rng import GLOBAL_RNG
-from peer.base.sources import Sources, is_object
+from peer.base.sources import Sources
 from peer.data.dataset.card import ModelCard
+from peer.data.loading.reading import takes_changes
+from peer.data.sources.growth import note_glance
 from peer.errors import UserError
-from peer.learning.opaque.loaders import Loaders, check_all_sites, length_of, site_loaders
+from peer.learning.opaque.loaders import IN_USE, Loaders, check_all_sites, length_of, site_loaders
 from peer.learning.task_check import check_measured_plan
 from peer.plan import Plan
 from peer.runtime.data.data_source import DataSource, blaming_data
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import Checkpoint
 from peer.storage.owner.known_table import Size
-
-_LENGTHS: Final = "lengths of loaders"
-"""The key in `Sources.scans` of the lengths that the loaders had at their last reading."""
 
 
 class LoaderSource(DataSource):
@@ -38,7 +35,10 @@ class LoaderSource(DataSource):
 
     def read_alone(self, index: int) -> None:
         """Do as `read` does."""
+        # These import torch.
+        from peer.learning.opaque.counting import samples_in
         from peer.learning.training.own_step.step import check_plan_for_step
+        from peer.runtime.data.loader_sides import without_trained
 
         plan, sources = self._plan, self._settings.sources
         check_measured_plan(plan, sources)
@@ -48,8 +48,13 @@ class LoaderSource(DataSource):
         if not self.is_own:
             check_all_sites(sources, plan)
             return
-        lengths = sources.scans[_LENGTHS] = _lengths_of(loaders)
-        self._check_size("data", Size(rows=sum(length or 0 for length in lengths)))
+        note_glance(sources, loaders)
+        lengths = (samples_in(loader) or length_of(loader) or 0 for loader in loaders)
+        self._check_size("data", Size(rows=sum(lengths)))
+        if takes_changes(plan) and not self._is_trial and IN_USE not in sources.scans:
+            with blaming_data():
+                sources.scans[IN_USE], sides = without_trained(loaders, self._state.sides())
+            self._state.keep_sides(sides)
         if self._on_table is not None:
             self._on_table(plan, lambda: None)
 
@@ -59,7 +64,9 @@ class LoaderSource(DataSource):
 
     def fits(self, index: int, card: ModelCard) -> bool:  # noqa: ARG002
         """Tell whether the user's function gives loaders."""
-        return _lengths_now(self._settings.sources, self._plan, index) is not None
+        with suppress(UserError):
+            return bool(loaders_now(self._settings.sources, self._plan, index))
+        return False
 
 
 def kind_of_source(settings: PeerSettings) -> Callable[..., DataSource]:
@@ -67,27 +74,6 @@ def kind_of_source(settings: PeerSettings) -> Callable[..., DataSource]:
     return LoaderSource if settings.sources.is_opaque else DataSource
 
 
-def has_other_lengths(sources: Sources, plan: Plan, index: int) -> bool:
-    """Call the data function anew, and tell whether its loaders have other lengths than at the last
-    reading. Both a new failure and its end count as a change.
-
-    Loaders of the same lengths are not taken: a function that splits at random would bring test
-    samples into the training.
-    """
-    before: tuple[int | None, ...] | None = sources.scans.get(_LENGTHS)
-    return _lengths_now(sources, plan, index) != before
-
-
-def _lengths_now(sources: Sources, plan: Plan, index: int) -> tuple[int | None, ...] | None:
-    if callable(sources.data) or not is_object(sources.data):
-        sources = copy.copy(sources)  # it has no scans, which hold the function's last result
-    # The function may seed a global generator, by which another peer of this process trains.
-    with GLOBAL_RNG, suppress(UserError):
-        return _lengths_of(site_loaders(sources, plan, index))
-    return None
-
-
-def _lengths_of(loaders: Loaders) -> tuple[int | None, ...]:
-    from peer.learning.opaque.counting import samples_in  # it imports torch
-
-    return tuple(samples_in(loader) or length_of(loader) for loader in loaders)
+def loaders_now(sources: Sources, plan: Plan, index: int) -> Loaders:
+    """Return the loaders that the data function gives if it is called anew. Raises UserError."""
+    return site_loaders(copy.copy(sources), plan, index)  # a copy has no scans

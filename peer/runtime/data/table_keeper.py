@@ -24,7 +24,7 @@ from peer.data.dataset.card import ModelCard, with_order_of
 from peer.data.dataset.dataset import Dataset
 from peer.data.dataset.splits import keep_sides
 from peer.data.loading.reading import takes_changes
-from peer.data.sources.growth import forget_reading, has_other_samples, watch
+from peer.data.sources.growth import forget_reading, has_other_samples, present_data, watch
 from peer.data.sources.objects import Form, form_of
 from peer.data.sources.registry import SOURCES, reader_of
 from peer.errors import ConsentError, StateError, UserError
@@ -39,7 +39,7 @@ from peer.runtime.data.data_source import (
     UnusableDataError,
     prior_of,
 )
-from peer.runtime.data.loader_source import has_other_lengths, kind_of_source
+from peer.runtime.data.loader_source import kind_of_source, loaders_now
 from peer.runtime.health.slow_start import stay_away
 from peer.runtime.owner.last_data import absolute_spec
 from peer.settings import PeerSettings
@@ -88,17 +88,15 @@ def are_known(state: Path, spec: str | None) -> bool:
 class FunctionWatch:
     """Tells when sources that `can_grow` must be read again. Use it in the thread that reads.
 
-    All samples are looked at once in `renewal` rounds, however long that takes. `look` tells
-    whether the data have changed, in place of a glance at their samples.
+    All samples are looked at once in `renewal` rounds, however long that takes. `data_now` gives
+    them anew, and by default it is the sources' object or function.
     """
 
     def __init__(
-        self, sources: Sources, renewal: int, look: Callable[[], bool] | None = None
+        self, sources: Sources, renewal: int, data_now: Callable[[], Any] | None = None
     ) -> None:
         self._sources = sources
-        path = reader_of(sources)[1].argument
-        self._differs = look or partial(has_other_samples, sources, path)
-        self._differs_at_all = look or partial(has_other_samples, sources, path, is_whole=True)
+        self._data_now = data_now or partial(present_data, sources, reader_of(sources)[1].argument)
         self._is_function = callable(sources.data) or not is_object(sources.data)
         self._renewal = renewal
         self._rounds = 0  # since the last look at all samples
@@ -122,7 +120,7 @@ class FunctionWatch:
     def _look(self) -> bool:
         began = time.monotonic()
         is_whole = self._rounds >= self._renewal
-        has_changed = self._differs_at_all() if is_whole else self._differs()
+        has_changed = has_other_samples(self._sources, self._data_now, is_whole=is_whole)
         now = time.monotonic()
         self._due = now + max(LEAST_REST, REST_PER_SECOND * (now - began))
         if is_whole or has_changed:
@@ -164,12 +162,11 @@ class TableKeeper:
         self._has_news = False  # whether a look has found usable rows that no learner has yet
 
     def follow(self, settings: PeerSettings) -> None:
-        """Take the settings once it is known whose measure decides. Of opaque ones, only the
-        lengths of the loaders are watched."""
+        """Take the settings once it is known whose measure decides."""
         self._settings = settings
         if self._goes_on and (sources := settings.sources).is_opaque:
-            look = partial(has_other_lengths, sources, self._plan, self._index)
-            self._function = FunctionWatch(sources, self._plan.periods.every, look)
+            data_now = partial(loaders_now, sources, self._plan, self._index)
+            self._function = FunctionWatch(sources, self._plan.periods.every, data_now)
 
     async def first_reading(self, read: Callable[[], Item], router: Router) -> Item:
         """Return what `read` does, as soon as the table lets it.

@@ -2,6 +2,7 @@
 
 import torch
 from torch.nn import functional
+from torch.utils import data
 
 from tests.own_code.opaque import programs
 from tests.own_code.opaque.programs import hits, site
@@ -20,6 +21,13 @@ def loaders(index):
     if (count := TRAINING_SAMPLES.get(index, 48)) is None:
         raise OSError("the share is gone")
     return site(index, train=count)
+
+
+def latest(index):
+    """Split the 80 samples of a moving window at random."""
+    first = TRAINING_SAMPLES.get(index, 0)
+    window = data.Subset(programs.loader(200, index).dataset, range(first, first + 80))
+    return tuple(data.DataLoader(part, 8) for part in data.random_split(window, [40, 40]))
 
 
 def validated(index):

@@ -86,6 +86,22 @@ async def test_loaders_that_grow_fail_and_shrink(tmp_path, samples):
         await world.until(lambda: a.rounds.learner.samples == 6)
 
 
+async def test_loaders_of_the_same_length_are_taken_and_test_no_trained_sample(tmp_path, samples):
+    def inputs(side):
+        dataset = getattr(a.rounds.learner.whole.loaders, side).dataset
+        return {float(x[0]) for x, _ in dataset}
+
+    async with World(tmp_path, **BY_HITS, pace="60s") as world:
+        a, _ = (join(world, name, data=f"{HERE}:latest({i})") for i, name in enumerate("ab"))
+        await world.until(lambda: a.has_model)
+        trained = inputs("train")
+        samples[0] = 20
+        await world.until(lambda: inputs("train") != trained)
+        assert len(inputs("train")) == 40
+        assert 10 < len(inputs("test")) < 40
+        assert not inputs("test") & trained
+
+
 async def test_devices_with_and_without_evaluate_learn_together(tmp_path):
     async with World(tmp_path, model="custom", light=False) as world:
         a = join(world, "a", evaluate=f"{HERE}:accuracy")
