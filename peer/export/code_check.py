@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, cast
 
@@ -19,6 +20,7 @@ if TYPE_CHECKING:
     from peer.learning.training.code_probes import Prober
 
 _MARK: Final = "probe"
+_OTHER_OUTPUTS: Final = "gives other outputs for the same input and weights"
 
 
 def prober_of(learner: Learner, card: ModelCard) -> Prober:
@@ -45,18 +47,15 @@ def probe_of_model(
     return prober.first_probe(model) if like is None else prober.probe(model, like.input)
 
 
-def needed_attributes(learner: Learner, card: ModelCard, model: Vector) -> list[str]:
-    """Return the attributes that a step has set on a user's module with the weights `model` [e].
+def needed_attributes(
+    learner: Learner, card: ModelCard, model: Vector, names: list[str]
+) -> list[str]:
+    """Return the `names` of attributes that a step has set on a module with weights `model` [e].
 
     There are none if the module's probe is the same without them, as with a mere counter.
     """
     whole = cast(Learner, innermost(learner))
-    state = {} if card.factory is None else local_state(whole)
-    if ATTRIBUTES not in state:
-        return []
-    from peer.learning.training.own_step.attributes import names_in
-
-    names = names_in(state[ATTRIBUTES])
+    state = local_state(whole)
     probe = probe_of_model(learner, card, model) if names else None
     if probe is None or not any(probe.answers):
         return names
@@ -78,13 +77,18 @@ def check_same_code(stored: CodeProbe, present: CodeProbe | None, source: Path |
     """Raise OtherCodeError unless the model of a `source` still has its `stored` probe."""
     if present is None or present.is_like(stored):
         return
+    if any(present.answers):
+        raise _other_code(source, _OTHER_OUTPUTS)
+    raise _other_code(
+        source, "raises an error for made-up inputs that the other took, so it cannot be checked"
+    )
+
+
+def _other_code(source: Path | str, evidence: str) -> OtherCodeError:
     hint = "use the code that it was trained with"
     if isinstance(source, Path) and source.is_dir():
         hint += "; or lift any pin, and start the peer and any server again with the new code"
-    evidence = "gives other outputs for the same input and weights"
-    if not any(present.answers):
-        evidence = "raises an error for made-up inputs that the other took, so it cannot be checked"
-    raise OtherCodeError(
+    return OtherCodeError(
         f"the model of {source} was trained with other code: this module {evidence}", hint
     )
 
@@ -92,7 +96,14 @@ def check_same_code(stored: CodeProbe, present: CodeProbe | None, source: Path |
 def check_model(
     learner: Learner, card: ModelCard, model: Vector, stored: CodeProbe | None, source: Path | str
 ) -> None:
-    """Raise OtherCodeError unless `model` [e] gives the outputs of its `stored` probe, if any."""
+    """Raise OtherCodeError unless `model` [e] gives the outputs of its `stored` probe, if any. An
+    opaque learner has its own record of answers. Raises ValueError if that is damaged."""
+    if card.is_opaque:
+        from peer.learning.measured.build import opaque_module
+        from peer.learning.opaque.answers import has_other_answers
+
+        if has_other_answers(local_state(learner), partial(opaque_module, card)):
+            raise _other_code(source, _OTHER_OUTPUTS)
     if stored is not None:
         check_same_code(stored, probe_of_model(learner, card, model, stored), source)
 

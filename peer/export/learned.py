@@ -51,9 +51,9 @@ from peer.export.own_code import remember_code, with_code
 from peer.export.python_terms import in_python_terms
 from peer.learning.blend.blend import SINGLE, single_in
 from peer.learning.blend.network_cost import NetworkCost
-from peer.learning.idle import idle_in, without_idle
+from peer.learning.idle import attributes_read, idle_in, reminder_of, without_idle
 from peer.learning.learner import (
-    ATTRIBUTES,
+    RECORDS,
     Learner,
     LocalState,
     WithOutputs,
@@ -66,7 +66,7 @@ from peer.learning.training.tasks import task_of
 from peer.plan.catalog import LANGUAGE_MODEL
 from peer.storage.checkpoint import Checkpoint, share_frozen
 from peer.storage.made_alone import MARK
-from peer.storage.model_files import attributes_apart
+from peer.storage.model_files import beside_weights, file_form, scaled_last_layers
 from peer.wording import flag
 
 if TYPE_CHECKING:
@@ -193,30 +193,38 @@ class LearnedModel:
 
     @property
     def arrays(self) -> LocalState:
-        """The model's tensors by name: its weights, and integers if it has any. A PanmeshWarning
-        gives the scale of a regression's label, if `network()` has that and these lack it.
+        """The model's tensors by name: its weights, and integers if it has any. They answer in the
+        label's unit, and a PanmeshWarning gives the scale where no weights can take that in.
         A note names the attributes that a training step has set, which these lack, too."""
         self._note_attributes("the arrays are")
         if warning := _scale_warning(self.card):
             warnings.warn(warning, PanmeshWarning, stacklevel=2)
         arrays = self._arrays()
+        arrays |= scaled_last_layers(arrays, self.card)
         return {name: own.copy() if is_set_aside(own) else own for name, own in arrays.items()}
 
     def _arrays(self) -> LocalState:
         with self._lock:
             named = model_tensors(self._learner, self.checkpoint.exported, self.checkpoint.local)
-        return {name: own for name, own in named.items() if name not in (SINGLE, ATTRIBUTES)}
+        return {n: own for n, own in named.items() if n not in (SINGLE, *RECORDS)}
 
     def _note_attributes(self, subject: str) -> None:
         if lack := self._lack_of_weights:
             warn_once(f"{subject} only the weights, {lack}")
 
     @cached_property
-    def _lack_of_weights(self) -> str:
-        """What a module lacks if it gets only this model's weights; "" if nothing."""
+    def _needed_attributes(self) -> list[str]:
+        """What a module lacks if it gets only this model's weights."""
+        if self.card.factory is None:
+            return []
         with self._lock, plain_torch():
-            names = needed_attributes(self._learner, self.card, self.checkpoint.exported)
-        if not names:
+            names = attributes_read(self._learner, self.checkpoint.local)
+            return needed_attributes(self._learner, self.card, self.checkpoint.exported, names)
+
+    @property
+    def _lack_of_weights(self) -> str:
+        """Says what the `_needed_attributes` are; "" without any."""
+        if not (names := self._needed_attributes):
             return ""
         return (
             f"without {shown(names)}, which the training step has set on the module; the network() "
@@ -455,14 +463,16 @@ class LearnedModel:
         write(self._forms.traceable(), self.card, out)
 
     def _write_safetensors(self, out: Path) -> None:
-        metadata = self._marks() | attributes_apart(self.checkpoint.local)[1]
+        local = self.checkpoint.local
+        records = {name: local[name] for name in RECORDS if name in local}
+        arrays, metadata = file_form(self._arrays() | records, self.card)
+        metadata |= self._marks()
         if self._single is not None:
             metadata[SINGLE_MARK] = self._single.model_dump_json()
-        arrays = self._arrays()
         names = self._forms.tied_names()
-        tied = {name: arrays[first] for name, first in names.items() if first in arrays}
-        write_output(out, save(_in_c_order(arrays | tied), metadata=metadata), mode=OWNER_ONLY)
-        self._note_attributes("load_state_dict takes from an export")
+        arrays |= {name: arrays[first] for name, first in names.items() if first in arrays}
+        arrays |= reminder_of(self._needed_attributes)
+        write_output(out, save(_in_c_order(arrays), metadata=metadata), mode=OWNER_ONLY)
 
     @property
     def has_adapter(self) -> bool:
@@ -548,7 +558,7 @@ class OpaqueModel(LearnedModel):
 def _scale_warning(card: ModelCard) -> str | None:
     """Return the warning for whoever takes tensors that lack the scale of `network()`."""
     calling, target = card.calling, card.label_scale
-    if not card.network_has_unit or calling is None or target is None or calling.unit == "label":
+    if not beside_weights(card) or calling is None or target is None:
         return None
     from peer.data.sources.own_module.label_unit import scale_of  # it imports torch
 

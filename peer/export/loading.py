@@ -29,7 +29,7 @@ from peer.export.learned import (
 from peer.export.own_code import with_code
 from peer.learning.blend.blend import SINGLE
 from peer.learning.flower.arrays import LAYOUT
-from peer.learning.learner import ATTRIBUTES, Learner, LocalState, frozen_tensors, restore
+from peer.learning.learner import RECORDS, Learner, LocalState, frozen_tensors, restore
 from peer.learning.personal import PartlyPersonal
 from peer.learning.task_check import TASK_METRICS
 from peer.plan.catalog import HUB
@@ -94,8 +94,9 @@ def model_in(
     learner, checkpoint = with_weights_of(checkpoint, learner, state)
     if (probes := checkpoint.probes) is not None:
         check_same_code(probes.of_code, of_code, state)
-        check_model(learner, card, checkpoint.exported, probes.of_model, state)
+    of_model = None if probes is None else probes.of_model
     try:
+        check_model(learner, card, checkpoint.exported, of_model, state)
         return learned_model(learner, card, checkpoint, device)
     except ValueError:
         raise _other_layout(state) from None
@@ -178,7 +179,8 @@ def _own_model_of_tensors(
         learned = model_of_tensors(card, tensors, plan, t, device=device)
         frozen = {} if card.is_opaque else frozen_tensors(learned._learner)
         tied = learned._forms.tied_names()
-        if learned._arrays().keys() == tensors.keys() - {SINGLE, ATTRIBUTES, *tied} and all(
+        names = tensors.keys() - {SINGLE, *RECORDS, *tied}
+        if learned._arrays().keys() == names and all(
             np.array_equal(weights, tensors[name]) for name, weights in frozen.items()
         ):
             return learned

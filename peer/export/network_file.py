@@ -17,9 +17,11 @@ from peer.errors import PanmeshWarning, UserError
 from peer.export.answers.origin import without_federation
 from peer.export.answers.printing import beside_network
 from peer.export.learned import LearnedModel
+from peer.learning.idle import reminder_of
 from peer.learning.learner import ATTRIBUTES
 from peer.learning.modules.handing_back import scale_of_hook
 from peer.learning.training.own_step.attributes import names_in
+from peer.storage.model_files import beside_weights
 from peer.wording import either
 
 
@@ -34,6 +36,8 @@ def write_network(learned: LearnedModel, out: Path) -> list[str]:
         state = learned.network().state_dict()
     for name in names_in(learned.checkpoint.local.get(ATTRIBUTES)):
         state.pop(name, None)  # a buffer that the step has added, which a new module would refuse
+    reminders = reminder_of([*learned._needed_attributes, *beside_weights(card)])
+    state |= {name: torch.from_numpy(empty) for name, empty in reminders.items()}
     write_output(out, _content(state), mode=OWNER_ONLY)
     lines = []
     if lack := learned._lack_of_weights:

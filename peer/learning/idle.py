@@ -7,7 +7,7 @@ request. The user's `evaluate` shows what a prediction reads, and without one `f
 from __future__ import annotations
 
 import json
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from typing import Any, Final
 
 import numpy as np
@@ -16,7 +16,7 @@ from peer.base.logs import warn_once
 from peer.base.names import shown
 from peer.learning.learner import (
     ATTRIBUTES,
-    MAKING,
+    READ,
     Learner,
     LocalState,
     Vector,
@@ -26,8 +26,13 @@ from peer.learning.learner import (
     model_tensors,
 )
 
-READ: Final = f"{MAKING}read"
-"""The names that `evaluate` has read of those that could be idle, as a JSON list."""
+REMINDER: Final = "only panmesh.load_model restores "
+"""Begins the name of an empty tensor, for which `load_state_dict` refuses a model's file."""
+
+
+def reminder_of(needs: Sequence[str]) -> LocalState:
+    """Return the `REMINDER` of what a model needs beside its weights; nothing without any."""
+    return {REMINDER + ", ".join(needs): np.zeros(0, np.uint8)} if needs else {}
 
 
 def read_record(names: Collection[str]) -> LocalState:
@@ -59,12 +64,25 @@ def left_by_training(learner: Learner, state: LocalState) -> list[str]:
 def idle_in(learner: Learner, state: LocalState) -> list[str]:
     """Return those of `left_by_training` that no prediction is known to read. The learner must
     have that `state`. There are none where nothing has shown what a prediction reads."""
-    if not (names := left_by_training(learner, state)):
+    names = left_by_training(learner, state)
+    read = _read_of(names, learner, state)
+    return [name for name in names if name not in read]
+
+
+def attributes_read(learner: Learner, state: LocalState) -> list[str]:
+    """Return the attributes in a learner's local `state` that a prediction may read."""
+    if ATTRIBUTES not in state:
         return []
+    from peer.learning.training.own_step.attributes import names_in  # it imports torch
+
+    return _read_of(names_in(state[ATTRIBUTES]), learner, state)
+
+
+def _read_of(names: list[str], learner: Learner, state: LocalState) -> list[str]:
     read, whole = read_in(state), innermost(learner)
-    if hasattr(whole, "read_by_forward"):
+    if names and hasattr(whole, "read_by_forward"):
         read = (read or set()) | whole.read_by_forward(names)
-    return [] if read is None else [name for name in names if name not in read]
+    return [name for name in names if read is None or name in read]
 
 
 def without_idle(tensors: LocalState, learner: Learner, idle: Collection[str]) -> LocalState:
@@ -87,7 +105,7 @@ def tensors_for_file(learner: Learner, model: Vector, *, with_state: bool) -> Lo
     state = local_state(learner)
     if (app := app_in(learner)) is not None:
         return app.exported(model, state, with_state=with_state)
-    tensors = model_tensors(learner, model, state)
+    tensors = model_tensors(learner, model, state) | reminder_of(attributes_read(learner, state))
     if with_state or not (idle := idle_in(learner, state)):
         return tensors
     warn_once(

@@ -44,6 +44,12 @@ STEP = "step/"
 """Prefix of the state of the optimisers that a user's training step keeps."""
 ATTRIBUTES = f"{STEP}attributes"
 """The bytes of what that step has set on the module beside its tensors."""
+ANSWERS = f"{STEP}answers"
+"""The bytes by which other code is noticed; see `peer.learning.opaque.answers`."""
+READ = f"{STEP}read"
+"""The names of attributes and buffers that `evaluate` has read, as a JSON list."""
+RECORDS = (ATTRIBUTES, ANSWERS, READ)
+"""What a model has beside its tensors."""
 APP_CONTEXT = f"{STEP}flower.context"
 """The tensor that has a Flower app's `context.state`, as Flower's protobuf."""
 TRAINED_TWICE = 1 << 22
@@ -156,7 +162,7 @@ class Manifest:
 
 def _is_added(name: str) -> bool:
     """Tell whether a name of the local state belongs to the model, although no manifest has it."""
-    return name == ATTRIBUTES or name.startswith((FINAL, THAWED))
+    return name in RECORDS or name.startswith((FINAL, THAWED))
 
 
 class _ScoreFields(NamedTuple):

@@ -11,16 +11,16 @@ import hashlib
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from safetensors import SafetensorError, safe_open
+from safetensors import SafetensorError
 
 from peer.base.files.tensor_file import tensor_file
 from peer.base.logs import warn_once
 from peer.data.dataset.card import ModelCard, card_for_others, card_text, read_card
 from peer.errors import UserError
-from peer.learning.learner import FINAL, STEP, LocalState, in_real_numbers
+from peer.learning.learner import ATTRIBUTES, FINAL, STEP, LocalState, in_real_numbers
 from peer.learning.task_check import task_kind
 from peer.plan import Plan
-from peer.storage.model_files import ATTRIBUTES_MARK
+from peer.storage.model_files import read_model_file
 from peer.storage.run_directory import MAX_START, START
 
 _HINT: Final = "peer export --out model.safetensors writes one"
@@ -40,14 +40,13 @@ class Start(NamedTuple):
         if export.stat().st_size > MAX_START:
             raise UserError(f"{export} has over {MAX_START >> 30} GiB: too large to start from")
         try:
-            with safe_open(export, framework="numpy") as file:
-                metadata = file.metadata() or {}
-                card = card_for_others(read_card(metadata["card"], export))
-                names = [n for n in file.keys() if not n.startswith((FINAL, STEP))]  # noqa: SIM118
-                tensors = in_real_numbers({name: file.get_tensor(name) for name in names})
+            stored, metadata = read_model_file(export)
+            card = card_for_others(read_card(metadata["card"], export))
+            weights = {n: own for n, own in stored.items() if not n.startswith((FINAL, STEP))}
+            tensors = in_real_numbers(weights)
         except (OSError, SafetensorError, KeyError, TypeError, ValueError):
             raise UserError(f"{export} is not a safetensors file of peer export", _HINT) from None
-        if ATTRIBUTES_MARK in metadata:
+        if ATTRIBUTES in stored:
             warn_once(
                 f"the federation starts from the weights of {export} alone: what a training step "
                 "has set on the module belongs to one site, and each site's step sets it anew"

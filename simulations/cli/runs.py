@@ -47,14 +47,7 @@ from simulations.running.maker import ComputeOptions, PopulationMaker
 from simulations.running.ray_cluster import RayCluster, RayOptions
 from simulations.running.ray_whole_run import needs_one_node, run_on_one_node
 from simulations.running.reuse import StudyFolder, Wanted
-from simulations.running.run import (
-    changed,
-    check_out,
-    kept_in,
-    note_attributes,
-    run_population,
-    run_processes,
-)
+from simulations.running.run import changed, check_out, kept_in, run_population, run_processes
 from simulations.running.study import remark_on
 from simulations.scenarios.laboratory import beyond_laboratory
 from simulations.scenarios.run_scenario import Isolation, refuse_threat, run_real, run_scenario
@@ -292,7 +285,6 @@ def _conclude(
         print(*summary_lines(headline, summary["verdicts"]), sep="\n")
     for line in app_text.summary_lines(summary):
         print(line)
-    note_attributes(out)
     print(f"Summary:  {out / SUMMARY}")
     with on_ctrl_c(partial(kept_in, out)):
         print(f"Report:   {write_report(out, animate=animate)[0]}")

@@ -142,13 +142,15 @@ class ComputeOptions:
         self, plan: Plan, engine: object = None, dataset: Dataset | None = None
     ) -> dict[str, str]:
         """Return the metadata that make exports of a run's models, where the bare weights are not
-        the model: with a pretrained base, and for a module with a step or `evaluate`.
+        the model: with a pretrained base, and for a module with a step, `evaluate` or a label's
+        scale.
 
         The run's `engine` or `dataset` saves a reading of the data. Raises UserError.
         """
         texts = self.sources.texts
         has_own_code = texts.step is not None or texts.evaluate is not None
-        if not (uses_base(plan, texts.model) or (texts.model is not None and has_own_code)):
+        needs_card = has_own_code or plan.task.kind == "regression"
+        if not (uses_base(plan, texts.model) or (texts.model is not None and needs_card)):
             return {}
         from peer.export.learned import export_marks
         from simulations.engine.pool import Engine  # it imports torch

@@ -16,14 +16,13 @@ from bootstrap.coordinator.store import FILE as COORDINATOR
 from bootstrap.methods.cfl.tree_store import TREE, TreeStore
 from bootstrap.methods.exchanges import ClusterRounds
 from bootstrap.registry.index_registry import FILE as REGISTRY
-from peer.base.logs import warn_once
 from peer.errors import FederationError, UserError
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM
 from peer.plan.mistakes import describe, meant_key
 from peer.runtime.start.plan_check import check_plan
-from peer.storage.run_directory import INTERRUPTED, METRICS, MODELS, PLAN, SUMMARY, read_json
+from peer.storage.run_directory import INTERRUPTED, METRICS, PLAN, SUMMARY, read_json
 from peer.storage.runs.rows import final_rows, read_metrics, read_topology
 from peer.storage.runs.writer import RunWriter
 from peer.storage.state import IDENTITY
@@ -273,7 +272,7 @@ def run_population(
             for i, model in enumerate(population.exported):
                 writer.write_model(i, population.tensors(i, model), marks)
             for i, model in enumerate(population.models if _has_common_network(plan) else ()):
-                writer.write_common(i, population.manifest.unflatten(model))
+                writer.write_common(i, population.manifest.unflatten(model), marks)
         extra: dict[str, Any] = {**traffic(plan, last), "products": compute.precision}
         extra |= making.crossing
         extra |= compute.sources.flower.summary if compute.sources.flower else {}
@@ -290,23 +289,6 @@ def _has_common_network(plan: Plan) -> bool:
     """Tell whether the sites share the whole of a user's module."""
     is_shared = not (plan.traits.is_alone or plan.epsilon or plan.keeps_part_of_network)
     return plan.model == CUSTOM and is_shared
-
-
-def note_attributes(run: Path) -> None:
-    """Say how to load the models of a run directory, if the weights are not all of them."""
-    from safetensors import safe_open
-
-    from peer.storage.model_files import ATTRIBUTES_MARK
-
-    for path in (run / MODELS).glob("peer-*.safetensors"):
-        with safe_open(path, framework="numpy") as file:
-            if ATTRIBUTES_MARK in (file.metadata() or {}):
-                warn_once(
-                    "load_state_dict takes only the weights from the files in models/, without "
-                    "what the training step has set on the module; "
-                    "panmesh.load_model(FILE, model=...).network() has all of it"
-                )
-                return
 
 
 def wants_models(plan: Plan, models: bool | None) -> bool:

@@ -86,9 +86,9 @@ def test_all_forms_of_a_live_model_have_the_fitted_mean(tmp_path):
     assert peer.score == (model.predict(x) == y.numpy()).mean() > 0.9
     assert (model.network()(x).argmax(1) == y).float().mean() > 0.9
 
-    with collected_warnings() as notes:
-        model.export(tmp_path / "model.safetensors")
-    assert any("only the weights, without mean," in note for note in notes)
+    model.export(tmp_path / "model.safetensors")
+    with pytest.raises(RuntimeError, match="load_model restores mean"):
+        Centring().load_state_dict(load_file(tmp_path / "model.safetensors"))
     exported = panmesh.load_model(tmp_path / "model.safetensors", model=Centring)
     for other in (exported, pickle.loads(pickle.dumps(model))):
         assert np.array_equal(other.scores(x), model.scores(x))

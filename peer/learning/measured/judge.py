@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Collection, Sequence
-from typing import Any
+from contextlib import nullcontext
+from typing import Any, NamedTuple
 
 import numpy as np
 import torch
@@ -21,13 +22,22 @@ from peer.data.dataset.dataset import Array
 from peer.errors import UserError
 from peer.learning.ending.lead import Lead, Spread
 from peer.learning.ending.network import Network
-from peer.learning.learner import ATTRIBUTES, Manifest
+from peer.learning.learner import ATTRIBUTES, LocalState, Manifest
 from peer.learning.measured.measure import Measure, Result
 from peer.learning.measured.parts import jackknives
 from peer.learning.modules.reads import noting_reads
 from peer.learning.modules.weights import Weights
+from peer.learning.opaque.answers import Call, noting_calls, record_of
 from peer.learning.training.own_step.attributes import Attributes
 from peer.metrics.difference import LEAST_UNITS
+
+
+class Watched(NamedTuple):
+    """See `Judge.watched_result`."""
+
+    result: Result
+    read: set[str]
+    answers: LocalState
 
 
 class Judge:
@@ -67,14 +77,16 @@ class Judge:
         """Return what `evaluate` makes of a network on a loader. Raises UserError."""
         return self.measure.of(self.module_of(network), loader)
 
-    def result_and_reads(
-        self, network: Network, loader: Any, names: Collection[str]
-    ) -> tuple[Result, set[str]]:
+    def watched_result(
+        self, network: Network, loader: Any, names: Collection[str], *, notes_calls: bool
+    ) -> Watched:
         """Return the `result`, and which of the module's attributes and buffers of some `names`
-        `evaluate` has read for it."""
+        `evaluate` has read for it. If it `notes_calls`, there is the `record_of` these, too."""
         module = self.module_of(network)
-        with noting_reads(module, names) as read:
-            return self.measure.of(module, loader), read
+        watching = noting_calls(module) if notes_calls else nullcontext(list[Call]())
+        with noting_reads(module, names) as read, watching as calls:
+            result = self.measure.of(module, loader)
+        return Watched(result, read, record_of(calls, self._make))
 
     def module_of(self, network: Network) -> nn.Module:
         """Return the one module that is measured, as a network.

@@ -22,7 +22,10 @@ from peer.learning.ending.network import Network, model_part
 from peer.learning.ending.renewals import UNITS_OF_LEARNING
 from peer.learning.idle import left_by_training, read_in, read_record
 from peer.learning.learner import (
+    ANSWERS,
+    ATTRIBUTES,
     MAKING,
+    READ,
     UNTESTED,
     Learner,
     LocalState,
@@ -42,6 +45,7 @@ from peer.learning.opaque.learner import OpaqueLearner
 from peer.learning.opaque.loaders import Loaders, length_of
 from peer.learning.selection.scored import HeldOut, Scored
 from peer.learning.selection.verdicts import luck_of_training, with_lead
+from peer.learning.training.own_step.attributes import names_in
 from peer.metrics.verdict import Verdict
 from peer.plan import Plan
 from peer.plan.catalog import OWN
@@ -94,6 +98,8 @@ class Measured(Scored):
         self._test_samples = samples_given(loaders.test)  # of a stream, known once it is scored
         self._checked_without: list[str] = []
         self._read: set[str] | None = None  # see `peer.learning.idle`
+        self._answers: LocalState = {}
+        self._notes_calls = isinstance(whole, OpaqueLearner)  # once, as the code may be new
         # The merit of w_0, the noise in it, and the best merit that a choice has seen.
         self._scale: tuple[float, float, float] | None = None
 
@@ -174,12 +180,16 @@ class Measured(Scored):
 
     def _result_noting_reads(self, network: Network, loader: Any) -> Result:
         known = self._read or set()
-        unread = [name for name in left_by_training(self, network.local) if name not in known]
-        if not unread:
+        left = [*left_by_training(self, network.local), *names_in(network.local.get(ATTRIBUTES))]
+        unread = sorted(set(left) - known)
+        if not (unread or self._notes_calls):
             return self.judge.result(network, loader)
-        result, read = self.judge.result_and_reads(network, loader, unread)
-        self._read = known | read
-        return result
+        watched = self.judge.watched_result(network, loader, unread, notes_calls=self._notes_calls)
+        if unread:
+            self._read = known | watched.read
+        if self._notes_calls:
+            self._answers, self._notes_calls = watched.answers, False
+        return watched.result
 
     def test_score(self, network: Network) -> float:
         """See `Scored`."""
@@ -362,11 +372,16 @@ class Measured(Scored):
         """Return the state of `whole`, the scale of the losses, and what `evaluate` has read."""
         scale = {} if self._scale is None else {_SCALE: np.array(self._scale)}
         read = {} if self._read is None else read_record(self._read)
-        return local_state(self.whole) | scale | read
+        return local_state(self.whole) | scale | read | self._answers
 
     def restore(self, state: LocalState) -> None:
         """Take over a `local_state`. Raises ValueError for that of another model."""
-        restore(self.whole, {n: own for n, own in state.items() if not n.startswith(MAKING)})
+        restore(
+            self.whole,
+            {n: v for n, v in state.items() if not n.startswith((MAKING, ANSWERS, READ))},
+        )
+        if self._notes_calls and ANSWERS in state:
+            self._answers = {ANSWERS: state[ANSWERS]}
         self._scale = tuple(state[_SCALE].tolist()) if _SCALE in state else None
         self._read = read_in(state)
 

@@ -92,18 +92,24 @@ def made_up_weights(manifest: Manifest, initial: Vector) -> Vector:
         tensor = tensors[entry.name]
         if not tensor.size:
             continue
-        draws = np.random.RandomState(zlib.crc32(entry.name.encode())).uniform(-1, 1, entry.shape)
-        if not entry.trainable:
-            # Statistics begin as all zeros or all ones. Other buffers are tables of the code.
-            if tensor.min() == tensor.max():
-                tensor += 0.2 + 0.1 * draws
-        elif tensor.ndim > 1:
-            tensor[...] = draws * math.sqrt(3 * len(tensor) / tensor.size)  # keeps the variance
-        elif "bias" in entry.name:
-            tensor[...] = 0.1 * draws
-        else:  # a gain, as that of a normalisation
-            tensor[...] = 1 + 0.3 * draws
+        if entry.trainable:
+            tensor[...] = made_up_tensor(entry.name, entry.shape)
+        # Statistics begin as all zeros or all ones. Other buffers are tables of the code.
+        elif tensor.min() == tensor.max():
+            tensor += 0.2 + 0.1 * _draws(entry.name, entry.shape)
     return vector
+
+
+def made_up_tensor(name: str, shape: tuple[int, ...]) -> _Array:
+    """Return the made-up values of a trained tensor."""
+    draws = _draws(name, shape)
+    if len(shape) > 1:
+        return draws * math.sqrt(3 * shape[0] / max(1, draws.size))  # keeps the variance
+    return 0.1 * draws if "bias" in name else 1 + 0.3 * draws  # a gain, as in a normalisation
+
+
+def _draws(name: str, shape: tuple[int, ...]) -> _Array:
+    return np.asarray(np.random.RandomState(zlib.crc32(name.encode())).uniform(-1, 1, shape))
 
 
 def muted(manifest: Manifest, model: Vector) -> Vector:

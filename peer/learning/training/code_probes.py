@@ -97,7 +97,7 @@ class Prober:
     ) -> tuple[Answer | None, ...]:
         outputs = self._outputs(self._module(model), input, batches)
         nearby = self._outputs(self._module(jiggled(model)), input, batches, is_jiggled=True)
-        return tuple(map(_answer, outputs, nearby))
+        return tuple(map(answer_of, outputs, nearby))
 
     def _module(self, model: Vector) -> nn.Module:
         module = self._learner.module(model)
@@ -169,7 +169,7 @@ def _with(numbers: tuple[int, ...], place: int, number: int) -> tuple[int, ...]:
     return tuple(number if at == place else own for at, own in enumerate(numbers))
 
 
-def _answer(outputs: torch.Tensor | None, nearby: torch.Tensor | None) -> Answer | None:
+def answer_of(outputs: torch.Tensor | None, nearby: torch.Tensor | None) -> Answer | None:
     """Return the answer of some outputs [n]. `nearby` are those of the `jiggled` run."""
     if outputs is None or nearby is None or outputs.shape != nearby.shape or not len(outputs):
         return None

@@ -138,24 +138,35 @@ class RunWriter:
     ) -> None:
         """Write the final model of a peer by the names of its tensors, with further metadata
         `marks`. `read_model_file` returns them, with the attributes. Raises StateError."""
-        from peer.base.files.tensor_file import tensor_file
-        from peer.storage.model_files import attributes_apart
+        self._write_tensors(MODELS, index, tensors, {"plan": self.plan.digest, **(marks or {})})
 
-        tensors, attributes = attributes_apart(tensors)
-        metadata = RUN.metadata | {"plan": self.plan.digest, **(marks or {}), **attributes}
-        path = self.path / MODELS / f"peer-{index:03}.safetensors"
+    def write_common(
+        self, index: int, tensors: LocalState, marks: Mapping[str, str] | None = None
+    ) -> None:
+        """Write the weights that a peer has shared in its last round. Of the `marks` of its model,
+        the file gets none. Raises StateError."""
+        self._write_tensors(COMMON, index, tensors, marks or {}, keeps_marks=False)
+
+    def _write_tensors(
+        self,
+        folder: str,
+        index: int,
+        tensors: LocalState,
+        marks: Mapping[str, str],
+        *,
+        keeps_marks: bool = True,
+    ) -> None:
+        from peer.base.files.tensor_file import tensor_file
+        from peer.data.dataset.card import read_card
+        from peer.storage.model_files import file_form
+
+        path = self.path / folder / f"peer-{index:03}.safetensors"
+        card = read_card(marks["card"], path) if "card" in marks else None
+        tensors, metadata = file_form(tensors, card)
+        metadata |= RUN.metadata | dict(marks if keeps_marks else {})
         with storing(path):
             path.parent.mkdir(exist_ok=True)
             write_atomically(path, tensor_file(tensors, metadata), mode=OWNER_ONLY)
-
-    def write_common(self, index: int, tensors: LocalState) -> None:
-        """Write the weights that a peer has shared in its last round. Raises StateError."""
-        from peer.base.files.tensor_file import tensor_file
-
-        path = self.path / COMMON / f"peer-{index:03}.safetensors"
-        with storing(path):
-            path.parent.mkdir(exist_ok=True)
-            write_atomically(path, tensor_file(tensors, RUN.metadata), mode=OWNER_ONLY)
 
     def write_traffic(self, traffic: Mapping[str, Any]) -> None:
         """Replace traffic.json: nested mappings of byte counts, by direction and message kind."""

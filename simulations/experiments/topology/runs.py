@@ -24,7 +24,6 @@ from simulations.running.fingerprints import fingerprint
 from simulations.running.maker import PopulationMaker
 from simulations.running.own_parts import DATA, fingerprints, own_parts
 from simulations.running.reuse import StudyFolder, Wanted
-from simulations.running.run import note_attributes
 from simulations.running.run_tasks import RunTask
 from simulations.running.study import Variant
 from simulations.scenarios.backends import PROCESSES
@@ -116,8 +115,6 @@ def make_trials(runs: Sequence[Run], workers: int | None, *, overwrite: bool) ->
 def _read_trial(run: Run) -> Trial:
     """Return what a finished run has left in its folder. Raises UserError."""
     task, graph, line = run
-    if task.has_out:
-        note_attributes(task.folder)
     return Trial(
         graph=graph.name,
         nodes=graph.nodes,

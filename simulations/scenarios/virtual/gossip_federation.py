@@ -268,11 +268,11 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
             case program.Confer(t):
                 _ = peer.snapshots[t].account  # computes its own training, if nothing else has
                 peer.heard = {}
-                self._answer(peer, {j: told for j in sorted(heard) if (told := heard[j].account)})
+                self._answer(peer, {j: own for j in sorted(heard) if (own := heard[j].account)})
             case program.Compare(t) if heard:
                 asked = {j: snapshot.content for j, snapshot in heard.items()}
-                own = peer.snapshots[t].content
-                self._answer(peer, own.similarities(asked, peer.work.learner, t))
+                content = peer.snapshots[t].content
+                self._answer(peer, content.similarities(asked, peer.work.learner, t))
             case program.Compare():
                 self._answer(peer, {})
             case program.Pull(t, neighbours):

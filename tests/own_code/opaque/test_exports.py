@@ -107,11 +107,9 @@ def test_an_export_and_a_pickle_give_the_same_network(trained, tmp_path):
         load_model(tmp_path / "model.safetensors", model=programs.network)
 
 
-def test_load_state_dict_takes_an_export_and_the_model_of_a_run(trained, tmp_path):
+def test_load_state_dict_names_what_it_cannot_take_of_an_export_or_a_run(trained, tmp_path):
     plan, tensors, _, models = trained
-    with collected_warnings() as notes:
-        models[0].export(tmp_path / "model.safetensors")
-    assert len(notes) == 1 and "only the weights, without mean," in notes[0]
+    models[0].export(tmp_path / "model.safetensors")
     assert "without mean," in write_network(models[0], tmp_path / "net.safetensors")[0]
     with RunWriter(tmp_path / "run", plan) as writer:
         writer.write_model(0, tensors[0])
@@ -119,7 +117,8 @@ def test_load_state_dict_takes_an_export_and_the_model_of_a_run(trained, tmp_pat
     network = models[0].network()
     for file in (tmp_path / "model.safetensors", tmp_path / "net.safetensors", of_run):
         plain = Awkward()
-        plain.load_state_dict(load_file(file), strict=True)
+        keys = plain.load_state_dict(load_file(file), strict=False)
+        assert keys == ([], ["only panmesh.load_model restores mean"])
         plain.mean = network.mean
         assert torch.equal(plain(X), network(X))
     again = model_of_tensors(models[0].card, read_model_file(of_run)[0], plan.digest, 3)
