@@ -13,6 +13,8 @@ from torch.utils._python_dispatch import TorchDispatchMode
 
 from peer.system.linux.pages import drop_pages
 
+_AT_ONCE = 1 << 21
+
 
 def fingerprint(tensor: Tensor) -> str:
     """Return what differs once a tensor has changed, also through `.data`."""
@@ -26,7 +28,10 @@ def fingerprint(tensor: Tensor) -> str:
         content = (ctypes.c_char * dense.nbytes).from_address(dense.data_ptr())
         return xxhash.xxh3_64_hexdigest(content)
     values = values.dequantize() if values.is_quantized else values
-    return repr(values.sum(dtype=torch.promote_types(values.dtype, torch.float64)).item())
+    # torch converts all values before it adds them, so a large tensor goes in parts.
+    parts = torch.split(values.reshape(-1), _AT_ONCE) if is_plain else [values]
+    wide = torch.promote_types(values.dtype, torch.float64)
+    return repr(torch.stack([part.sum(dtype=wide) for part in parts]).sum().item())
 
 
 def traces_of_writes(module: nn.Module) -> list[object]:

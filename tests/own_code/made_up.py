@@ -8,15 +8,26 @@ from torch import nn
 from torch.utils.data import DataLoader, TensorDataset
 
 import panmesh
+from peer.data.sources.own_module import trial_runs
+from peer.learning.opaque import answers
 from peer.learning.training import code_probes
 
 SITES = ("north", "south")
 
 
+def _is_called_by(*modules):
+    callers = {frame.f_globals.get("__name__") for frame, _ in traceback.walk_stack(None)}
+    return any(module.__name__ in callers for module in modules)
+
+
 def is_probed():
     """Tell whether a `forward` is being given the made-up input of its code's probe."""
-    frames = traceback.walk_stack(None)
-    return any(frame.f_globals.get("__name__") == code_probes.__name__ for frame, _ in frames)
+    return _is_called_by(code_probes, answers)
+
+
+def is_tried():
+    """Tell whether it is being given an input that may be wrong, and so must be on the CPU."""
+    return is_probed() or _is_called_by(trial_runs)
 
 
 def network(inputs, outputs, *after):

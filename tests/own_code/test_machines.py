@@ -17,7 +17,7 @@ import panmesh
 from peer.cli.main import app
 from peer.export.serving.routes import ModelServer, answers
 from peer.learning.build import prepare
-from tests.own_code.made_up import is_probed
+from tests.own_code.made_up import is_tried
 from tests.support.torch_settings import all_settings
 
 pytestmark = [
@@ -39,7 +39,7 @@ class Net(nn.Module):
         self.layers = nn.Sequential(nn.Linear(4, 6), nn.Tanh(), nn.BatchNorm1d(6), nn.Linear(6, 2))
 
     def forward(self, x):
-        if not is_probed():  # which happens on the CPU
+        if not is_tried():  # which happens on the CPU
             SEEN_ON.add(x.device.type)
         return self.layers(x)
 

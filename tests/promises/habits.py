@@ -9,7 +9,7 @@ import gc
 import torch
 from torch import nn
 
-from tests.own_code.made_up import is_probed
+from tests.own_code.made_up import is_tried
 from tests.promises.task import CLASSES, FEATURES, SEED
 
 _USED_ROWS = [*range(8000, 8000 + FEATURES)]
@@ -250,5 +250,5 @@ class Watching(Plain):
         return front
 
     def _note(self, x):
-        if not is_probed():  # which happens on the CPU
+        if not is_tried():  # which happens on the CPU
             self.places.add(x.device.type)

@@ -2,8 +2,9 @@
 
 The CPU computes everything, and a set of storages counts as the memory of "cuda:0". As with CUDA,
 tensors of two devices do not combine, NumPy needs `cpu()` first, a generator serves one device, and
-the GPU has random numbers of its own. It shows nothing of kernels, rounding, memory or speed, and
-reaches no other process.
+the GPU has random numbers of its own. After an index out of range, CUDA refuses every call. The
+kind mps has no float64, and resizes no storage. It shows nothing of kernels, rounding, memory or
+speed, and reaches no other process.
 """
 
 from __future__ import annotations
@@ -29,7 +30,11 @@ _ACROSS_DEVICES = {
 _INDEXING = {"__getitem__", "__setitem__", "index_put", "index_put_"}
 _OF_SEQUENCES = {"_pack_padded_sequence", "_pad_packed_sequence", "lstm", "gru", "rnn_tanh"}
 _DRAWING = re.compile("rand|dropout|normal|uniform|bernoulli|multinomial|attention|lstm|gru|rnn")
+_OUT_OF_RANGE = re.compile("index out of range in self|out of bounds")
+_ASSERT = "CUDA error: device-side assert triggered"
+_OF_THE_HOST = {"shape", "dtype", "size", "dim", "ndim", "numel", "requires_grad", "layout"}
 _RealGenerator = torch.Generator
+_real_resize = torch.UntypedStorage.resize_
 
 
 class _AnyGenerator(type(_RealGenerator)):
@@ -83,6 +88,7 @@ class StandInGpu(TorchFunctionMode):
         self.calls: set[str] = set()
         self.memory: WeakSet[torch.UntypedStorage] = WeakSet()
         self.generator = _RealGenerator()
+        self.has_asserted = False
 
     def holds(self, tensor: Tensor) -> bool:
         return _storage_of(tensor) in self.memory
@@ -142,13 +148,27 @@ class StandInGpu(TorchFunctionMode):
             raise RuntimeError(f"Expected another device type for the generator of {name}")
         if not on_gpu:
             return func(*args, **kwargs)
+        if self.has_asserted and name not in _OF_THE_HOST:
+            raise RuntimeError(_ASSERT)
         self.calls.add(name)
         with ExitStack() as stack:
             if name == "backward":
                 stack.enter_context(_Backward(self))
             elif generator is None and _DRAWING.search(name):
                 stack.enter_context(self._drawing())
-            return self.take(func(*args, **kwargs), operands)
+            try:
+                return self.take(func(*args, **kwargs), operands)
+            except (IndexError, RuntimeError) as error:
+                is_in_kernel = len(operands) > 1 and _OUT_OF_RANGE.search(str(error))
+                if not (is_in_kernel and self.device.type == "cuda"):
+                    raise
+                self.has_asserted = True
+                raise RuntimeError(_ASSERT) from error
+
+    def resize(self, storage: torch.UntypedStorage, size: int) -> torch.UntypedStorage:
+        if self.device.type == "mps" and storage in self.memory:
+            raise RuntimeError("UntypedStorage.resize_: got unexpected device type mps")
+        return _real_resize(storage, size)
 
     def _check_devices(self, name: str, args: Any, operands: list[Tensor]) -> None:
         """Beside the GPU's tensors, the CPU may only give single numbers, indices and copies."""
@@ -228,8 +248,7 @@ class _Backward(TorchDispatchMode):
 
 @contextmanager
 def stand_in_gpu(kind: str = "cuda") -> Iterator[StandInGpu]:
-    """Give one GPU to this thread, and to the threads that start during the block. One of the
-    `kind` mps has no float64."""
+    """Give one GPU to this thread, and to the threads that start during the block."""
     # Optimisers import it late, and it would remember the replaced functions for good.
     import torch._dynamo
 
@@ -246,6 +265,7 @@ def stand_in_gpu(kind: str = "cuda") -> Iterator[StandInGpu]:
         patch.setattr(torch.backends.mps, "is_available", lambda: kind == "mps")
         # Memory of an earlier stand-in is not that of this one.
         patch.setattr("peer.compute.frozen_base._HELD", WeakValueDictionary())
+        patch.setattr(torch.UntypedStorage, "resize_", lambda own, size: gpu.resize(own, size))  # noqa: PLW0108 - it must bind
         patch.setattr(torch, "Generator", _Generator)
         patch.setattr(threading.Thread, "run", run_with_gpu)
         yield gpu

@@ -136,7 +136,7 @@ class FlatWeights(Weights):
 
         The gradients of the trained parameters are its views; outside of the block there are none.
         """
-        self.velocity.untyped_storage().resize_(self.velocity.numel() * self.velocity.itemsize)
+        self._resize_velocity(self.velocity.numel() * self.velocity.itemsize)
         self.velocity.zero_()
         for tensor, view in self._gradients:
             tensor.grad = view
@@ -148,7 +148,11 @@ class FlatWeights(Weights):
     def _free_velocity(self) -> None:
         for tensor, _ in self._gradients:
             tensor.grad = None  # whoever copies the module must not read memory that is gone
-        self.velocity.untyped_storage().resize_(0)
+        self._resize_velocity(0)
+
+    def _resize_velocity(self, size: int) -> None:
+        if self.velocity.device.type != "mps":  # torch resizes no storage there
+            self.velocity.untyped_storage().resize_(size)
 
     def gather(self) -> None:
         """Bring into the vector what a forward pass has replaced by assignment.

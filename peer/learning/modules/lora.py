@@ -72,6 +72,7 @@ class Adapted(InParts):
             if tensor.ndim == 1 or re.search(r"lora_B|lora_embedding_A", name):
                 tensor.data.zero_()
             _register(self, name, tensor)
+        self._peft.to(self._peft.device)  # an earlier adapter may have moved the shared weights
         if self._text and not self._ignores_padding():
             self.at_once = 1
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import copy
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import replace
 from functools import partial
 from itertools import repeat
@@ -16,10 +16,11 @@ from torch import Tensor, nn
 
 from peer.base.logs import warn_once
 from peer.base.user_code import user_code_errors
-from peer.compute.device import find_device
+from peer.compute.device import CPU, find_device
 from peer.compute.dry_step import Seen, begin_step, dry_step, left_as_it_is
 from peer.compute.factories import instantiate, load_factory, takes_no_shape
 from peer.compute.frozen_base import base_of, has_narrow_base, in_float32, placed
+from peer.compute.on_cpu import OnCpu
 from peer.compute.seeding import seeded
 from peer.data.dataset.calling import Calling
 from peer.data.sources.own_module import batches
@@ -71,7 +72,7 @@ class _Repeating:
 
 
 class TrialRuns:
-    """Runs the request's code on the samples of some `scans`.
+    """Runs the request's code on the samples of some `scans`, always on the CPU.
 
     Attributes:
         step: the user's, if there is one.
@@ -86,7 +87,7 @@ class TrialRuns:
         self._request = request
         self.step = request.sources.load_step()
         self._factory = load_factory(request.sources.model)
-        self._device = find_device(request.device)
+        self._on_cpu = nullcontext if find_device(request.device) == CPU else OnCpu
         self.is_fixed = takes_no_shape(request.sources.model)
         self.has_narrow_base = False
         self._seen: Seen | None = None
@@ -109,7 +110,7 @@ class TrialRuns:
                 weights.detach_().requires_grad_()
         with user_code_errors("the model cannot be moved to its device"):
             module = in_float32(module, keeps_base=calling.keeps_base)
-        return placed(module, self._device).eval()
+        return placed(module, CPU).eval()
 
     def begin_anew(self) -> None:
         """Forget what the step has done with an earlier module."""
@@ -120,7 +121,8 @@ class TrialRuns:
         parts = batches.parts_of(self._copied(batch))
         keyword = batches.label_keyword(module, calling) if labelled else None
         label = {keyword: parts[calling.label]} if keyword and calling.label else {}
-        return batches.call(module, batches.inputs_of(parts, calling), calling.passing, **label)
+        with self._on_cpu():
+            return batches.call(module, batches.inputs_of(parts, calling), calling.passing, **label)
 
     def classes_for(self, found: Found) -> Callable[[int], int] | None:
         """Return what tells how many classes a module has if its factory is asked for so many,
@@ -141,14 +143,14 @@ class TrialRuns:
     def _copied(self, batch: Any) -> Any:
         """The module may change its inputs in place."""
         other = batches.mapped(lambda own: own.clone() if isinstance(own, Tensor) else own, batch)
-        return batches.moved(other, self._device)
+        return batches.moved(other, CPU)
 
     def watched(self, calling: Calling) -> Seen:
         """Return what the step does with the first batch, as far as it gets."""
         if self._seen is None or not self.is_fixed:
             self._seen = Seen()
             module = self.made(calling, self._request.seed)
-            with suppress(Exception):
+            with suppress(Exception), self._on_cpu():
                 dry_step(module, self.step, self._copied(self.examples[0]), self._seen)
         return self._seen
 
@@ -177,7 +179,7 @@ class TrialRuns:
         loader = _Repeating(batch, self._scans[0])
         seen = Seen()
         with left_as_it_is(found.module):
-            with suppress(Exception):
+            with suppress(Exception), self._on_cpu():
                 begin_step(
                     found.module,
                     self.step,
