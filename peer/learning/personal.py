@@ -86,6 +86,11 @@ def _named(
             f"training.personal: {pattern!r} names frozen tensors only",
             "leave it out: they never travel",
         )
+    if pattern == HEAD and groups and HEAD not in groups:
+        raise UserError(
+            "training.personal: only your own code knows which layer is the head",
+            f"name that layer, such as {names[-1].rpartition('.')[0] or names[-1]}",
+        )
     shown = [*names] if len(names) <= MAX_SHOWN else [*names[:4], "...", *names[4 - MAX_SHOWN :]]
     words = [word for word, own in groups.items() if set(own).intersection(names)]
     raise UserError(

@@ -21,13 +21,25 @@ _NORM = re.compile("(Batch|Instance|Layer|Group|RMS)Norm")
 
 def layer_groups(module: nn.Module, blank: Given, caller: Caller) -> dict[str, list[str]]:
     """Return the names of each group's tensors, by its word. `blank`: inputs [2, *shape]."""
+    return _groups(module, _layer_of(_nearest_to_output(module, blank, caller)))
+
+
+def evident_groups(module: nn.Module) -> dict[str, list[str]]:
+    """Return the `layer_groups` that need no call. Only a Sequential shows its head that way."""
+    path, part = [], module
+    while type(part).forward is nn.Sequential.forward:
+        name, part = [own for own in part.named_children() if [*own[1].parameters()]][-1]
+        path.append(name)
+    return _groups(module, ".".join(path) if path and not [*part.children()] else None)
+
+
+def _groups(module: nn.Module, head: str | None) -> dict[str, list[str]]:
     names = [name for name, _ in (*module.named_parameters(), *module.named_buffers())]
     norms = {name for name, part in module.named_modules() if normalises(part)}
-    head = _layer_of(_nearest_to_output(module, blank, caller))
-    return {
-        HEAD: [n for n in names if _layer_of(n) == head or n.startswith(f"{head}.")],
-        NORMALISATION: [name for name in names if _layer_of(name) in norms],
-    }
+    groups = {NORMALISATION: [name for name in names if _layer_of(name) in norms]}
+    if head is None:
+        return groups
+    return {HEAD: [n for n in names if _layer_of(n) == head or n.startswith(f"{head}.")], **groups}
 
 
 def _layer_of(tensor: str) -> str:

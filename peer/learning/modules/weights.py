@@ -145,7 +145,7 @@ class Weights:
         if not (self._local or self._thawed):
             return {}
         tensors = self._tensors(())
-        state = {name: _as_array(tensors[name]).copy() for name in self._local}
+        state = {name: _copy_of(tensors[name]) for name in self._local}
         return state | {THAWED + name: _floats(tensors[name]).copy() for name in self._thawed}
 
     def restore(self, state: LocalState) -> None:
@@ -157,8 +157,13 @@ class Weights:
         self._thawed = thawed
         for name in self._shared.keys() & thawed:
             self._make_own(name)
-        if values:
-            self._write(values, self._tensors(()))
+        if not values:
+            return
+        tensors = self._tensors(())
+        for name in self._local:
+            if tensors[name].shape != values[name].shape:  # as a quantiser's after its first call
+                tensors[name] = self.module.get_buffer(name).resize_(values[name].shape)
+        self._write(values, tensors)
 
     def _write(self, values: LocalState, tensors: dict[str, Tensor]) -> None:
         for name, value in values.items():
@@ -330,9 +335,10 @@ def _complex(pairs: Vector) -> Array:
     return pairs
 
 
-def _as_array(tensor: Tensor) -> Array:
-    """numpy has no bfloat16."""
-    return _floats(tensor) if tensor.dtype == torch.bfloat16 else tensor.numpy(force=True)
+def _copy_of(tensor: Tensor) -> Array:
+    """numpy has no bfloat16, and torch can no longer resize memory that numpy has seen."""
+    own = tensor.clone(memory_format=torch.contiguous_format)
+    return _floats(own) if own.dtype == torch.bfloat16 else own.numpy(force=True)
 
 
 def _floats(tensor: Tensor) -> Vector:

@@ -27,11 +27,11 @@ def samples_in(loader: Any) -> int | None:
     else, and for a stream without a length."""
     if is_dataset(loader) or is_array(loader):
         return length_of(loader)
-    dataset = getattr(loader, "dataset", None)
+    dataset: Any = getattr(loader, "dataset", None)
     whole = length_of(dataset)
     if not isinstance(loader, DataLoader) or whole is None:
         return whole
-    batcher = loader.batch_sampler
+    batcher: Any = loader.batch_sampler
     count = whole if isinstance(dataset, IterableDataset) else None
     if type(batcher) is BatchSampler:
         count = count or length_of(batcher.sampler)
@@ -87,6 +87,7 @@ def _is_loader(given: Any) -> bool:
 
 def _mask_of(given: Any) -> Any:
     """Return the mask of the nodes that count, of a graph or of (graph, mask); None if none is."""
+    mask: Any
     if is_keyed(given):
         mask = given["train_mask"] if "train_mask" in given.keys() else None  # noqa: SIM118
     else:

@@ -19,6 +19,7 @@ from peer.compute.tensor_memory import fingerprint, traces_of_writes
 from peer.errors import UserError
 from peer.learning.learner import ATTRIBUTES, STEP, THAWED, UNTESTED, LocalState, Scores, Vector
 from peer.learning.modules.buffers import tell_of_buffers
+from peer.learning.modules.layer_groups import evident_groups
 from peer.learning.modules.weights import UNROUNDED, Weights, manifest_of, not_finite_at_start
 from peer.learning.opaque.counting import counting, samples_given, stream_in
 from peer.learning.training.own_step.attributes import Attributes
@@ -127,6 +128,10 @@ class OpaqueLearner:
             if np.isinf(values).all() and values.size and np.array_equal(values, before[name]):
                 raise not_finite_at_start(name)
 
+    def groups(self) -> dict[str, list[str]]:
+        """Return the tensors that each word of training.personal stands for."""
+        return evident_groups(self._module)
+
     def rest(self) -> None:
         """Give back the memory of a large module's weights and optimisers, until the next `fit`."""
         self._step.rest()
@@ -193,7 +198,9 @@ class OpaqueLearner:
     def restore(self, state: LocalState) -> None:
         """Take over a `local_state`. Raises ValueError for that of another model."""
         for name in self.manifest.local:
-            if name not in state or state[name].shape != self._state[name].shape:
+            first = self.first_local[name]
+            # A buffer of one value or none may get its size in the first call.
+            if name not in state or (first.size > 1 and state[name].shape != first.shape):
                 raise ValueError("the local state is that of another model")
         local = self.manifest.local
         self._state = {n: own for n, own in state.items() if n in local or n.startswith(STEP)}
