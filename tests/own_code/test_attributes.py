@@ -102,7 +102,7 @@ def test_all_forms_of_a_live_model_have_the_fitted_mean(tmp_path):
         result = CliRunner().invoke(app, flags)
         assert result.exit_code == 0, result.output
         assert not any(ATTRIBUTES in name for name in read_model_file(out)[0])
-        Centring().load_state_dict(load_file(out))
+        assert not Centring().load_state_dict(load_file(out), strict=False).missing_keys
         return result.output
 
     assert "it lacks mean" in export("common")

@@ -12,6 +12,7 @@ import threading
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, nullcontext, redirect_stdout, suppress
 from enum import Enum, auto
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, NamedTuple, NoReturn
 
@@ -27,7 +28,6 @@ from peer.system.children import Connection
 from peer.system.linux.landlock import OF_PROCESSES, write_only_in
 
 _CACHE_VARIABLES = ("XDG_CACHE_HOME", "HF_HOME", "HF_HUB_CACHE", "HF_DATASETS_CACHE", "TORCH_HOME")
-_CACHES_AT_HOME = (".cache", ".keras", ".nv")
 _ONLY_RELATIVE = (
     "this was a dry run, in which native code can write only to a relative path or one of a config"
 )
@@ -38,13 +38,6 @@ _DRY_RUN = "IN_PANMESH_DRY_RUN"
 def is_dry_run() -> bool:
     """Tell whether this process is that of a dry run, or was started by one."""
     return _DRY_RUN in os.environ
-
-
-def real_path(path: Path) -> Path:
-    """Return the real path of one in this dry run's mirror, and any other as it is."""
-    if not is_dry_run() or not path.is_relative_to(root := os.environ[_DRY_RUN]):
-        return path
-    return outside(Path(root), path)
 
 
 class Start(NamedTuple):
@@ -133,22 +126,30 @@ def _disable_tracking(wandb: Any) -> None:
 
 
 def _caches() -> list[Path]:
-    """Return the folders in which libraries keep downloads, which nobody wants to repeat."""
+    """Return the folders in which libraries keep downloads, which nobody wants to repeat.
+
+    A missing one is made, since native code would not find a first download in the mirror.
+    """
     named = [Path(folder) for name in _CACHE_VARIABLES if (folder := os.getenv(name))]
-    usual = [Path("~", name).expanduser() for name in _CACHES_AT_HOME]
-    return [folder.resolve() for folder in (*named, *usual) if folder.is_dir()]
+    needed = [*named, Path("~/.cache"), *([Path("~/.keras")] if find_spec("keras") else [])]
+    for folder in needed:
+        with suppress(OSError):
+            folder.expanduser().mkdir(parents=True, exist_ok=True)
+    folders = (folder.expanduser() for folder in (*needed, Path("~/.nv")))
+    return [folder.resolve() for folder in folders if folder.is_dir()]
 
 
-def serve(connection: Connection, make: Callable[[Surroundings], object] | bytes) -> NoReturn:
-    """Answer the parent until it is gone. `make` may be pickled, and so is loaded only here."""
+def serve(connection: Connection) -> NoReturn:
+    """Answer the parent until it is gone."""
     try:
+        make = connection.recv_bytes()
         start: Start = connection.recv()
         requests: queue.SimpleQueue[bytes] = queue.SimpleQueue()
         # It begins before Landlock, which would keep it from removing the scratch folder.
         threading.Thread(target=_listen, args=(connection, requests, start), daemon=True).start()
         surroundings = Surroundings(connection, start)
         try:
-            loaded = unpickled(make) if isinstance(make, bytes) else make
+            loaded = unpickled(make)
         except Exception as error:
             surroundings.send(Kind.CANNOT_LOAD, first_line(error))
             raise
@@ -194,5 +195,4 @@ def _answer(request: Request, hosted: object, surroundings: Surroundings) -> Non
 
 def main() -> NoReturn:
     """Serve the connection whose handle the command line has."""
-    connection = children.connection_of(int(sys.argv.pop()))
-    serve(connection, connection.recv_bytes())
+    serve(children.connection_of(int(sys.argv.pop())))

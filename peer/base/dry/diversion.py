@@ -7,6 +7,8 @@ is imported, so it does not matter by which name that calls them.
 from __future__ import annotations
 
 import builtins
+import errno
+import glob
 import io
 import os
 import shutil
@@ -77,6 +79,14 @@ class Diversion:
         """Replace the functions, for the rest of this process."""
         for name, paths in _OF_OS.items():
             self._divert(os, name, paths)
+        # On Windows these do not call the functions above.
+        for name in ("exists", "isdir", "isfile"):
+            self._divert(os.path, name, _READ)
+        for name in ("lexists", "islink"):
+            self._divert(os.path, name, _READ_ENTRY)
+        self._divert(os, "makedirs", [(0, "name", _Use.WRITES)])
+        self._divert(shutil, "copy2", [(0, "src", _Use.READS), (1, "dst", _Use.OVERWRITES)])
+        vars(sys.modules.get("_winapi", sys)).pop("CopyFile2", None)
         self._divert(shutil, "rmtree", _ENTRY)
         self._divert(os, "open", _by_flags)
         for owner in (builtins, io):
@@ -94,6 +104,11 @@ class Diversion:
                 for key, value in [*variables.items()]:
                     if id(value) in self._diverted:
                         variables[key] = self._diverted[id(value)]
+        # From Python 3.13 on, `Path.glob` takes these functions from a class.
+        for kind in (own for own in vars(glob).values() if isinstance(own, type)):
+            for key, value in [*vars(kind).items()]:
+                if isinstance(value, staticmethod) and id(value.__func__) in self._diverted:
+                    setattr(kind, key, staticmethod(self._diverted[id(value.__func__)]))
         if (of_numpy := sys.modules.get("numpy.lib._datasource")) is not None:
             # np.savetxt takes its `open` from this table.
             of_numpy._file_openers._file_openers[None] = builtins.open
@@ -126,7 +141,15 @@ class Diversion:
                     named[key] = self._led(named[key], use)
                 elif place < len(arguments):
                     arguments[place] = self._led(arguments[place], use)
-            return real(*arguments, **named)
+            try:
+                return real(*arguments, **named)
+            except OSError as error:
+                # Version 1 of Landlock moves nothing into another folder, but lets it be copied.
+                if error.errno != errno.EXDEV or name not in ("rename", "replace"):
+                    raise
+                with self.paused():
+                    shutil.move(*arguments, **named)
+                return None
 
         # shutil asks these sets what a function can do.
         for abilities in (os.supports_follow_symlinks, os.supports_dir_fd, os.supports_fd):

@@ -21,8 +21,9 @@ from peer.base.logs import warn_once
 from peer.base.names import printable
 from peer.base.pickling import pickled
 from peer.base.rng import GLOBAL_RNG
+from peer.base.user_code import first_line
 from peer.errors import UserError
-from peer.system import children, forks
+from peer.system import children
 from peer.system.abilities import can_fork
 from peer.system.children import Connection
 from peer.text.terminal import print_data
@@ -30,11 +31,7 @@ from peer.text.terminal import print_data
 Hosted = TypeVar("Hosted")
 Result = TypeVar("Result")
 
-_WITH_THREADS = frozenset({"jax", "flax", "keras", "tensorflow", "polars"})
-"""In a fork, these wait for ever for the threads of its parent."""
 _OUTPUT = "output.txt"
-_MOST_PICKLED = 2**30
-"""[choice] Bytes. A fork shares larger objects with its parent."""
 _PANMESH = Path(__file__).resolve().parents[3]
 
 
@@ -42,22 +39,14 @@ class DryProcess(Generic[Hosted]):
     """A process with the object that `make` returns, in a mirror of the `folders` and of the
     working directory. It starts with the first call, and anew after it has ended.
 
-    It is a new Python, since GPUs and some libraries survive no fork. It is a fork if `make`
-    cannot be pickled, or if it `needs_program`, that is the modules of this process as they are
-    now. Windows has no forks, and raises UserError then.
-    The process may write to its `Surroundings.folder`, which lasts as long as this object.
+    It is a new Python, since threads, GPUs and the libraries of macOS survive no fork. So `make`
+    must pickle. The process may write to its `Surroundings.folder`, which lasts as long as this
+    object.
     """
 
-    def __init__(
-        self,
-        make: Callable[[Surroundings], Hosted],
-        folders: Sequence[Path],
-        *,
-        needs_program: bool = False,
-    ) -> None:
+    def __init__(self, make: Callable[[Surroundings], Hosted], folders: Sequence[Path]) -> None:
         self._make = make
         self._folders = [*folders, Path.cwd()]
-        self._is_forked = needs_program
         self._lock = threading.RLock()
         self._may_be_stale = False
         self._running: list[_Child] = []
@@ -99,8 +88,7 @@ class DryProcess(Generic[Hosted]):
                 raise
             if kind is Kind.CANNOT_LOAD:
                 self.stop()
-                self._is_forked = True
-                return self.call(function, *arguments, on_news=on_news, may_print=may_print)
+                raise _cannot_send(value)
         if kind is Kind.ERROR:
             error, cause = value
             raise error from cause and RuntimeError(cause)
@@ -124,20 +112,19 @@ class DryProcess(Generic[Hosted]):
                 self._lock.release()
 
     def _start(self) -> _Child:
-        make: Callable[[Surroundings], Hosted] | bytes = self._make
-        if not self._is_forked:
-            with suppress(Exception):  # the user's objects may refuse in any way
-                make = pickled(make, most_bytes=_MOST_PICKLED)
+        try:
+            make = pickled(self._make)
+        except Exception as error:  # the user's objects may refuse in any way
+            raise _cannot_send(first_line(error)) from None
         if not self._folder:
             self._folder.append(Path(tempfile.mkdtemp(prefix=PREFIX)).resolve())
         scratch = Path(tempfile.mkdtemp(dir=self._folder[0]))
-        child = _Child(scratch, make)
+        child = _Child(scratch)
         self._running.append(child)
         self._may_be_stale = False
         search_path = [os.path.realpath(entry) for entry in sys.path]
         with suppress(OSError):  # the first call tells why it has ended
-            if isinstance(make, bytes):
-                child.connection.send_bytes(make)
+            child.connection.send_bytes(make)
             child.connection.send(Start(scratch, self._folders, search_path))
         return child
 
@@ -155,27 +142,30 @@ def dry_runs_ended() -> Iterator[None]:
             process.stop_if_idle()
 
 
-def survives_fork(libraries: Collection[str]) -> bool:
-    """Tell whether code that uses some `libraries` would work in a fork of this process."""
-    torch = sys.modules.get("torch")
-    has_used_gpu = torch is not None and torch.cuda.is_initialized()
-    has_threads = bool(_WITH_THREADS.intersection(libraries, sys.modules))
-    return can_fork() and not (has_used_gpu or has_threads)
+def _cannot_send(cause: str) -> UserError:
+    return UserError(
+        f"a dry run cannot send your code to a new process: {cause}",
+        "put the code into a file, and name that",
+    )
 
 
 class _Child:
     """One process in a session of its own, which a terminal's Ctrl-C does not reach."""
 
-    def __init__(self, scratch: Path, make: Callable[[Surroundings], object] | bytes) -> None:
+    def __init__(self, scratch: Path) -> None:
         self._scratch = scratch
-        self._process: subprocess.Popen[bytes] | None = None
         self.connection, theirs = Pipe()
         with closing(theirs), (scratch / _OUTPUT).open("wb") as output:
-            if isinstance(make, bytes):
-                self._process = _new_python(theirs, output)
-                self._pid = self._process.pid
-            else:
-                self._pid = _fork(theirs, output, make)
+            # It begins in the folder of this very panmesh, which need not be installed.
+            self._process = children.start(
+                [sys.executable, "-m", "peer.base.dry", str(theirs.fileno())],
+                cwd=_PANMESH,
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+                handles=[theirs.fileno()],
+                own_session=True,
+            )
 
     def exchange(self, request: Request, on_news: Callable[[Any], None]) -> tuple[Kind, Any]:
         """Return the message that ends a call. Raises EOFError or OSError if the process ends."""
@@ -201,45 +191,10 @@ class _Child:
 
     def end(self) -> None:
         """Kill it, with all that it has started."""
-        if self._process is not None:
-            children.kill(self._pid)
-            self._process.wait()
-        else:
-            forks.end_fork(self._pid)
+        children.kill(self._process.pid)
+        self._process.wait()
         self.connection.close()
         shutil.rmtree(self._scratch, ignore_errors=True)
-
-
-def _new_python(connection: Connection, output: IO[bytes]) -> subprocess.Popen[bytes]:
-    # It begins in the folder of this very panmesh, which need not be installed.
-    return children.start(
-        [sys.executable, "-m", "peer.base.dry", str(connection.fileno())],
-        cwd=_PANMESH,
-        stdin=subprocess.DEVNULL,
-        stdout=output,
-        stderr=output,
-        handles=[connection.fileno()],
-        own_session=True,
-    )
-
-
-def _fork(connection: Connection, output: IO[bytes], make: Callable[[Surroundings], object]) -> int:
-    try:
-        with GLOBAL_RNG:  # another thread's hold on it would never end in the fork
-            pid = forks.fork()
-    except OSError as error:
-        raise UserError(
-            f"a dry run cannot send your code to a new process, nor fork one: {error.strerror}",
-            "put the code into a file, and name that",
-        ) from None
-    if pid:
-        return pid
-    try:
-        forks.detach(kept=(connection.fileno(), output.fileno()))
-        sys.stdout = sys.stderr = os.fdopen(output.fileno(), "w", encoding="utf-8", closefd=False)
-        serve(connection, make)
-    finally:
-        os._exit(1)
 
 
 def _clean_up(owner: int, running: list[_Child], folders: list[Path]) -> None:

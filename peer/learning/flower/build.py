@@ -151,7 +151,7 @@ class OpenApp:
         if shown is None:
             self._process, shown = _dry_run(app, plan.seed, setting)
         else:
-            self._process = dry_process(app, plan.seed, is_one_of_many=True)
+            self._process = dry_process(app, plan.seed)
         self.shown, self.server = shown, shown.server
         seed = integer_seed(plan.seed, Purpose.INITIAL_WEIGHTS)
         client = None if is_dry else import_client(app, seed)

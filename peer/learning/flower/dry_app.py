@@ -6,7 +6,7 @@ import io
 import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager, redirect_stdout
+from contextlib import ExitStack, contextmanager, redirect_stdout
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -19,7 +19,7 @@ from flwr.app import Context, RecordDict
 from peer.base.dry.child import Surroundings, is_dry_run
 from peer.base.dry.mirror import folders_in
 from peer.base.dry.new_files import set_aside
-from peer.base.dry.process import DryProcess, survives_fork
+from peer.base.dry.process import DryProcess
 from peer.base.flower_app import FlowerApp, config_of
 from peer.base.flower_files import imported_names
 from peer.base.imports import on_import
@@ -33,7 +33,8 @@ from peer.learning.flower.importing import (
     WholeApp,
     import_app,
     import_client,
-    is_imported_by_program,
+    set_variables,
+    variables_of_program,
 )
 from peer.learning.flower.instructions import EVALUATE, TRAIN
 from peer.learning.flower.rehearsal.run import rehearse
@@ -71,28 +72,33 @@ class Shown(NamedTuple):
     folder: Path
 
 
-def dry_process(app: FlowerApp, seed: int, *, is_one_of_many: bool = False) -> DryProcess[DryApp]:
-    """Return a process for an app under a plan's `seed`. It starts with its first call.
-
-    One that `is_one_of_many` on this machine is a fork if it can, which imports no library again.
-    """
+def dry_process(app: FlowerApp, seed: int) -> DryProcess[DryApp]:
+    """Return a process for an app under a plan's `seed`. It starts with its first call."""
     if is_dry_run():
         hint = "call panmesh from another file, or give the client itself as flower"
         raise UserError(f"{app.name} calls panmesh while panmesh imports it", hint)
-    # The app then keeps its code, which only this process can tell for an object that it holds.
-    libraries = imported_names(app.code)
+    _ = app.code  # the app keeps it, and only this process can tell it for an object that it holds
     return DryProcess(
-        partial(DryApp, app, seed),
+        partial(DryApp, app, seed, variables_of_program(app)),
         [*map(Path, app.places), *folders_in(app.whole_run_config(), config_of(app.node_config))],
-        needs_program=(is_one_of_many or is_imported_by_program(app)) and survives_fork(libraries),
     )
 
 
 class DryApp:
-    """An app under a plan's `seed`. Its methods raise UserError when the app fails."""
+    """An app under a plan's `seed`, with the program's `variables`. Its methods raise UserError
+    when the app fails."""
 
-    def __init__(self, app: FlowerApp, seed: int, surroundings: Surroundings) -> None:
+    def __init__(
+        self,
+        app: FlowerApp,
+        seed: int,
+        variables: Mapping[str, list[bytes]],
+        surroundings: Surroundings,
+    ) -> None:
         import_flower()
+        self._hooks = ExitStack()
+        for module, own in variables.items():
+            self._hooks.enter_context(on_import(module, partial(set_variables, own)))
         self.seed = seed
         self.surroundings = surroundings
         self._app = replace(app, folder=surroundings.place_of(app.folder))

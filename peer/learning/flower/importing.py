@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib
 import sys
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from operator import attrgetter
 from pathlib import Path
@@ -13,11 +14,12 @@ from typing import Any, NamedTuple
 from flwr.clientapp import ClientApp
 from flwr.serverapp import ServerApp
 
-from peer.base.dry.child import real_path
 from peer.base.flower_app import FlowerApp, FlowerScript
 from peer.base.flower_files import imported_names
+from peer.base.flower_script import MAIN
 from peer.base.logs import warn_once
 from peer.base.name_clash import refuse_if_hidden
+from peer.base.pickling import pickled, unpickled
 from peer.base.user_code import first_line, is_users_module
 from peer.compute.global_generators import Generators, noted_seeding, seeded
 from peer.errors import UserError
@@ -84,14 +86,33 @@ def import_client(app: FlowerApp, seed: int) -> ClientApp:
     return client
 
 
-def is_imported_by_program(app: FlowerApp) -> bool:
-    """Tell whether the user's program has imported code of its own that an app uses. It may then
-    have set variables there, which a new import would lack."""
+def variables_of_program(app: FlowerApp) -> dict[str, list[bytes]]:
+    """Return, by module, pickles of (name, value) for the variables of an app's own code that the
+    user's program has imported. It may have set these, and a new import would lack that."""
     if _is_held(app):
-        return False  # a pickle has these variables
+        return {}  # a pickle has these variables
     names = imported_names(app.code + f"\nimport {app.component('clientapp')}".encode())
-    names.difference_update(_OWN_PACKAGES, _imported_here, _modules_of_last_app())
-    return any(is_users_module(sys.modules[name]) for name in names & sys.modules.keys())
+    names.difference_update(_OWN_PACKAGES, _imported_here, _modules_of_last_app(), [MAIN])
+    modules = {
+        name: module
+        for name, module in sys.modules.copy().items()
+        if name.partition(".")[0] in names and is_users_module(module)
+    }
+    return {name: [*_pickled_variables(module, modules)] for name, module in modules.items()}
+
+
+def _pickled_variables(module: ModuleType, imported: Collection[str]) -> Iterator[bytes]:
+    for name, value in vars(module).copy().items():
+        if not name.startswith("__") and not isinstance(value, ModuleType | ClientApp | ServerApp):
+            with suppress(Exception):  # a lock or a connection is made by the new import
+                yield pickled((name, value), imported)
+
+
+def set_variables(variables: list[bytes], module: ModuleType) -> None:
+    """Give a module that a dry run has just imported its part of the `variables_of_program`."""
+    for variable in variables:
+        with suppress(AttributeError):  # it names code of a module that is still being imported
+            setattr(module, *unpickled(variable))
 
 
 def _is_held(app: FlowerApp) -> bool:
@@ -164,5 +185,4 @@ def _is_in(module: str, folder: str) -> bool:
     places = [] if spec is None else spec.submodule_search_locations or [spec.origin]
     paths = (Path(place) for place in places if place not in (None, "built-in", "frozen"))
     roots = (root.resolve() for path in paths for root in path.parents[module.count(".") :][:1])
-    # In the fork of a dry run, a folder has two paths.
-    return any(real_path(root) == real_path(Path(folder)) for root in roots)
+    return Path(folder) in roots
