@@ -67,10 +67,8 @@ def stated_keys(settings: PeerSettings) -> dict[str, Any]:
 def _default_keys(implied: Mapping[str, Any]) -> dict[str, Any]:
     keys = written_keys()
     if implied.get("model") == FLOWER:
-        # [choice] The demo's method, as in `simulate run`: auto would choose by evaluation data.
         of_fleet = parse_toml(plan_text(Wishes("compose", model=FLOWER)))
-        keys = {key: keys[key] for key in ("method", "matching")}
-        keys |= {key: of_fleet[key] for key in ("name", "network")}
+        keys = {key: of_fleet[key] for key in ("name", "method", "network")}
     elif "data" in implied:
         # The demo would turn half of the user's samples upside down.
         keys = parse_toml(plan_text(Wishes("compose", rounds=ROUNDS, model=implied.get("model"))))
@@ -128,12 +126,7 @@ def _logged_measure(settings: PeerSettings, plan: Plan) -> dict[str, Any]:
 
 def _keys_for(settings: PeerSettings, peers: int) -> dict[str, Any]:
     keys = stated_keys(settings)
-    if not needs_count(settings):
-        return keys
-    has_default_of_app = settings.flower is not None and not os.getenv("PLAN")
-    if has_default_of_app and peers <= keys["matching"]["k"] + 1:  # there is nobody to leave out
-        keys |= {"method": "random", "matching": {"k": peers - 1}}
-    return keys | {"n": peers}
+    return keys | {"n": peers} if needs_count(settings) else keys
 
 
 def _plan_of(keys: dict[str, Any]) -> Plan:

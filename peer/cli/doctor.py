@@ -192,7 +192,7 @@ def _try_without_plan(settings: PeerSettings, first: FirstRound) -> None:
     if settings.model is None:
         return
     index = settings.index or 0
-    plan = Plan(model=CUSTOM, data=OWN)
+    plan = Plan(data=OWN).model_copy(update={"model": CUSTOM})  # without the ending of auto
     settings = with_own_measure(settings.for_index(index), plan)
     if settings.sources.is_opaque:
         settings = first.watching(settings)

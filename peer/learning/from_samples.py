@@ -162,7 +162,8 @@ def plan_of_card(card: ModelCard) -> Plan:
     """Return a plan under which a learner has the layout of a card's model."""
     training = TrainingPlan(buffers=card.shared_buffers)
     model = {} if card.buffers is None else {"model": CUSTOM}
-    return Plan.model_validate({"n": 2, "seed": card.seed, "training": training, **model})
+    # A copy does not get the default method of a custom model, which would add a prior.
+    return Plan(n=2, seed=card.seed, training=training).model_copy(update=model)
 
 
 _FACTORIES_SEEN: set[tuple[object, ...]] = set()

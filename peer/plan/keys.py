@@ -7,10 +7,10 @@ from typing import Annotated, Literal
 from pydantic import Field, field_validator, model_validator
 
 from peer.base.flower_app import dotted
-from peer.plan.catalog import FLOWER, OWN
+from peer.plan.catalog import CUSTOM, FLOWER, OWN
 from peer.plan.methods import AUTO
 from peer.plan.mistakes import DIGEST, MODEL, NAME, TITLE
-from peer.plan.module_settings import app_weighting
+from peer.plan.module_settings import REPLACED, app_weighting, mark_of_mean
 from peer.plan.periods import ENDLESS, OPEN, seconds_of
 from peer.plan.tables.common import MAX_PEERS, MODULE, ClassName, PlanTable
 from peer.plan.tables.data import Encoding, TablePlan, TaskPlan
@@ -103,7 +103,8 @@ class PlanKeys(PlanTable):
     )
     method: Name = Field(
         default="panm-grad",
-        description="how peers choose whom to learn with; take auto for your own data",
+        description="how peers choose whom to learn with; the default for a custom model or a "
+        "Flower app is auto, which suits your own data, too",
     )
     share: Literal["models", "sums"] = Field(
         default="models",
@@ -131,6 +132,12 @@ class PlanKeys(PlanTable):
         pattern=MODULE,
         description="hash of the layers of the custom module that is being rolled out; devices "
         "with another one wait. bootstrap change --module-of sets it",
+    )
+    app_server: str | None = Field(
+        default=None,
+        pattern=f"{DIGEST}|^{REPLACED}$",
+        description="hash of a Flower app whose own server code a simulation has found to do what "
+        f"this plan does, or {REPLACED} if defence.rule takes its place; panmesh sets it",
     )
     data: Name = Field(
         default="digits", description="a built-in data set, or own: every peer names its own"
@@ -187,8 +194,10 @@ class PlanKeys(PlanTable):
             given = {"share": "sums"} | given
         if isinstance(given, dict) and given.get("share") == "sums":
             given = {"method": AUTO} | given
+        if isinstance(given, dict) and given.get("model") in (CUSTOM, FLOWER):
+            given = {"method": AUTO} | given
         if isinstance(given, dict) and given.get("model") == FLOWER:
-            given = {"data": OWN} | given
+            given = {"data": OWN} | mark_of_mean(dotted(given)) | given
             if isinstance(matching := given.get("matching", {}), dict):
                 given["matching"] = {"weighting": app_weighting(dotted(given))} | matching
         return given

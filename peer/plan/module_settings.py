@@ -15,6 +15,8 @@ from peer.plan.methods import ALONE
 ROUNDS: Final = 30
 BASELINE: Final = "fedavg"
 """It means one network for all, so it has no ending unless the plan asks for one."""
+REPLACED: Final = "replaced"
+"""The `app_server` of a plan whose author has named the mean in place of an app's aggregation."""
 
 
 def share_of_small_site(samples: int) -> float:
@@ -62,3 +64,12 @@ def app_weighting(given: Mapping[str, Any]) -> str:
     `num-examples`, as in Flower, except for the reasons of `module_weighting`."""
     is_protected = given.get("share") == "sums" or given.get("defence.rule", "mean") != "mean"
     return str(given.get("matching.weighting", "uniform" if is_protected else "samples"))
+
+
+def mark_of_mean(given: Mapping[str, Any]) -> dict[str, str]:
+    """Return the key that records that these dotted keys name the mean for a Flower app.
+
+    Plans travel with all their keys spelled out, and there the mean is nobody's choice.
+    """
+    is_named = given.get("defence.rule") == "mean" and "defence.steps" not in given
+    return {"app_server": REPLACED} if is_named else {}

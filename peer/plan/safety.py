@@ -38,7 +38,7 @@ def dotted_keys(top: str = "", **tables: str) -> list[str]:
 _KEYS_BY_EFFECT: Final = {
     Effect.NONE: dotted_keys(
         "name n min_peers seed rounds until pace renew rolling devices generation model_digest "
-        "module",
+        "module app_server",
         task="metric direction",
         matching="l k t1 tau alpha fade evidence sketch_buckets merge merge_rounds outer_momentum "
         "ema naem",

@@ -68,6 +68,8 @@ def changed(plan: Plan, changes: Mapping[str, Any]) -> Plan:
     Raises UserError when the result is not a valid plan.
     """
     table = plan.model_dump(exclude_none=True)
+    if "method" not in plan.model_fields_set:  # another model may have another default
+        del table["method"]
     if not plan.n and changes.get("n"):
         # The quorum of an open membership would let the first peers run ahead of the others.
         table.pop("min_peers", None)

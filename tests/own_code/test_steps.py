@@ -292,7 +292,7 @@ def test_a_frozen_weight_that_changes_in_one_of_several_rounds_is_refused(faulty
 
     module = network(6, 3)
     module[1].requires_grad_(False)
-    plan = Plan(n=2, data="own", model="custom")
+    plan = Plan(n=2, data="own", model="custom", method="random")
     sources = Sources(loaders(clouds)["north"], module, step=averaging)
     networks = Networks(prepare(plan, 0, sources=sources)[0])
     networks.trained(networks.initial(), plan, range(1, faulty_round))

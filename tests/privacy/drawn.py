@@ -100,7 +100,7 @@ _SHARP = {
 _VALUES = _SHARP | {
     "name": ["other"], "n": [3], "min_peers": [3], "rounds": [2], "until": ["open"], "pace": ["2h"],
     "devices": [["a", "b", "c"]], "start": ["0" * 32], "model_digest": ["0" * 32],
-    "module": ["0" * 32 + "-2"],
+    "module": ["0" * 32 + "-2"], "app_server": ["replaced"],
     "method": ["local", "fedavg", "panm-grad"], "model": ["sklearn-sgd", "custom"],
     "data": ["digits"], "task.metric": ["auc"], "task.class_weights": ["balanced", {"ill": 1e6}],
     "table.text": ["name"], "table.test_from": [2023], "encoding.target": [{"centre": 75}],

@@ -163,7 +163,7 @@ def load_dataset(
     in one line, for whatever cannot be used.
     """
     given = {"seed": seed, "classes": classes, "class_names": class_names}
-    plan = Plan(n=2, model=CUSTOM).model_copy(update=given)
+    plan = Plan(n=2).model_copy(update=given | {"model": CUSTOM})
     return read_data(spec, plan, dealt=True).dataset(quiet=True).in_memory()
 
 

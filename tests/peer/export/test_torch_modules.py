@@ -45,7 +45,7 @@ def learn(monkeypatch):
         data = TensorDataset(*inputs, (inputs[0].flatten(1)[:, 0] > 0).long())
         code = SimpleNamespace(data=lambda: DataLoader(data, 8), model=factory)
         monkeypatch.setitem(sys.modules, "own_code", code)
-        plan = Plan(n=2, rounds=1, data="own", model="custom")
+        plan = Plan(n=2, rounds=1, data="own", model="custom", method="random")
         return trained(plan, "own_code:data", "own_code:model")[0]
 
     return of

@@ -84,7 +84,7 @@ def test_a_column_of_sites_gives_each_peer_its_site(tmp_path):
 def test_sites_may_come_by_index_and_a_k_that_chooses_nobody_warns(data):
     with (
         pytest.warns(PanmeshWarning, match="chooses none"),
-        hosted_for({"n": 4}, {"data": data, "model": Net}) as hosted,
+        hosted_for({"n": 4, "method": "panm-grad"}, {"data": data, "model": Net}) as hosted,
     ):
         assert hosted.plan.partition.names == ("0", "1", "2", "3")
         assert hosted.plan.model == "custom"
