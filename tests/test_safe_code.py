@@ -67,6 +67,7 @@ def test_only_a_programs_own_children_load_pickles() -> None:
     assert [str(file.relative_to(ROOT)) for file in users] == [
         "peer/base/dry/child.py",
         "peer/base/dry/process.py",
+        "peer/learning/flower/importing.py",
         "simulations/running/workers.py",
         "simulations/scenarios/real/handover.py",
     ]

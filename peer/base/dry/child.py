@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, NamedTuple, NoReturn
 
 from peer.base.dry.diversion import Diversion
-from peer.base.dry.mirror import Mirror, outside
+from peer.base.dry.mirror import Mirror
 from peer.base.imports import on_import
 from peer.base.logs import collected_warnings
 from peer.base.pickling import unpickled
@@ -130,7 +130,7 @@ def _caches() -> list[Path]:
 
     A missing one is made, since native code would not find a first download in the mirror.
     """
-    named = [Path(folder) for name in _CACHE_VARIABLES if (folder := os.getenv(name))]
+    named = [Path(value) for name in _CACHE_VARIABLES if (value := os.getenv(name))]
     needed = [*named, Path("~/.cache"), *([Path("~/.keras")] if find_spec("keras") else [])]
     for folder in needed:
         with suppress(OSError):

@@ -13,6 +13,7 @@ import io
 import os
 import shutil
 import sys
+import sysconfig
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
@@ -74,6 +75,9 @@ class Diversion:
         self._thread = threading.local()
         self._hooks = ExitStack()
         self._diverted: dict[int, Callable[..., Any]] = {}  # by the id of the real function
+        installed = {sysconfig.get_path(name) for name in ("stdlib", "purelib", "platlib")}
+        self._libraries = tuple(folder + os.sep for folder in installed)  # until one is written to
+        self._above_libraries = {str(own) for folder in installed for own in Path(folder).parents}
 
     def begin(self) -> None:
         """Replace the functions, for the rest of this process."""
@@ -162,6 +166,8 @@ class Diversion:
         """Return the path by which a function is to reach what the code has named."""
         if not isinstance(path, str | bytes | os.PathLike):
             return path
+        if isinstance(path, str) and self._is_surely_real(path, use):
+            return path
         with self.paused():
             named = Path(os.fsdecode(path))
             follows_link = use not in (_Use.READS_ENTRY, _Use.CHANGES_ENTRY) or named.name == ".."
@@ -173,6 +179,8 @@ class Diversion:
             if self._stays(real):
                 return path
             if use not in (_Use.READS, _Use.READS_ENTRY):
+                if str(real).startswith(self._libraries):
+                    self._libraries = ()
                 place = self._mirror.writable(real, keeps_content=use is not _Use.OVERWRITES)
             elif any(map(self._mirror.has_opened, self._nearest_folders(real))):
                 place = self._mirror.of(real)
@@ -181,6 +189,13 @@ class Diversion:
             else:
                 return path
         return os.fsencode(place) if isinstance(path, bytes) else str(place)
+
+    def _is_surely_real(self, path: str, use: _Use) -> bool:
+        """Importing torch looks at the files of libraries many thousand times."""
+        if use is _Use.READS_ENTRY and path in self._above_libraries:
+            return True
+        is_read = use in (_Use.READS, _Use.READS_ENTRY)
+        return is_read and path.startswith(self._libraries) and ".." not in path
 
     @staticmethod
     def _nearest_folders(real: Path) -> list[Path]:

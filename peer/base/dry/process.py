@@ -9,23 +9,20 @@ import sys
 import tempfile
 import threading
 import weakref
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from multiprocessing import Pipe
 from pathlib import Path
-from typing import IO, Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
-from peer.base.dry.child import Kind, Request, Start, Surroundings, serve
+from peer.base.dry.child import Kind, Request, Start, Surroundings
 from peer.base.dry.mirror import PREFIX
 from peer.base.logs import warn_once
 from peer.base.names import printable
 from peer.base.pickling import pickled
-from peer.base.rng import GLOBAL_RNG
 from peer.base.user_code import first_line
 from peer.errors import UserError
 from peer.system import children
-from peer.system.abilities import can_fork
-from peer.system.children import Connection
 from peer.text.terminal import print_data
 
 Hosted = TypeVar("Hosted")
@@ -64,18 +61,21 @@ class DryProcess(Generic[Hosted]):
         *arguments: Any,
         on_news: Callable[[Any], None] = lambda _: None,
         may_print: bool = False,
+        meanwhile: Callable[[], object] = lambda: None,
     ) -> Result:
         """Return what `function(object, *arguments)` gives there. All of these must pickle.
 
         Its warnings are repeated here, and so is its output if it `may_print`. Raises its
-        UserError, and also one if the process ends.
+        UserError, and also one if the process ends. `meanwhile` is called here while it works.
         """
         with self._lock:
             child = self._running[0] if self._running else self._start()
             request = Request(function, arguments, self._may_be_stale, may_print)
             self._may_be_stale = False
             try:
-                kind, value = child.exchange(request, on_news)
+                child.ask(request)
+                meanwhile()
+                kind, value = child.answer(on_news)
             except (EOFError, OSError):
                 last_words = child.last_words()
                 self.stop()
@@ -167,10 +167,13 @@ class _Child:
                 own_session=True,
             )
 
-    def exchange(self, request: Request, on_news: Callable[[Any], None]) -> tuple[Kind, Any]:
-        """Return the message that ends a call. Raises EOFError or OSError if the process ends."""
+    def ask(self, request: Request) -> None:
+        """Begin a call."""
         with suppress(OSError):  # it may have said why it cannot begin
             self.connection.send(request)
+
+    def answer(self, on_news: Callable[[Any], None]) -> tuple[Kind, Any]:
+        """Return the message that ends a call. Raises EOFError or OSError if the process ends."""
         while True:
             kind, value = self.connection.recv()
             if kind is Kind.NEWS:

@@ -6,6 +6,7 @@ import shutil  # noqa: F401 - for `evaluated`
 import signal
 import subprocess
 import sys
+import threading
 import time
 from pathlib import Path
 
@@ -39,9 +40,9 @@ def refuse(_):
     raise UserError(f"cannot read {Path.cwd()}", "a hint") from KeyError("key")
 
 
-@pytest.fixture(params=["new", "fork"])
-def process(request):
-    return DryProcess(itself, [], needs_program=request.param == "fork")
+@pytest.fixture
+def process():
+    return DryProcess(itself, [])
 
 
 def test_it_sees_changes_once_it_is_told_and_keeps_its_own(process):
@@ -63,6 +64,8 @@ NEW_FOLDER = [
     "shutil.copy2(f'{new}/a.csv', f'{new}/b.csv')",
     "shutil.copytree(new, f'{new}2')",
     "shutil.unpack_archive(shutil.make_archive(new, 'gztar', f'{new}2'), f'{new}3')",
+    "os.makedirs(new, exist_ok=True)",
+    "next(Path(new).glob('a*'))",
     "shutil.disk_usage(new)",
     "Path(new).resolve(strict=True)",
 ]
@@ -90,11 +93,16 @@ def test_an_end_of_the_process_is_one_line_and_the_next_call_starts_anew(process
     assert process.call(evaluated, "1 + 1") == 2
 
 
-def test_a_fork_cannot_write_to_a_file_that_its_parent_has_open():
-    with Path("log").open("w") as log:
-        process = DryProcess(itself, [], needs_program=True)
-        process.call(evaluated, f"os.write({log.fileno()}, b'dry')")
-    assert not Path("log").read_text()
+def test_what_cannot_be_pickled_is_refused_and_never_forked():
+    lock = threading.Lock()
+    with pytest.raises(UserError, match="cannot send your code to a new process"):
+        DryProcess(lambda _: lock, []).call(evaluated, "1")
+
+
+def test_a_first_download_lands_in_the_real_cache(process, tmp_path, monkeypatch):
+    monkeypatch.setenv("HF_HOME", str(cache := tmp_path / "new" / "cache"))
+    process.call(evaluated, "Path(os.environ['HF_HOME'], 'weights').write_text('1')")
+    assert (cache / "weights").exists()
 
 
 def test_nothing_is_left_of_a_process_that_nobody_holds():
