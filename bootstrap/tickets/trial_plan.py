@@ -14,6 +14,8 @@ import tomli_w
 from bootstrap.tickets.first_plan import HEADER, Wishes, plan_text
 from peer.errors import UserError
 from peer.plan import NetworkPlan, Plan
+from peer.plan.catalog import FLOWER
+from peer.plan.module_settings import REPLACED
 from peer.plan.periods import OPEN
 from peer.plan.tables.data import Encoding
 
@@ -24,7 +26,8 @@ _TRIAL: Final = "sites"
 def is_of_trial(plan: Plan) -> bool:
     """Tell whether a trial has written a plan. Any other plan is served as it stands."""
     has_sites = plan.partition.kind == _TRIAL and bool(plan.partition.names)
-    return has_sites and plan.name == _TRIAL
+    has_checked_app = bool(plan.n) and plan.app_server not in (None, REPLACED)
+    return (has_sites and plan.name == _TRIAL) or has_checked_app
 
 
 def check_public_ranges(plan: Plan) -> None:
@@ -51,7 +54,9 @@ def fleet_text(trial: Plan, wishes: Wishes) -> str:
     """Return the fleet's plan as TOML. Of the `wishes`, only the name, the rounds, the pace and
     `min_peers` count. Raises UserError."""
     keys = trial.model_dump(mode="json", exclude_defaults=True)
-    del keys["partition"]
+    keys.pop("partition", None)
+    if trial.model == FLOWER:  # an app's default is another
+        keys.setdefault("matching", {})["weighting"] = trial.matching.weighting
     if not trial.traits.needs_n:
         del keys["n"]
     if wishes.rounds != OPEN:

@@ -181,6 +181,13 @@ class FlowerApp:
         files = [root / PROJECT, *root.glob("*.py")]
         return files + [file for package in packages for file in package.rglob("*.py")]
 
+    def check_record(self, *, configs_change: bool) -> str:
+        """Return the plan's `app_server` after a simulation, in which the configs change from round
+        to round or not. It is the same on every machine with this code and run config."""
+        facts = configs_change, sorted(self.whole_run_config().items())
+        lines = (repr(facts).encode() + self.code).splitlines()
+        return hashlib.sha256(b"\n".join(lines)).hexdigest()[:32]
+
     @cached_property
     def digest(self) -> str:
         """A hash that changes with the folder, the configs, the code and its settings files."""

@@ -6,7 +6,6 @@ from collections.abc import Sequence
 
 from peer.metrics.verdict_figures import PeerVerdict, federation_verdict, setbacks
 from peer.plan import Plan
-from peer.plan.catalog import FLOWER
 from peer.plan.methods import AUTO
 from peer.wording import either, flag
 
@@ -42,8 +41,7 @@ def _remedy(plan: Plan, is_trial: bool, who: str) -> str:
         setting = _setting("training.fine_tune", plan.training.fine_tune + _FINE_TUNE, is_trial)
         return "With " + setting + ", each site ends with more training on its own samples."
     setting = _setting("final.blend", True, is_trial)
-    by_auto = plan.model_copy(update={"method": AUTO})
-    if by_auto.keeps_better if plan.model == FLOWER else by_auto.blends:
+    if plan.model_copy(update={"method": AUTO}).blends:
         setting += ", or " + (flag("methods", AUTO) if is_trial else f"the method {AUTO}")
     return "With " + setting + f", {who} can fall back on its own model."
 

@@ -88,7 +88,7 @@ WORDS: Final[Mapping[str, str]] = {
     Cause.STEP_FAILS: "the training step fails, or its schedule has ended, so nothing is trained "
     "there at present; the device's own log has the error",
     Cause.NO_EVALUATION: "there is no verdict, since the app's ClientApp evaluates nothing",
-    Cause.NO_MODEL_ALONE: "there is no verdict, since the app adds noise or cannot train a second "
+    Cause.NO_MODEL_ALONE: "there is no verdict, since the app cannot train a second "
     "model alone; the device's own log has the reason",
 }
 """What others are told of each cause. An owner reads the notice's own text instead."""

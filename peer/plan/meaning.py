@@ -113,7 +113,10 @@ class PlanMeaning(PlanKeys):
 
     @property
     def judges_by_loss(self) -> bool:
-        """Whether the method or a gate asks a learner for the losses of other peers' models."""
+        """Whether a Flower app's evaluation is to give the losses of other peers' models. `auto`
+        compares its updates instead, unless the plan asks for a gate or for a module's rounds."""
+        if self.method == AUTO:
+            return bool(self.defence.gate) or self.tailors_rounds
         return self.traits.chooses_by_loss or self.traits.gate is not None or self.gated
 
     @property
@@ -337,8 +340,8 @@ class PlanMeaning(PlanKeys):
     @property
     def keeps_better(self) -> bool:
         """Whether a peer with a Flower app exports its model alone if that scores better. This is
-        all that an app can have of a blend."""
-        return self.traits.blend if self.final.blend is None else self.final.blend
+        all that an app can have of a blend, and it must be asked for."""
+        return bool(self.final.blend)
 
     @property
     def quantisation(self) -> float:

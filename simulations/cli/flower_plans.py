@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import importlib
 import re
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Any
 
-from peer.base.flower_app import config_of
+from peer.base.flower_app import FlowerApp, config_of
+from peer.base.flower_files import imported_names
 from peer.base.logs import warn_once
 from peer.errors import UserError
+from peer.learning.flower.differences import FEW_PARTNERS
 from peer.learning.flower.planning import app_changes, stated_keys
 from peer.plan import Plan
 from peer.plan.catalog import FLOWER, OWN
+from peer.plan.methods import AUTO, traits_of
 from peer.runtime.python.hosted import plan_of
 from simulations.experiments.grid import combinations, parse_grid
 from simulations.running.flower_baseline import BY_FLOWER
@@ -28,22 +33,45 @@ def default_plan(compute: ComputeOptions) -> Plan:
     if (app := compute.sources.flower) is None:
         raise UserError("no plan is named", "give a file, or a name that simulate list shows")
     name = re.sub("[^a-z0-9_-]+", "-", app.name.lower()).strip("-_")[:64] or FLOWER
-    # Few partners, as in the demo, so that a handful of peers can form groups.
-    matching = {"l": 4, "k": 2, "tau": 2}
-    return plan_of({"name": name, "n": app.supernodes or PEERS, "matching": matching})
+    matching = {"l": 4, "k": FEW_PARTNERS, "tau": 2}
+    return plan_of(
+        {"name": name, "n": app.supernodes or PEERS, "method": AUTO, "matching": matching}
+    )
 
 
 def with_app(
-    plan: Plan, changes: Mapping[str, Any], compute: ComputeOptions, method: str
+    plan: Plan,
+    changes: Mapping[str, Any],
+    compute: ComputeOptions,
+    method: str | None,
+    *,
+    runs_here: bool = True,
 ) -> dict[str, Any]:
     """Return a command's `changes` to a plan, with those that its Flower app needs, if it has one.
 
-    `method` is what the start says takes the place of the app's strategy. Raises UserError.
+    `method` is what the start says takes the place of the app's strategy, by default the plan's.
+    The app `runs_here` unless its peers are processes. Raises UserError.
     """
     given = {key: value for key, value in changes.items() if value is not None}
     if (app := compute.sources.flower) is None:
         return given
-    return app_changes(app, stated_keys(plan) | given, method=method) | given
+    stated = stated_keys(plan)
+    if plan == default_plan(compute):  # the app's rule may need more partners
+        del stated["matching.k"]
+    method = method or stated.get("method", AUTO)
+    meanwhile = partial(_import_for, app, runs_here=runs_here)
+    return app_changes(app, stated | given, method=method, meanwhile=meanwhile) | given
+
+
+def _import_for(app: FlowerApp, *, runs_here: bool) -> None:
+    """Import the slow modules that a run will need, while the dry run has the other core. Unlike
+    with Keras or JAX, an app sets no variable for these libraries before its import."""
+    names = imported_names(app.code) if runs_here else set()
+    modules = ["simulations.cli.runs", *sorted(names & {"torch", "sklearn"})]
+    if "torch" in names and b"optim" in app.code:
+        modules.append("torch._dynamo")  # torch's optimisers import it at their first use
+    for module in modules:
+        importlib.import_module(module)
 
 
 def for_server_app_alone(
@@ -69,7 +97,11 @@ def usual_with_app(plan: Plan, compute: ComputeOptions) -> list[str]:
     """Return the default methods. An app's ServerApp is first, so nothing has run if it fails."""
     from simulations.experiments.compare import usual_methods  # it imports matplotlib
 
-    return [BY_FLOWER, *usual_methods(plan)] if compute.sources.flower else usual_methods(plan)
+    methods = usual_methods(plan)
+    if compute.sources.flower is None:
+        return methods
+    # A method that chooses by losses would have to use the evaluation data.
+    return [BY_FLOWER, *(name for name in methods if not traits_of(name).chooses_by_loss), AUTO]
 
 
 def without_server_app(methods: Sequence[str], reason: str) -> list[str]:

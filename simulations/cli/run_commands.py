@@ -110,15 +110,20 @@ def run(
     overwrite: Overwrite = False,
 ) -> None:
     """Run a plan or a scenario, and write its report."""
-    from simulations.cli import runs
     from simulations.cli.flower_plans import default_plan, with_app
-    from simulations.running.plans import simulated
-    from simulations.running.run import changed
-    from simulations.scenarios.spec.scenario import find, is_scenario, load
 
     compute, changes = flags.resolve(attack)
     changes |= {"method": method, "seed": seed, "rounds": rounds, "n": peers}
     targets = [Target.parse(text) for text in track or []]
+    runs_here = backend is not Backend.PROCESSES
+    if plan is None:  # an app's dry run need not wait for the imports below
+        changes = with_app(default_plan(compute), changes, compute, method, runs_here=runs_here)
+
+    from simulations.cli import runs
+    from simulations.running.plans import simulated
+    from simulations.running.run import changed
+    from simulations.scenarios.spec.scenario import find, is_scenario, load
+
     request = runs.RunRequest(backend, compute, flags.modules or [], out, models, overwrite)
     ray = cluster.options(compute, flags.modules)
     if plan is not None and is_scenario(found := find(plan)):
@@ -140,7 +145,8 @@ def run(
             f"{plan or chosen.name} is a plan, not a scenario: there is no network to simulate",
             'the manual\'s "Scenarios" says how to make one of it',
         )
-    changes = with_app(chosen, changes, compute, method or chosen.method)
+    if plan is not None:
+        changes = with_app(chosen, changes, compute, method, runs_here=runs_here)
     runs.run_plan(
         simulated(changed(chosen, changes), "--peers 8"), request,
         cluster=ray, shards=ray_shards, targets=targets, evaluate_every=evaluate_every,

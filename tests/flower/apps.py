@@ -146,6 +146,8 @@ def server_fn(context):
 client = ClientApp(lambda context: Client(context).to_client(), mods=[counting])
 server = ServerApp(server_fn=server_fn)
 """
+MEAN = {"app_server": "replaced"}
+"""The key of a plan that names the mean, and so needs no check of an app's own server code."""
 APIS = {"messages": MESSAGES, "numpy-client": NUMPY_CLIENT}
 
 

@@ -14,7 +14,7 @@ from peer.cli.main import app as peer_app
 from peer.learning.blend.access import concluded
 from peer.learning.flower.build import OpenApp
 from peer.plan import Plan
-from tests.flower.apps import learner_of, write_app
+from tests.flower.apps import MEAN, learner_of, write_app
 from tests.flower.test_runs import simulate
 from tests.support import hosted
 
@@ -171,7 +171,9 @@ def test_a_server_app_changes_no_file(home, tmp_path, command, seed):
 
 
 def device_rounds(app, keys, *, compares):
-    plan = Plan(n=4, model="flower", method="fedavg", rounds=3, **keys)
+    plan = Plan(
+        n=4, model="flower", method="panm-loss" if compares else "fedavg", rounds=3, **MEAN | keys
+    )
     learner = OpenApp(FlowerApp.of(app), plan, is_simulated=False).learner(0)
     model = learner.initial()
     for t in (1, 2, 3):

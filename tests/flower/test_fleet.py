@@ -8,7 +8,7 @@ from peer.export.model import export_model
 from peer.observing import overview
 from peer.plan.tables.data import TablePlan
 from peer.storage.runs.rows import read_metrics
-from tests.flower.apps import calls, write_app
+from tests.flower.apps import MEAN, calls, write_app
 from tests.support.simulator.seams import simulated
 from tests.support.simulator.world import World
 
@@ -28,8 +28,8 @@ def join(world, app, place):
 @pytest.mark.parametrize("model", ["flower", "custom", "mlp"])
 @simulated
 async def test_devices_join_crash_and_follow_a_change(tmp_path, method, model):
-    app = write_app(tmp_path)
-    async with World(tmp_path, model=model, method=method, roles=TablePlan()) as world:
+    app, keys = write_app(tmp_path), {"final": {"verdict": True}, **MEAN}
+    async with World(tmp_path, keys=keys, model=model, method=method, roles=TablePlan()) as world:
         first, second = (join(world, app, place) for place in range(2))
         await world.until(lambda: first.has_model and second.has_model, 3000)
         await first.kill()
@@ -48,11 +48,9 @@ async def test_devices_join_crash_and_follow_a_change(tmp_path, method, model):
         assert log.is_healthy, overview.problems(log)
         assert "eval_acc" in overview.gain_lines(log)[0]
         assert {first.row.index, late.row.index} <= {told.index for told in log.verdicts()}
-        assert (first.verdict.by_app, bool(first.verdict.parts)) == (
-            ("optimistic", True) if method == "auto" else ("fair", False)
-        )
-        if method == "auto":  # it asks for losses only in doubt, but a late device chooses by them
-            assert overview.health_cells(log, late.row.index)["score"].endswith("%*")
+        if model == "flower":  # the plan of a module asks for its ending
+            assert (first.verdict.by_app, bool(first.verdict.parts)) == ("fair", False)
+            assert overview.health_cells(log, late.row.index)["score"].endswith("%")
         export_model(late.state, "late.npz")
         assert [*np.load("late.npz")] == ["w", "b"]
 
@@ -64,7 +62,9 @@ async def test_devices_join_crash_and_follow_a_change(tmp_path, method, model):
 @simulated
 async def test_a_first_device_with_the_wrong_app_binds_nobody_once_it_has_stopped(tmp_path, method):
     wrong = write_app(tmp_path / "wrong", edits={"np.zeros(1,": "np.zeros(2,"})
-    async with World(tmp_path, model="flower", method=method, roles=TablePlan()) as world:
+    async with World(
+        tmp_path, keys=MEAN, model="flower", method=method, roles=TablePlan()
+    ) as world:
         first = join(world, wrong, 0)
         await world.wait(20)
         await first.stop()

@@ -1,7 +1,9 @@
 """What an app is sent, what is made of its replies, and which apps are refused."""
 
+import importlib
 import json
 import re
+import sys
 from pathlib import Path
 
 import numpy as np
@@ -16,10 +18,10 @@ from peer.learning.learner import tensors_of
 from peer.metrics.app_names import accuracy_name, loss_name
 from peer.metrics.headline import headline_of
 from peer.plan import Plan
-from tests.flower.apps import calls, learner_of, write_app
+from tests.flower.apps import MEAN, calls, learner_of, write_app
 
 pytestmark = pytest.mark.ci
-PLAN = Plan(n=4, model="flower")
+PLAN = Plan(n=4, model="flower", **MEAN)
 METRICS = '"eval_loss": loss, "eval_acc": accuracy'
 
 
@@ -35,11 +37,11 @@ def test_a_late_round_has_the_strategy_s_config_and_the_last_one_stays(app, t, f
 
 
 def test_neither_a_repeated_training_nor_a_question_for_losses_counts_in_the_state(app):
-    learner = learner_of(app)
+    learner = learner_of(app, method="panm-loss")
     model = learner.fit(learner.fit(learner.initial(), 1), 1)
     assert learner.evaluate(model).by_app == "fair"
     learner.train_losses([model, model], 1)
-    restarted = learner_of(app)
+    restarted = learner_of(app, method="panm-loss")
     restarted.restore(learner.local_state())
     scores = restarted.evaluate(restarted.fit(model, 2))
     assert (scores.by_app, scores.metrics["train_calls"]) == ("optimistic", 2)
@@ -80,7 +82,7 @@ def test_a_loop_of_the_app_s_own_gives_each_node_its_config(tmp_path):
     """
     app = write_app(tmp_path, main=loop)
     with collected_warnings() as notes:
-        learner = learner_of(app, 2)
+        learner = learner_of(app, 2, **MEAN)
     learner.fit(learner.initial(), 3)
     assert "sends nothing that shows" in notes[0]
     assert [(call["lr"], call["server-round"]) for call in calls(app, "train", 2)] == [(0.2, 3)]
@@ -95,15 +97,23 @@ def test_all_peers_begin_with_the_weights_of_the_seed(tmp_path, draw):
         assert not np.array_equal(first, other)
 
 
-@pytest.mark.parametrize("secret", [None, "keys", "noise"])
-def test_noise_never_comes_from_the_seed_that_all_know(tmp_path, secret):
-    noise = "from flwr.clientapp.mod import LocalDpMod\n"
-    noise += "client = ClientApp(mods=[counting, LocalDpMod(1, 1, 1, 0.1)])"
-    edits = {"client = ClientApp(mods=[counting])": noise} if secret == "noise" else {}
-    app = write_app(tmp_path, edits=edits)
-    config = {"jitter": float(secret != "noise")}
-    learners = [learner_of(app, run_config=config, is_device=secret == "keys") for _ in range(2)]
-    assert np.array_equal(*(own.fit(own.initial(), 1) for own in learners)) == (secret is None)
+@pytest.mark.parametrize("is_device", [False, True])
+def test_a_device_s_noise_never_comes_from_the_seed_that_all_know(tmp_path, is_device):
+    app = write_app(tmp_path)
+    learners = [learner_of(app, run_config={"jitter": 1.0}, is_device=is_device) for _ in range(2)]
+    assert np.array_equal(*(own.fit(own.initial(), 1) for own in learners)) != is_device
+
+
+@pytest.mark.parametrize("method", ["auto", "panm-grad"])
+def test_by_default_a_device_trains_once_and_chooses_by_no_evaluation(tmp_path, all_calls, method):
+    app, plan = write_app(tmp_path), Plan(n=4, model="flower", method=method, rounds=3, **MEAN)
+    learner = OpenApp(FlowerApp.of(app), plan, is_simulated=False).learner(0, is_device=True)
+    for t in (1, 2, 3):
+        models = [learner.initial(), learner.fit(learner.initial(), t)]
+        learner.train_losses(models, t)
+        learner.held_losses(models)
+    assert (len(calls(all_calls, "train", 0)), calls(all_calls, "evaluate", 0)) == (3, [])
+    assert learner.evaluate(models[1]).by_app == "fair"
 
 
 @pytest.mark.parametrize(
@@ -122,7 +132,7 @@ def test_loss_and_accuracy_are_found_by_their_names(names, loss, accuracy):
 
 def test_metrics_keep_their_values(tmp_path):
     own = '"acc": 87.0, "precision": 0.5, "by_class": [0.25, 0.75], "odd": float("nan")'
-    learner = learner_of(write_app(tmp_path, edits={METRICS: own}))
+    learner = learner_of(write_app(tmp_path, edits={METRICS: own}), method="panm-loss")
     assert learner.evaluate(learner.initial()).metrics == {
         "accuracy": 0.87, "acc": 87.0, "eval_precision": 0.5, "odd": None,
         "by_class[0]": 0.25, "by_class[1]": 0.75,
@@ -274,3 +284,13 @@ def test_a_device_without_end_outlives_three_failed_rounds(tmp_path):
     assert [t for t in range(1, 9) if not np.array_equal(learner.fit(model, t), model)] == [1, 5]
     with pytest.raises(UserError, match="round 9: AssertionError"):
         learner.fit(model, 9)
+
+
+def test_a_dry_run_sees_what_the_program_has_set_in_the_app_s_modules(tmp_path, monkeypatch):
+    edits = {"def initial():": "import knobs\ndef initial():", "-0.1, 0.1, 5)": "0, knobs.TOP, 5)"}
+    app = write_app(tmp_path, edits=edits)
+    (app / "knobs.py").write_text("import threading\nTOP, lock = 1, threading.Lock()")
+    monkeypatch.syspath_prepend(app)
+    monkeypatch.setitem(sys.modules, "knobs", knobs := importlib.import_module("knobs"))
+    knobs.TOP = 8
+    assert learner_of(app).initial()[4] == 8

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from bootstrap.cli.tickets import init
 from peer.base.flower_app import FlowerApp
 from peer.base.logs import collected_warnings
 from peer.errors import UserError
@@ -13,7 +14,7 @@ from peer.learning.flower.build import OpenApp
 from peer.metrics.app_text import UNLIKE_FLOWER
 from peer.plan import Plan
 from peer.storage.runs.rows import read_metrics
-from tests.flower.apps import calls, learner_of, write_app
+from tests.flower.apps import MEAN, calls, learner_of, write_app
 from tests.flower.test_rehearsal import CHECKPOINTS, OWN_START, STOPPING, legacy_app, message_app
 from tests.flower.test_runs import simulate
 from tests.support import hosted
@@ -25,7 +26,7 @@ PLAIN = "start(FedAvg(), grid, record(initial()), 6)"
 def on_device(app, rounds=6, **keys):
     """Return the kinds of a device's marks after some rounds, and its warnings."""
     named = FlowerApp.of(app, None, "partition-id=0")
-    plan = Plan(model="flower", method="random", rounds=rounds, final={"verdict": False}, **keys)
+    plan = Plan(model="flower", method="random", rounds=rounds, **MEAN | keys)
     with collected_warnings() as notes:
         learner = OpenApp(named, plan, is_simulated=False).learner(0)
         model = learner.initial()
@@ -40,7 +41,7 @@ def test_flower_s_strategies_need_no_check_and_no_training(tmp_path, all_calls, 
     app = write_app(tmp_path, edits={"Slowing()": strategy})
     learner_of(app, rounds=4)
     assert not all_calls.exists()
-    assert on_device(app, 4) == (set(), [])
+    assert on_device(app, 4, app_server=None) == (set(), [])
 
 
 def test_a_function_that_makes_configs_is_known_unless_another_hears_results(tmp_path):
@@ -60,11 +61,33 @@ FedAvg().start(grid, record(initial()), 6, 60, config, evaluate_fn=lambda *_: co
     [CHECKPOINTS, OWN_START, STOPPING, CHANGING_FUNCTION, "loop(grid, mean)", f"{PLAIN}\n{PLAIN}"],
     ids=["aggregation", "start", "stopping", "function", "loop", "stages"],
 )
-def test_a_device_says_once_that_own_code_is_unchecked(tmp_path, main):
+def test_under_a_named_rule_a_device_says_once_that_own_code_is_unchecked(tmp_path, main):
     marks, notes = on_device(message_app(tmp_path, main), n=4)
     assert "unchecked" in marks
-    (note,) = (note for note in notes if "unchecked" in note)
-    assert "simulate run --flower" in note
+    assert sum("unchecked" in note for note in notes) == 1
+
+
+def test_a_device_runs_own_server_code_only_by_the_plan_of_its_simulation(tmp_path):
+    app = message_app(tmp_path, CHECKPOINTS)
+    with pytest.raises(UserError, match="records no check") as refusal:
+        on_device(app, app_server=None)
+    assert "simulate run --flower" in refusal.value.hint
+
+    simulate("run", "--flower", app, "--peers", 3, "--rounds", 2, "--out", "run")
+    init(Path("fleet"), plan=Path("run/plan.toml"), pace="1m")
+    plan = Plan.load(Path("fleet/plan.toml"))
+    assert (plan.n, plan.method) == (0, "auto")
+    assert on_device(app, 2, app_server=plan.app_server) == (set(), [])
+
+    app = message_app(tmp_path, CHECKPOINTS + "\nedited = True")
+    with pytest.raises(UserError, match="the check of other code"):
+        on_device(app, app_server=plan.app_server)
+
+
+def test_only_a_written_mean_is_a_named_rule():
+    named = Plan(model="flower", defence={"rule": "mean"})
+    assert Plan.from_toml(named.to_toml()).app_server == "replaced"
+    assert Plan.from_toml(Plan(model="flower").to_toml()).app_server is None
 
 
 TELLING = """
@@ -301,7 +324,7 @@ def test_a_central_evaluation_finds_the_files_of_its_start(tmp_path):
 def test_multi_krum_leaves_out_as_many_as_it_can_and_is_not_said_to_be_kept(tmp_path):
     strategy = "MultiKrum(num_malicious_nodes=1, num_nodes_to_select=3)"
     app = FlowerApp.of(message_app(tmp_path, PLAIN.replace("FedAvg()", strategy)))
-    opened = OpenApp(app, Plan(n=8, model="flower"))
+    opened = OpenApp(app, Plan(n=8, model="flower", **MEAN))
     assert (opened.server.rule.byzantine, [*opened.server.lost]) == (5, ["aggregation"])
     assert "keep" not in opened.introduction("fedavg", 6)
 

@@ -20,7 +20,7 @@ from peer.rounds.local_work import LocalWork
 from peer.rounds.program import Mix
 from simulations.running.maker import ComputeOptions, PopulationMaker
 from simulations.running.run import changed
-from tests.flower.apps import by_flower, calls, learner_of, write_app
+from tests.flower.apps import MEAN, by_flower, calls, learner_of, write_app
 
 pytestmark = pytest.mark.ci
 START = """
@@ -72,7 +72,7 @@ def simulated(app, method="fedavg", n=5, **keys):
     with collected_warnings() as notes:
         named = FlowerApp.of(app)
         plan = Plan(n=n, method=method, **keys)
-        plan = changed(plan, app_changes(named, {"n": n}, method=None))
+        plan = changed(plan, app_changes(named, {"n": n, **keys}, method=None))
         population = PopulationMaker(ComputeOptions(sources=Sources(flower=named))).make(plan)
         *_, rows = population.run()
     marks = [name for name in rows[0]["metrics"] if name.startswith(UNLIKE_FLOWER)]
@@ -213,9 +213,12 @@ def test_a_simulation_has_the_true_values_of_what_rests_on_replies(tmp_path, mai
     ],
     ids=lambda value: value if len(value) < 12 else "",
 )
-def test_what_peers_do_otherwise_is_warned_of_and_marked(tmp_path, main, kind):
-    app = message_app(tmp_path, main)
-    _, marks, notes = simulated(app)
+def test_what_peers_do_otherwise_is_refused_or_marked(tmp_path, main, kind):
+    app, is_refused = message_app(tmp_path, main), kind in ("aggregation", "weights")
+    if is_refused:
+        with pytest.raises(UserError, match="and no peer would"):
+            app_changes(FlowerApp.of(app), {"n": 5}, method=None)
+    _, marks, notes = simulated(app, **MEAN if is_refused else {})
     assert marks == {kind}
     assert [note.startswith("unlike Flower: ") for note in notes] == [True]
 
@@ -262,7 +265,7 @@ def test_an_app_that_cannot_train_in_a_dry_run_is_unchecked_and_its_noise_refuse
     edits = WIDE | {
         "    for _ in": '    assert "IN_PANMESH_DRY_RUN" not in os.environ\n    for _ in'
     }
-    assert simulated(message_app(tmp_path, CHECKPOINTS, edits))[1] == {"unchecked"}
+    assert simulated(message_app(tmp_path, CHECKPOINTS, edits), **MEAN)[1] == {"unchecked"}
     with pytest.raises(UserError, match="noise"):
         learner_of(message_app(tmp_path / "noisy", NOISE, edits))
 
@@ -281,7 +284,7 @@ def test_an_own_optimiser_from_zeros_is_not_taken_for_updates_or_noise(tmp_path)
         loop(grid, combine)
     """
     app = message_app(tmp_path, main, {"np.linspace(-0.1, 0.1, 5)": "np.zeros(5)"})
-    assert simulated(app)[1] == {"aggregation"}
+    assert simulated(app, **MEAN)[1] == {"aggregation"}
 
 
 OWN_RULES = {
@@ -300,7 +303,7 @@ OWN_RULES = {
 )
 @pytest.mark.parametrize("first", ["np.zeros(200)", "np.linspace(-0.1, 0.1, 200)"])
 @pytest.mark.parametrize("rule", OWN_RULES)
-def test_an_own_optimiser_is_marked_and_never_refused(tmp_path, rule, first):
+def test_an_own_optimiser_is_marked_and_never_taken_for_noise(tmp_path, rule, first):
     main = f"""
         last = {{}}
         def combine(old, new):
@@ -312,7 +315,7 @@ def test_an_own_optimiser_is_marked_and_never_refused(tmp_path, rule, first):
     """
     folder = message_app(tmp_path, main, WIDE | {"np.linspace(-0.1, 0.1, 5)": first})
     for groups, is_simulated in ((1, True), (2, True), (1, False)):
-        app, plan = FlowerApp.of(folder, {"groups": groups}), Plan(n=5, model="flower")
+        app, plan = FlowerApp.of(folder, {"groups": groups}), Plan(n=5, model="flower", **MEAN)
         lost = OpenApp(app, plan, is_simulated=is_simulated, is_dry=True).server.lost
         assert ("aggregation" if is_simulated else "unchecked") in lost
 
@@ -388,7 +391,8 @@ def test_a_simulation_scores_each_model_centrally_and_a_device_does_not(tmp_path
         edits["@client.evaluate()\n"] = ""
     elif evaluates == "no examples":
         edits['"num-examples": 100'] = '"num-examples": 0'
-    app, plan = FlowerApp.of(write_app(tmp_path, edits=edits)), Plan(n=4, model="flower", rounds=4)
+    app = FlowerApp.of(write_app(tmp_path, edits=edits))
+    plan = Plan(n=4, model="flower", rounds=4, **MEAN)
     for is_simulated in (True, False):
         learner = OpenApp(app, plan, is_simulated=is_simulated).learner(1)
         model = learner.fit(learner.initial(), 4)
@@ -426,32 +430,31 @@ def test_bare_bytes_are_read_and_sent_by_their_type_and_shape(tmp_path):
             'w, b = (np.frombuffer(a.data, a.dtype) for a in message.content["arrays"].values())'
         ),
     }
-    learner = learner_of(write_app(tmp_path / "bare", edits=edits))
+    learner = learner_of(write_app(tmp_path / "bare", edits=edits), **MEAN)
     plain = learner_of(write_app(tmp_path))
     np.testing.assert_equal(
         *(tensors_of(own, own.fit(own.initial(), 1)) for own in (learner, plain))
     )
 
 
-def test_trained_integers_are_marked(tmp_path):
+def test_trained_integers_are_refused_or_marked(tmp_path):
     edits = {
         "np.zeros(1, np.float32)]": "np.zeros(1, np.float32), np.zeros(2, 'i2')]",
         "trained(*parameters,": "trained(*parameters[:2],",
         "return arrays, count": "return [*arrays, parameters[2] + 1], count",
         "scored(*parameters,": "scored(*parameters[:2],",
     }
-    assert simulated(write_app(tmp_path, "numpy-client", edits=edits))[1] == {"integers"}
+    app = write_app(tmp_path, "numpy-client", edits=edits)
+    with pytest.raises(UserError, match="peers average only floats"):
+        simulated(app)
+    assert simulated(app, **MEAN)[1] == {"integers"}
 
 
 @pytest.mark.parametrize(
-    ("strategy", "k", "rule", "marks"),
-    [
-        ("FedMedian()", 2, "median", []),
-        ("Krum(num_malicious_nodes=1)", 4, "krum", []),
-        ("Krum(num_malicious_nodes=1)", 2, "median", [UNLIKE_FLOWER + "aggregation"]),
-    ],
+    ("strategy", "k", "rule"),
+    [("FedMedian()", 2, "median"), ("Krum(num_malicious_nodes=1)", 4, "krum")],
 )
-def test_a_device_keeps_its_app_s_robust_rule_or_refuses(tmp_path, strategy, k, rule, marks):
+def test_a_device_keeps_its_app_s_robust_rule_or_refuses(tmp_path, strategy, k, rule):
     app = FlowerApp.of(message_app(tmp_path, f"start({strategy}, grid, record(initial()), 3)"))
     plan = Plan(n=5, model="flower", method="random", matching={"k": k})
     learner = OpenApp(app, plan, is_simulated=False).learner(0)
@@ -463,7 +466,10 @@ def test_a_device_keeps_its_app_s_robust_rule_or_refuses(tmp_path, strategy, k, 
     work.advance(request for request in [Mix(1, Choice([*others]))])
     assert app_in(learner).defence.rule == rule
     assert np.abs(work.state.model - own).max() < 0.01
-    assert [name for name in learner.evaluate(own).named if UNLIKE_FLOWER in name] == marks
+    assert [name for name in learner.evaluate(own).named if UNLIKE_FLOWER in name] == []
+    if rule == "krum":
+        with pytest.raises(UserError, match="needs 5 models"):
+            OpenApp(app, Plan(n=5, model="flower", matching={"k": 2}), is_simulated=False)
     with pytest.raises(UserError, match="plain mean"):
         OpenApp(app, Plan(n=5, model="flower", method="fedavg"), is_simulated=False).learner(0)
 
@@ -525,7 +531,8 @@ class Appending(FedAvg):
         .replace("trained(*parameters,", "trained(*parameters[:2],")
     )
     (app / "small/app.py").write_text(code.replace('"note": "a text"', '"head": parameters[2][0]'))
-    opened = OpenApp(FlowerApp.of(app), Plan(n=4, model="flower"), is_simulated=is_simulated)
+    plan = Plan(n=4, model="flower", **MEAN)
+    opened = OpenApp(FlowerApp.of(app), plan, is_simulated=is_simulated)
     assert [*opened.server.lost] == ([] if is_simulated else ["unchecked", "configs"])
     learner = opened.learner(0)
     assert learner.evaluate(learner.fit(learner.initial(), 3)).metrics["train_head"] == 7
@@ -549,7 +556,7 @@ def test_weights_by_a_number_of_steps_are_not_taken_for_a_plain_mean(tmp_path):
     """
     steps = '"num-examples": count, "tau": 1 + context.node_id % 3,'
     app = message_app(tmp_path, main, {'"num-examples": count,': steps})
-    assert simulated(app)[1] == {"aggregation"}
+    assert simulated(app, **MEAN)[1] == {"aggregation"}
 
 
 def test_random_rounding_is_not_refused_as_noise(tmp_path):
@@ -557,4 +564,4 @@ def test_random_rounding_is_not_refused_as_noise(tmp_path):
         "loop(grid, lambda _, new: np.floor(new.mean(0) * 99 + np.random.rand(len(new[0]))) / 99)"
     )
     app = FlowerApp.of(message_app(tmp_path, main, WIDE))
-    assert [*OpenApp(app, Plan(n=4, model="flower")).server.lost] == ["aggregation"]
+    assert [*OpenApp(app, Plan(n=4, model="flower", **MEAN)).server.lost] == ["aggregation"]

@@ -30,7 +30,7 @@ from simulations.running.run import run_population
 from simulations.scenarios.run_scenario import run_scenario
 from simulations.scenarios.spec.scenario import Scenario
 from tests.examples.running import copy_examples
-from tests.flower.apps import by_flower, calls, write_app
+from tests.flower.apps import MEAN, by_flower, calls, write_app
 from tests.support import hosted
 from tests.support.bootstrapped import federate, power_cut
 
@@ -92,7 +92,7 @@ def test_all_drivers_agree(tmp_path, method):
     first, *others = ([*map(np.hstack, final_arrays(own, app, keys, DRAWN))] for own in drivers)
     for other in others:
         np.testing.assert_allclose(other, first, rtol=0, atol=1e-6)
-    is_marked = bool(METHODS[method].chooses_by_loss or METHODS[method].gate)
+    is_marked = method != "auto" and bool(METHODS[method].chooses_by_loss or METHODS[method].gate)
     for run in ("live/replica-0", "laboratory", "virtual"):
         assert (read_metrics(Path(run))[-1].by_app == "optimistic") == is_marked
 
@@ -109,7 +109,7 @@ def test_a_peer_that_has_not_trained_evaluates_in_the_right_round(app, driver):
 @pytest.mark.ci("messages-panm-loss")
 @pytest.mark.parametrize("method", ["panm-loss", "cfl"])
 def test_a_power_cut_changes_nothing_and_the_app_is_remembered(app, tmp_path, method):
-    plan = Plan(n=4, rounds=5, method=method, data="own", matching={"k": 1, "l": 2})
+    plan = Plan(n=4, rounds=5, method=method, data="own", matching={"k": 1, "l": 2}, **MEAN)
     with power_cut(2, tmp_path / "cut"):
         whole = federate(plan, tmp_path / "whole", flower=app, run_config=DRAWN)
     again = {"flower": app} if method == "cfl" else {}
@@ -272,7 +272,7 @@ def test_layers_in_the_state_leave_no_common_score(tmp_path):
 
 def test_the_doctor_tries_the_app_and_names_its_metrics_as_leaving(tmp_path):
     app = write_app(tmp_path)
-    Path("plan.toml").write_text('n = 2\ndata = "own"\n')
+    Path("plan.toml").write_text('n = 2\ndata = "own"\napp_server = "replaced"\n')
     words = ["doctor", "--plan", "plan.toml", "--index", "1", "--flower", str(app)]
     printed = " ".join(CliRunner().invoke(peer_app, words).output.split())
     for said in ("6 weights on 50 examples", "every metric", "and so does rounds = 4"):
@@ -283,6 +283,6 @@ def test_the_doctor_tries_the_app_and_names_its_metrics_as_leaving(tmp_path):
 @pytest.mark.parametrize("method", ["panm-grad", "fedavg"])
 def test_a_long_run_forgets_nothing_that_a_falling_rate_could_not_learn_again(tmp_path, method):
     app = write_app(tmp_path, edits={"*= 0.9": "*= float(server_round < 4)"})
-    keys = {"n": 2, "rounds": 4, "method": method, "model": "flower", "rolling": True}
+    keys = {"n": 2, "rounds": 4, "method": method, "model": "flower", "rolling": True, **MEAN}
     short, long = (federate(Plan(**keys, until=t), tmp_path / str(t), flower=app) for t in (4, 12))
     np.testing.assert_allclose(long[0].model, short[0].model, atol=1e-6)

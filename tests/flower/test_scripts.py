@@ -22,7 +22,7 @@ from peer.plan import Plan
 from peer.runtime.owner.last_data import remember_sources, with_last_data
 from peer.settings import PeerSettings
 from simulations.running.maker import ComputeOptions
-from tests.flower.apps import write_app
+from tests.flower.apps import MEAN, write_app
 
 pytestmark = pytest.mark.ci
 CLIENT = '''
@@ -89,9 +89,9 @@ def write(ending="", name="script.py"):
     Path(name).write_text(f"{CLIENT}\n{ending}\n", encoding="utf-8")
 
 
-def opened(flower, run_config=None, node_config=None):
+def opened(flower, run_config=None, node_config=None, **keys):
     app = FlowerApp.of(flower, run_config, node_config)
-    return OpenApp(app, Plan(n=4, model="flower"), is_simulated=False, first=2)
+    return OpenApp(app, Plan(n=4, model="flower", **MEAN | keys), is_simulated=False, first=2)
 
 
 def after_round(app, t):
@@ -244,10 +244,10 @@ def test_one_client_is_not_shared_by_the_peers_of_a_process():
         learner.fit(learner.initial(), 1)
 
 
-def test_a_client_that_cannot_be_pickled_has_a_dry_run_too():
+def test_a_client_that_cannot_be_pickled_is_refused():
     ending = "import threading\nlock = threading.Lock()\nheld = lambda cid: lock and old_fn(cid)"
-    learner = opened(objects(ending)["held"]).learner(2)
-    assert learner.train_losses([learner.fit(learner.initial(), 1)], 1) == [1 + 3]
+    with pytest.raises(UserError, match="cannot send your code to a new process"):
+        opened(objects(ending)["held"])
 
 
 def test_an_evaluation_finds_what_a_training_has_left_in_its_client():
@@ -260,7 +260,7 @@ class Fitted(Adding):
     def evaluate(self, parameters, config):
         return float(parameters[0][0]) + self.offset, 10, {}
 """)
-    learner = opened("script:Fitted").learner(2)
+    learner = opened("script:Fitted", method="panm-loss").learner(2)
     assert learner.train_losses([learner.fit(learner.initial(), 1)], 1) == [102]
 
 

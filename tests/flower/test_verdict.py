@@ -24,7 +24,7 @@ from peer.plan import Plan
 from peer.plan.tables.data import TablePlan
 from peer.storage.checkpoint import usable_checkpoint
 from peer.storage.runs.rows import read_metrics
-from tests.flower.apps import calls, learner_of, write_app
+from tests.flower.apps import MEAN, calls, learner_of, write_app
 from tests.flower.test_fleet import join
 from tests.flower.test_runs import final_arrays
 from tests.support.simulator.seams import simulated
@@ -78,7 +78,7 @@ def test_without_a_choice_a_device_exports_the_federated_model_and_tells_the_los
     tmp_path, all_calls
 ):
     app = write_app(tmp_path)
-    plan = Plan(n=4, model="flower", method="fedavg", rounds=4)
+    plan = Plan(n=4, model="flower", method="fedavg", rounds=4, final={"verdict": True}, **MEAN)
     learner = OpenApp(FlowerApp.of(app), plan, is_simulated=False).learner(0)
     federated = trained(learner, range(1, 5), sign=-1)
     assert concluded(learner, federated, None, 4) is federated
@@ -136,8 +136,8 @@ ONLY_ONCE = """    pathlib.Path(str(config["server-round"])).mkdir()
 
 @pytest.mark.parametrize(
     ("code", "reason", "trainings"),
-    [("    # opacus\n", "adds noise", 4), (IN_A_FILE, "head.txt", 4), (ONLY_ONCE, "fails", None)],
-    ids=["noise", "file", "failure"],
+    [(IN_A_FILE, "head.txt", 4), (ONLY_ONCE, "fails", None)],
+    ids=["file", "failure"],
 )
 def test_an_app_that_cannot_train_twice_runs_as_before(tmp_path, code, reason, trainings):
     app = write_app(tmp_path, edits={BEFORE_TRAINING: code + BEFORE_TRAINING})
@@ -227,7 +227,7 @@ async def test_an_unlike_device_of_an_open_fleet_exports_its_model_alone(tmp_pat
     app = write_app(tmp_path, edits={'index % context.run_config["groups"] == 1': "index == 2"})
     wishes = {"model": "flower", "method": method, "roles": TablePlan()}
     async with World(
-        tmp_path, keys={"final": {"blend": True}, "pace": 10, "renew": 3}, **wishes
+        tmp_path, keys={"final": {"blend": True}, "pace": 10, "renew": 3, **MEAN}, **wishes
     ) as world:
         sites = [join(world, app, place) for place in (0, 1, 2, 3)]
         unlike = sites[2]

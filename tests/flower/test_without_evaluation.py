@@ -1,4 +1,4 @@
-"""`auto` matches by gradients where an app's ClientApp evaluates nothing."""
+"""`auto` matches by gradients, so an app's ClientApp need not evaluate anything."""
 
 from pathlib import Path
 
@@ -13,7 +13,7 @@ from peer.plan.tables.data import TablePlan
 from peer.runtime.start.flower_start import app_learner
 from peer.settings import PeerSettings
 from peer.storage.runs.rows import read_metrics
-from tests.flower.apps import write_app
+from tests.flower.apps import MEAN, write_app
 from tests.flower.test_fleet import join
 from tests.flower.test_runs import final_arrays
 from tests.support.simulator.seams import simulated
@@ -41,15 +41,15 @@ def test_two_groups_part_in_all_drivers(tmp_path, edits):
     for other in others:
         np.testing.assert_allclose([*map(np.hstack, other)], [*map(np.hstack, first)], atol=1e-6)
     for row in read_metrics(Path("laboratory"))[-6:]:
-        evaluates = edits is AT_SOME and row.index < 3
         assert (row.precision, row.recall) == (1, 1)
-        assert (row.verdict is not None) == (row.by_app == "optimistic") == evaluates
+        assert (row.verdict, row.by_app) == (None, "fair")
 
 
 @simulated
 async def test_devices_part_and_status_says_why_they_have_no_verdict(tmp_path):
     app = write_app(tmp_path, edits=NONE | {'context.run_config["groups"]': "2"})
-    async with World(tmp_path, model="flower", method="auto", roles=TablePlan()) as world:
+    keys = {"final": {"verdict": True}, **MEAN}
+    async with World(tmp_path, keys=keys, model="flower", roles=TablePlan()) as world:
         sites = [join(world, app, place) for place in range(4)]
         await world.until(lambda: all(site.has_model for site in sites), 9000)
         await world.wait(60)  # the node hears of a notice a little later
@@ -62,7 +62,6 @@ async def test_devices_part_and_status_says_why_they_have_no_verdict(tmp_path):
         assert "ClientApp evaluates nothing" in "".join(
             overview.finding_lines(log, are_stuck=False)
         )
-        assert str(world.log).count("auto matches by gradients") == 1
 
 
 @pytest.mark.parametrize(
@@ -71,4 +70,4 @@ async def test_devices_part_and_status_says_why_they_have_no_verdict(tmp_path):
 def test_what_needs_losses_is_refused_before_any_round(tmp_path, keys):
     settings = PeerSettings(flower=write_app(tmp_path, edits=NONE), state=tmp_path / "state")
     with pytest.raises(UserError, match="chooses by losses"):
-        app_learner(settings, Plan(n=4, model="flower", **{"method": "auto"} | keys), 0)
+        app_learner(settings, Plan(n=4, model="flower", **MEAN | keys), 0)

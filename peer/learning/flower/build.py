@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import re
 import sys
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
@@ -17,13 +16,13 @@ from peer.base.flower_app import (
     GivenConfig,
     config_of,
     config_pairs,
+    dotted,
 )
-from peer.base.logs import warn_once
 from peer.base.progress import tell
 from peer.base.rng import Purpose, integer_seed
 from peer.base.sources import Sources
-from peer.learning.flower.differences import defence_in_bags, lost_under
-from peer.learning.flower.optimised import ServerOptimised
+from peer.learning.flower.differences import check_aggregation, defence_in_bags, lost_under
+from peer.learning.flower.optimised import ServerOptimised, steps_after_mean
 from peer.learning.flower.running import import_flower
 from peer.learning.learner import Learner
 from peer.learning.personal import with_personal
@@ -41,7 +40,6 @@ MOST_REHEARSED = 1000
 """[choice] Rounds of a ServerApp's dry run where the plan states no end."""
 _FEWEST_NODES = 5
 """In a fleet of unknown size, a ServerApp is shown so many nodes."""
-_ADDS_NOISE = re.compile(rb"\b(LocalDpMod|opacus|tensorflow_privacy)\b")
 _UNUSED = "unused"
 
 
@@ -79,7 +77,9 @@ def _node_config(app: FlowerApp, index: int, partitions: int | None) -> Config:
     return {"partition-id": index, "num-partitions": partitions} | config if partitions else config
 
 
-def _dry_run(app: FlowerApp, seed: int, setting: Setting) -> tuple[DryProcess[DryApp], Shown]:
+def _dry_run(
+    app: FlowerApp, seed: int, setting: Setting, meanwhile: Callable[[], object]
+) -> tuple[DryProcess[DryApp], Shown]:
     """Run an app's ServerApp, unless this command has done so already. Raises UserError."""
     from peer.learning.flower.dry_app import DryApp, dry_process
     from peer.learning.flower.rehearsal.transcript import NeedsRealRepliesError
@@ -94,9 +94,8 @@ def _dry_run(app: FlowerApp, seed: int, setting: Setting) -> tuple[DryProcess[Dr
     # Guessing wrong here costs only time: real replies that were not needed, or a second run.
     has_stages = app.code.count(b".start(") > 1
     try:
-        shown = process.call(
-            DryApp.show, replace(setting, expects_own_code=has_stages), on_news=tell
-        )
+        first = replace(setting, expects_own_code=has_stages)
+        shown = process.call(DryApp.show, first, on_news=tell, meanwhile=meanwhile)
     except NeedsRealRepliesError:
         process.stop()
         shown = process.call(DryApp.show, replace(setting, expects_own_code=True), on_news=tell)
@@ -111,7 +110,7 @@ class OpenApp:
     config, sets `partition-id` and `num-partitions`. `first` is the index of a peer that is here,
     and `replicas` their number on a device. If it `is_dry`, nothing of the app runs in this process
     or touches a file. `shown` is what another process's dry run has shown for this plan.
-    Making it raises UserError.
+    `meanwhile` is called while this one's goes on. Making it raises UserError.
     """
 
     def __init__(
@@ -124,6 +123,7 @@ class OpenApp:
         first: int = 0,
         replicas: int = 1,
         shown: Shown | None = None,
+        meanwhile: Callable[[], object] = lambda: None,
     ) -> None:
         check_app_plan(plan)
         self.app = app
@@ -149,10 +149,18 @@ class OpenApp:
             is_simulated=has_all_nodes,
         )
         if shown is None:
-            self._process, shown = _dry_run(app, plan.seed, setting)
+            self._process, shown = _dry_run(app, plan.seed, setting, meanwhile)
         else:
             self._process = dry_process(app, plan.seed)
+            # Each central evaluation needs a new Python, and would give the same numbers.
+            if first and steps_after_mean(plan) and not shown.server.has_central_headline:
+                shown = shown._replace(server=replace(shown.server, has_central=False))
         self.shown, self.server = shown, shown.server
+        check_aggregation(
+            self.server, self.app, dotted(plan.model_dump()), is_simulated=has_all_nodes
+        )
+        self._defence = defence_in_bags(plan, self.server)
+        self._lost = lost_under(plan, self.server, self._defence, self.app)
         seed = integer_seed(plan.seed, Purpose.INITIAL_WEIGHTS)
         client = None if is_dry else import_client(app, seed)
         self._callers = Callers(self._process, client, setting, shown.folder)
@@ -169,20 +177,14 @@ class OpenApp:
         """Return the learner of a peer. `threads` are torch's, if the app has imported that.
 
         All members know the plan's seed, and could take away noise that is drawn from it. So a
-        peer that `is_device` never trains by it, and neither does an app that seems to add noise.
-        Raises UserError if the plan lacks a protection that the app has.
+        peer that `is_device` never trains by it. Raises UserError.
         """
         from peer.learning.flower.by_gradients import with_gradients
         from peer.learning.flower.scored import with_model_alone
 
         make = partial(self._plain_learner, index, threads=threads, is_device=is_device)
-        learner = with_model_alone(
-            with_gradients(make(is_real=True), self.plan),
-            partial(make, is_real=False),
-            self.plan,
-            is_simulated=self._is_simulated,
-            adds_noise=_ADDS_NOISE.search(self.app.code) is not None,
-        )
+        learner = with_gradients(make(is_real=True), self.plan)
+        learner = with_model_alone(learner, partial(make, is_real=False), self.plan)
         needs_dry_calls = self.plan.judges_by_loss or isinstance(learner, SelectionStage)
         if is_device and not needs_dry_calls:
             self._process.stop()  # it holds a second copy of the libraries
@@ -195,12 +197,6 @@ class OpenApp:
 
         if threads and "torch" in sys.modules:
             sys.modules["torch"].set_num_threads(threads)
-        if (noise := _ADDS_NOISE.search(self.app.code)) and not is_device:
-            warn_once(
-                f"the app's code names {noise[1].decode()}, and noise must be secret, so its "
-                "training does not follow the seed"
-            )
-        defence = defence_in_bags(self.plan, self.server, is_simulated=self._is_simulated)
         (node,) = nodes_of(self.app, [index], self._partitions)
         own = FlowerLearner(
             node,
@@ -208,11 +204,11 @@ class OpenApp:
             self.server,
             self.plan,
             is_real=is_real,
-            has_secret_draws=is_device or noise is not None,
-            own_generators={} if noise else self.shown.generators,
+            has_secret_draws=is_device,
+            own_generators=self.shown.generators,
             is_simulated=self._is_simulated,
-            lost=lost_under(self.plan, self.server, defence),
-            defence=defence,
+            lost=self._lost,
+            defence=self._defence,
         )
         learner = with_personal(own, self.plan)
         if self.server.optimisers:

@@ -1,17 +1,13 @@
-"""Lets `auto` match by gradients at a peer whose app gives no losses."""
+"""Lets `auto` match an app's peers by their gradients, so that its evaluation data only score."""
 
 from __future__ import annotations
 
 from typing import Final, NamedTuple
 
 from peer.base.contrast import Contrast
-from peer.base.logs import warn_once
-from peer.errors import UserError
-from peer.learning.flower.learner import flower_in
 from peer.learning.learner import Learner, Vector, Wrapper, contrast_by_losses
 from peer.matching.panm.similarity import GradientEvidence, gradient_similarity
 from peer.plan import Plan
-from peer.plan.catalog import FLOWER
 from peer.plan.methods import AUTO
 
 _LEAST_LOSS: Final = 0.1
@@ -29,8 +25,7 @@ class _Training(NamedTuple):
 class ByGradients(Wrapper):
     """A learner whose "loss" of a model is how far its PANM-Grad similarity is below 1.
 
-    [choice] The similarity is made of the models that `auto` pulls anyway, since peers with losses
-    publish no sketches. So peers with and without an evaluation learn together. Another peer's
+    [choice] The similarity is made of the models that `auto` pulls anyway. Another peer's
     gradient is taken from this peer's start of the round, which is near its own if they are alike.
     """
 
@@ -74,30 +69,8 @@ class ByGradients(Wrapper):
         return contrast_by_losses(self, model, rival, t, held=held)
 
 
-def _can_do_without_losses(plan: Plan) -> bool:
-    return plan.method == AUTO and not (plan.defence.gate or plan.tailors_rounds)
-
-
 def with_gradients(learner: Learner, plan: Plan) -> Learner:
-    """Return an app's unused learner, `ByGradients` if the plan needs losses that the app lacks."""
-    is_asked = plan.judges_by_loss and _can_do_without_losses(plan)
-    if not is_asked or flower_in(learner).gives_losses:
-        return learner
-    warn_once(f"the app's ClientApp evaluates no loss, so {AUTO} matches by gradients")
-    return ByGradients(learner, plan)
-
-
-def check_losses(learner: Learner, plan: Plan) -> None:
-    """Raise UserError if a plan cannot do without losses that an app's unused learner lacks."""
-    if not plan.judges_by_loss or _can_do_without_losses(plan) or flower_in(learner).gives_losses:
-        return
-    remedy = f"take a method that needs none, such as {AUTO}, panm-grad, cfl or fedavg"
-    asker = plan.method
-    if plan.defence.gate:
-        asker, remedy = "defence.gate", "leave that out"
-    elif plan.tailors_rounds:
-        remedy = f'give the plan model = "{FLOWER}"'
-    raise UserError(
-        f"{asker} chooses by losses, and the app's ClientApp evaluates none",
-        f"report a metric named loss, or {remedy}",
+    """Return an app's unused learner, `ByGradients` if the plan's method is to go by these."""
+    return (
+        ByGradients(learner, plan) if plan.method == AUTO and not plan.judges_by_loss else learner
     )

@@ -21,7 +21,6 @@ from peer.base.dry.mirror import folders_in
 from peer.base.dry.new_files import set_aside
 from peer.base.dry.process import DryProcess
 from peer.base.flower_app import FlowerApp, config_of
-from peer.base.flower_files import imported_names
 from peer.base.imports import on_import
 from peer.base.logs import warn_once
 from peer.base.rng import Purpose, integer_seed

@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Mapping
-from functools import cached_property
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -17,6 +16,7 @@ from peer.base.names import shown
 from peer.base.rng import Purpose, integer_seed
 from peer.compute.global_generators import Generators
 from peer.errors import StateError, UserError
+from peer.learning.blend.blend import within
 from peer.learning.flower import replies
 from peer.learning.flower.arrays import Layout
 from peer.learning.flower.callers import Callers
@@ -26,6 +26,8 @@ from peer.learning.flower.server import ServerSide
 from peer.learning.flower.state_arrays import state_arrays
 from peer.learning.learner import (
     APP_CONTEXT,
+    FEDERATED_PART,
+    MAKING,
     STEP,
     AppLearner,
     Learner,
@@ -39,6 +41,7 @@ from peer.metrics.app_text import UNLIKE_FLOWER
 from peer.metrics.headline import headline_of
 from peer.metrics.rows import ByApp, MetricRow
 from peer.plan import DefencePlan, Plan
+from peer.plan.module_settings import REPLACED
 from peer.wording import flag
 
 log = logging.getLogger(__name__)
@@ -49,7 +52,7 @@ _FACTS = f"{STEP}flower.facts"
 _MOST_SAMPLES = 2**40
 _COLUMNS = {*MetricRow.model_fields, "round", "node", "graph", "method", "seed"}
 """Names that exported tables use already."""
-_WITHOUT_LOSSES = "take a method that needs no losses, such as panm-grad, cfl or fedavg"
+_WITHOUT_LOSSES = "take a method that needs no losses, such as auto, panm-grad, cfl or fedavg"
 
 
 class _SkippedError(Exception):
@@ -166,17 +169,20 @@ class FlowerLearner(AppLearner):
             return self.manifest.flatten(arrays)
 
     def _note_whole_numbers(self, local: LocalState) -> None:
-        """Warn of arrays that are more than counters, are trained, and yet stay with their peer."""
-        if self._plan.traits.is_alone:
+        """Refuse arrays that are more than counters, are trained, and yet stay with their peer.
+        Under a plan that names its rule, they get a mark."""
+        trained = (n for n, own in local.items() if not np.array_equal(own, self._kept.local[n]))
+        name = next((name for name in trained if local[name].size > 1), None)
+        if name is None or self._plan.traits.is_alone:
             return
-        for name, own in local.items():
-            if own.size > 1 and not np.array_equal(own, self._kept.local[name]):
-                self._facts.trains_whole_numbers = True
-                warn_once(
-                    f"unlike Flower: the app trains its array {name!r} of {own.dtype}, and peers "
-                    "average only floats; return it as floats if it holds weights"
-                )
-                return
+        fault = f"the app trains its array {name!r} of {local[name].dtype}, "
+        fault += "and peers average only floats"
+        if not (self._plan.app_server == REPLACED or self._plan.defence.is_robust):
+            raise UserError(
+                fault, "return it as floats, or name a defence.rule to keep it at its site"
+            )
+        self._facts.trains_whole_numbers = True
+        warn_once(f"unlike Flower: {fault}")
 
     def _as_samples(self, weight: float | None) -> int:
         key = self._server.weight_key
@@ -190,7 +196,10 @@ class FlowerLearner(AppLearner):
 
     def train_losses(self, models: list[Vector], t: int) -> list[float]:
         """Return the loss of each model [e] on the app's evaluation data, which marks all later
-        scores. Flower has no other way to ask for a loss. `context.state` stays as it is."""
+        scores. Flower has no other way to ask for a loss. `context.state` stays as it is. Unless
+        the plan asks for losses, all are equal: a peer that catches up may take any model."""
+        if not self._plan.judges_by_loss:
+            return [0.0] * len(models)
         if models:
             self._facts.has_chosen_by_loss = True
             warn_once(
@@ -212,9 +221,8 @@ class FlowerLearner(AppLearner):
             metrics, _ = self._evaluation(model, t)
         except _SkippedError:
             return math.inf
-        is_needed = self._plan.judges_by_loss
         if (name := loss_name(metrics)) is not None and self._is_real_loss(metrics, name):
-            if metrics[name] < 0 and is_needed:
+            if metrics[name] < 0:
                 raise UserError(
                     f"{self._plan.method} compares ratios of losses, and the app's {name} is "
                     "negative",
@@ -225,13 +233,15 @@ class FlowerLearner(AppLearner):
             what = "no loss" if name is None else "the same loss for all models"
             warn_once(f"the app reports {what}, so they are compared by their share of errors")
             return 1 - accuracy
-        if is_needed:
-            raise UserError(
-                f"{self._plan.method} chooses by losses, and the app's evaluation reports "
-                f"{shown([*metrics]) or 'nothing'}",
-                f"report a metric named loss, or {_WITHOUT_LOSSES}",
-            )
-        return 0.0  # a peer that catches up may take any of the models
+        raise self._lack_of_losses([*metrics])
+
+    def _lack_of_losses(self, reported: list[str]) -> UserError:
+        asker = "defence.gate" if self._plan.defence.gate else self._plan.method
+        return UserError(
+            f"{asker} chooses by losses, and the app's evaluation reports "
+            f"{shown(reported) or 'nothing'}",
+            f"report a metric named loss, or {_WITHOUT_LOSSES}",
+        )
 
     def _is_real_loss(self, metrics: dict[str, float], name: str) -> bool:
         """A `NumPyClient` must return a loss, so an app that has none returns a constant."""
@@ -298,24 +308,19 @@ class FlowerLearner(AppLearner):
         self._is_only_compared = is_only_compared
         self._is_real = other._is_real and not is_only_compared
 
-    @cached_property
-    def _reported(self) -> list[str] | None:
-        """The names of the metrics, by an evaluation of w_0 that leaves no mark and no state."""
+    def reported(self) -> list[str] | None:
+        """Return the names of the metrics, by an evaluation of w_0 that leaves no mark and no
+        state; None if that fails."""
         try:
             return [*self._evaluation(self.initial(), 1)[0]]
         except UserError:  # it may need what a training leaves in context.state
             return None
 
-    @property
-    def evaluates(self) -> bool:
-        """Whether the ClientApp has an evaluation at this peer. Ask before the first round."""
-        return self._reported != []
-
-    @property
-    def gives_losses(self) -> bool:
-        """Whether that has a loss, or an accuracy in its place. Ask before the first round."""
-        names = self._reported
-        return names is None or bool(loss_name(names) or accuracy_name(names))
+    def check_losses(self) -> None:
+        """Raise UserError if the plan needs losses that the app lacks. Ask before the rounds."""
+        names = self.reported() if self._plan.judges_by_loss else None
+        if names is not None and not (loss_name(names) or accuracy_name(names)):
+            raise self._lack_of_losses(names)
 
     def _warn_of_no_scores(self) -> None:
         if not self._server.has_central:
@@ -442,6 +447,8 @@ class FlowerLearner(AppLearner):
                 "the stored model has other arrays than the app has now",
                 "give the app and the run config of before, or another " + flag("state"),
             )
+        # An earlier plan may have put another network into use, and the rounds go on from this.
+        state = state | within(MAKING + FEDERATED_PART, state)
         local = {name: state[name] for name in self.manifest.local}
         self._kept = _Kept(state[APP_CONTEXT].tobytes(), local)
         self._facts = _Facts.model_validate_json(state[_FACTS].tobytes())

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from peer.base.flower_app import FlowerApp, config_of, dotted
@@ -12,7 +12,7 @@ from peer.base.logs import warn_once
 from peer.base.progress import tell
 from peer.errors import UserError
 from peer.learning.flower.build import MOST_REHEARSED, OpenApp
-from peer.learning.flower.differences import keys_like
+from peer.learning.flower.differences import check_aggregation, keys_like
 from peer.learning.learner import enter_round
 from peer.metrics.app_names import is_of_training
 from peer.metrics.app_text import UNLIKE_FLOWER
@@ -30,13 +30,18 @@ def stated_keys(plan: Plan) -> dict[str, Any]:
 
 
 def app_changes(
-    app: FlowerApp, stated: Mapping[str, Any], *, method: str | None, is_simulated: bool = True
+    app: FlowerApp,
+    stated: Mapping[str, Any],
+    *,
+    method: str | None,
+    is_simulated: bool = True,
+    meanwhile: Callable[[], object] = lambda: None,
 ) -> dict[str, Any]:
     """Return the dotted keys that make a plan one of this app, beside those that are `stated`.
 
     It opens the app, so that one which cannot work is refused before anything starts, and tells
     that `method` replaces its strategy. Unless it `is_simulated`, the app gets what a device gives
-    it. Raises UserError.
+    it. `meanwhile` is called during the dry run. Raises UserError.
     """
     if is_simulated and "partition-id" in config_of(app.node_config):
         raise UserError(
@@ -52,8 +57,9 @@ def app_changes(
     seed = stated.get("seed")
     seeding = {"seed": seed} if type(seed) is int and 0 <= seed < 2**63 else {}
     plan = Plan.model_validate({"n": n, "model": FLOWER, "method": ALONE, **length, **seeding})
-    opened = OpenApp(app, plan, is_simulated=is_simulated, is_dry=True)
-    changes |= keys_like(opened.server, stated)
+    opened = OpenApp(app, plan, is_simulated=is_simulated, is_dry=True, meanwhile=meanwhile)
+    changes |= keys_like(opened.server, stated, app)
+    check_aggregation(opened.server, app, {**stated, **changes}, is_simulated=is_simulated)
     changes["rounds"] = stated.get("rounds", opened.server.rounds or opened.plan.rounds)
     kind = stated.get("partition.kind", "none")
     names_clusters = kind == "natural" or stated.get("data") == OWN

@@ -1,7 +1,7 @@
 """A Flower app's evaluation as the score of `SelectionStage`.
 
-Flower can score a model only on the app's evaluation data. So these choose, too, and the scores of
-a peer that has chosen are marked as optimistic.
+A plan must ask for this: the model alone is a training that the app does not know of. Flower can
+score a model only on the app's evaluation data, so a peer that chooses by these marks its scores.
 """
 
 from __future__ import annotations
@@ -21,18 +21,8 @@ from peer.errors import UserError
 from peer.learning.blend.comparison import empty_verdict
 from peer.learning.ending.lead import Lead, Spread
 from peer.learning.ending.network import Network
-from peer.learning.ending.stage import with_verdict
 from peer.learning.flower.learner import flower_in
-from peer.learning.learner import (
-    MAKING,
-    TRAINED_TWICE,
-    Learner,
-    LocalState,
-    Scores,
-    Vector,
-    local_state,
-    restore,
-)
+from peer.learning.learner import MAKING, Learner, LocalState, Scores, Vector, local_state, restore
 from peer.learning.selection.scored import Scored
 from peer.learning.selection.stage import SelectionStage
 from peer.learning.selection.verdicts import with_lead
@@ -56,18 +46,15 @@ _STATE_FILE: Final = f"{MAKING}state-file"
 class ScoredApp(Scored):
     """A learner around an app's unused one. `make` returns another of the same peer.
 
-    A network has its whole `context.state`, and scoring it leaves that as it is. An app that
-    `adds_noise` trains no model alone, since its account of privacy would miss those trainings.
+    A network has its whole `context.state`, and scoring it leaves that as it is.
     """
 
     validates = False
 
-    def __init__(
-        self, whole: Learner, make: Callable[[], Learner], plan: Plan, *, adds_noise: bool
-    ) -> None:
+    def __init__(self, whole: Learner, make: Callable[[], Learner], plan: Plan) -> None:
         self.whole = whole
         self.can_choose = plan.keeps_better
-        self.can_train_alone = False
+        self.can_train_alone = True
         self._plan = plan
         self._scoring = make()
         self._untrained_state = local_state(self._scoring)
@@ -75,12 +62,8 @@ class ScoredApp(Scored):
         self._condition = Condition()
         self._trainings = 0
         self._state_file: str | None = None
-        if not flower_in(whole).evaluates:
+        if flower_in(whole).reported() == []:
             self._give_up(Cause.NO_EVALUATION, "the app's ClientApp evaluates nothing")
-        elif adds_noise:
-            self._give_up(Cause.NO_MODEL_ALONE, "the app adds noise, and would spend privacy twice")
-        else:
-            self.can_train_alone = True
 
     # Whether there is a model alone
 
@@ -212,23 +195,11 @@ class ScoredApp(Scored):
             self._give_up_for(state[_STATE_FILE].tobytes().decode())
 
 
-def with_model_alone(
-    learner: Learner,
-    make: Callable[[], Learner],
-    plan: Plan,
-    *,
-    is_simulated: bool,
-    adds_noise: bool,
-) -> Learner:
-    """Return an app's unused learner, in a `SelectionStage` if it needs a verdict or a choice.
-
-    Outside a simulation, a small model gets a verdict unless the plan says otherwise.
-    """
-    if not (is_simulated or plan.traits.is_alone) and learner.manifest.size <= TRAINED_TWICE:
-        plan = with_verdict(plan)
+def with_model_alone(learner: Learner, make: Callable[[], Learner], plan: Plan) -> Learner:
+    """Return an app's unused learner, in a `SelectionStage` if it needs a verdict or a choice."""
     if not (plan.has_verdict or plan.keeps_better):
         return learner
-    scored = ScoredApp(learner, make, plan, adds_noise=adds_noise)
+    scored = ScoredApp(learner, make, plan)
     if scored.can_choose:
         warn_once(
             "the app's evaluation data choose among the federated model, its best round and the "

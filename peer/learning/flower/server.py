@@ -10,16 +10,12 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from peer.base.names import shown
+from peer.learning.flower.hints import BY_FLOWER, UNCHECKED
 from peer.learning.flower.instructions import TRAIN, Instructions
 from peer.learning.flower.rehearsal.stand_ins import clear_configs
 from peer.learning.flower.rehearsal.transcript import NeedsServerError, Setting, Transcript
 from peer.learning.flower.server_rules import WEIGHTED_MEAN, Optimiser, Rule
 from peer.learning.learner import LocalState
-from peer.wording import either
-
-_BY_FLOWER = "run it with Flower, as simulate compare --methods flower does"
-_CHECK = either("the command simulate run --flower APP checks it")
-"""It is a whole command, so Python does not reword its option."""
 
 
 @dataclass(frozen=True)
@@ -38,6 +34,8 @@ class ServerSide:
         optimisers_by_round: its server optimiser in each round that was run.
         stops_early: whether it has ended before the rounds that it had announced.
         has_real_replies: whether real replies have checked it, and made its configs.
+        has_own_steps: whether code of the app's handles the replies or the weights.
+        is_compared: whether real replies have shown what it makes of them.
         has_central: whether it has a central evaluation.
         has_central_headline: whether that gives numbers here, and nodes are never asked.
         has_stub: whether nodes are never asked, and would fail or answer the same for any model.
@@ -56,6 +54,8 @@ class ServerSide:
     optimisers_by_round: Sequence[Optimiser | None]
     stops_early: bool
     has_real_replies: bool
+    has_own_steps: bool
+    is_compared: bool
     has_central: bool
     has_central_headline: bool = False
     has_stub: bool = False
@@ -107,6 +107,8 @@ def server_side(transcript: Transcript, setting: Setting) -> ServerSide:
         optimisers_by_round=[own.optimiser for own in transcript.rounds],
         stops_early=stops_early and bool(has_true_end),
         has_real_replies=bool(transcript.has_real_replies),
+        has_own_steps=transcript.has_own_steps,
+        is_compared=bool(transcript.has_real_replies and transcript.comparison.checked),
         has_central=transcript.central_in(1) is not None,
     )
 
@@ -116,12 +118,12 @@ def _refuse_what_is_no_mean(transcript: Transcript, name: str) -> None:
         raise NeedsServerError(
             f"the replies are no models to {name}, but updates or sums: it adds them to its model, "
             "or subtracts them",
-            "let the ClientApp return its trained model, or " + _BY_FLOWER,
+            "let the ClientApp return its trained model, or " + BY_FLOWER,
         )
     if transcript.comparison.signs.adds_noise:
         raise NeedsServerError(
             f"{name} adds noise to the model, and no peer would",
-            "take it out, or " + _BY_FLOWER + "; noise that the ClientApp adds stays",
+            "take it out, or " + BY_FLOWER + "; noise that the ClientApp adds stays",
         )
 
 
@@ -129,20 +131,16 @@ def _lost_of_models(transcript: Transcript, name: str, rule: Rule) -> dict[str, 
     """Return what the ServerApp does with models, and peers that combine them by `rule` do not."""
     comparison, failure = transcript.comparison, transcript.failure
     lost = {}
-    if not transcript.has_real_replies:
-        if failure:
-            lost["unchecked"] = (
-                f"peers keep the config of round {len(transcript.rounds)}, and what comes after it "
-                f"is unchecked, since without real replies {failure}; {_CHECK}"
-            )
-        elif transcript.has_own_code:
-            lost["unchecked"] = (
-                f"the app's own code in {name} is unchecked, since a device has no replies of "
-                f"others, and no config that rests on these has its true value; {_CHECK}"
-            )
+    if failure and not transcript.has_real_replies:
+        lost["unchecked"] = (
+            f"peers keep the config of round {len(transcript.rounds)}, and what comes after it is "
+            f"unchecked, since without real replies {failure}"
+        )
+    elif transcript.has_own_code and not transcript.has_real_replies:
+        lost["unchecked"] = UNCHECKED
     elif failure:
         lost["unchecked"] = f"not all of {name} is checked, since {failure}"
-    elif not comparison.checked:
+    elif transcript.has_real_replies and not comparison.checked:
         lost["unchecked"] = f"{name} sends nothing that shows what it makes of the replies"
 
     is_compared = bool(transcript.has_real_replies and comparison.checked)
@@ -150,15 +148,9 @@ def _lost_of_models(transcript: Transcript, name: str, rule: Rule) -> dict[str, 
     differs = not comparison.rules if is_compared else is_known_to_differ
     if differs:
         ours = "the mean" if rule.name == "mean" else f"panmesh's {rule.name}"
-        lost["aggregation"] = (
-            f"{name} makes something else of the replies than {ours}, which peers take instead"
-        )
-        if rule.name == "mean":
-            lost["aggregation"] += "; if that is a defence, give the plan a defence.rule"
+        lost["aggregation"] = f"{name} makes something else of the replies than {ours}"
     if is_compared and comparison.changes_weights:
-        lost["weights"] = (
-            f"{name} sends nodes other weights than it has aggregated, and peers get the aggregate"
-        )
+        lost["weights"] = f"{name} sends nodes other weights than it has aggregated"
     return lost
 
 

@@ -27,10 +27,14 @@ class Rule(NamedTuple):
     byzantine: int = 1
     weighted: bool = False
 
+    @property
+    def defence(self) -> DefencePlan:
+        """The rule as a plan has it."""
+        return DefencePlan.model_validate({"rule": self.name, "byzantine": self.byzantine})
+
     def of(self, models: Sequence[Vector], weights: Sequence[float]) -> Vector:
         """Return the one model [e] that peers would make of some by this rule."""
-        defence = DefencePlan.model_validate({"rule": self.name, "byzantine": self.byzantine})
-        return pool(defence, None, models, weights if self.weighted else None)
+        return pool(self.defence, None, models, weights if self.weighted else None)
 
 
 WEIGHTED_MEAN = Rule(weighted=True)

@@ -155,10 +155,8 @@ def _progress(plan: Plan, *, is_opaque: bool) -> str:
         rounds += ", who is in which group and how the groups differ"
         rounds += ", how well each group's models suit this site" * (not plan.hides_scores)
     if plan.model == FLOWER and not plan.hides_scores:
-        return (
-            f"{rounds}, every metric that the app reports of training and evaluation, also of a "
-            "model that it trains alone, and its verdict"
-        )
+        alone = ", also of a model that it trains alone, and its verdict" * plan.has_verdict
+        return f"{rounds}, every metric that the app reports of training and evaluation{alone}"
     if is_opaque and not plan.hides_scores:
         return f"{rounds}, every number that its evaluation gives on its test data, and its verdict"
     if not plan.hides_scores:

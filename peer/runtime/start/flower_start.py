@@ -11,6 +11,7 @@ from peer.learning.flower.build import OpenApp
 from peer.learning.learner import Learner
 from peer.plan import Plan
 from peer.plan.catalog import FLOWER
+from peer.plan.methods import ALONE
 from peer.plan.periods import OPEN
 from peer.runtime.start.flower_handover import handed_over
 from peer.settings import PeerSettings
@@ -58,13 +59,12 @@ def _learner_of(
     is_device = bool(meets_strangers) and not settings.dealt
     learner = opened.learner(index, threads=settings.threads, is_device=is_device)
     # These import Flower, which only `OpenApp` may be the first to do.
-    from peer.learning.flower.by_gradients import check_losses
     from peer.learning.flower.learner import flower_in
     from peer.learning.flower.scored import ScoredApp
 
     if context := carried_app_state(settings.state):
         flower_in(learner).begin_with(context)
-    check_losses(learner, plan)
+    flower_in(learner).check_losses()
     scored = getattr(learner, "whole", None)
     if condition is not None and isinstance(scored, ScoredApp):
         scored.report_to(condition)
@@ -86,7 +86,7 @@ class Tried(NamedTuple):
 
 def rehearse_app(settings: PeerSettings, plan: Plan | None, index: int) -> Tried:
     """Train once and evaluate, in a dry run. Raises UserError."""
-    opened = _opened(settings, plan or Plan(model=FLOWER), index, is_dry=True)
+    opened = _opened(settings, plan or Plan(model=FLOWER, method=ALONE), index, is_dry=True)
     learner = _learner_of(opened, settings, index, None)
     model = learner.fit(learner.initial(), 1)
     learner.evaluate(model)

@@ -30,7 +30,7 @@ from peer.learning.training.tasks import Task
 from peer.matching.registry import is_algorithm
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM, FLOWER, MODELS, OWN
-from peer.plan.methods import METHODS
+from peer.plan.methods import ALONE, METHODS
 from peer.runtime.python.calls import python_call
 from peer.runtime.python.objects import DATA_OPTIONS, by_site, checked_device, sources_of
 from simulations.experiments.topology import arguments
@@ -140,7 +140,10 @@ def simulate_topology(
         rounds = arguments.number_of(plan, "rounds")
         app = simulated_app(flower, run_config, node_config)
         if app is not None and "rounds" not in arguments.keys_of(plan):
-            rounds = OpenApp(app, Plan(n=2, model=FLOWER), is_dry=True).server.rounds or rounds
+            rounds = (
+                OpenApp(app, Plan(n=2, model=FLOWER, method=ALONE), is_dry=True).server.rounds
+                or rounds
+            )
         graph_count = len(graphs) if isinstance(graphs, Mapping) else 1
         lines = [None] if methods is None else lines_of(methods)
         seedings = _seedings(seeds)

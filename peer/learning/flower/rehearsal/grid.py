@@ -115,7 +115,7 @@ class NotingGrid(LocalGrid):
     def _replies_to(self, messages: list[Message]) -> list[Message]:
         self.messages += len(messages)
         self.is_round_over |= len(messages) > 1
-        self.transcript.has_own_code |= not self.is_in_flowers_loop
+        self.transcript.has_own_steps |= not self.is_in_flowers_loop
         try:
             return [self._reply_to(message) for message in messages]
         except UserError as error:

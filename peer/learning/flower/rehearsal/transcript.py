@@ -72,7 +72,8 @@ class Transcript:
     Attributes:
         initial: the arrays with which the ServerApp begins.
         appended: by kind of message, the arrays that its strategy first sends after the model's.
-        has_own_code: whether code of the app's aggregates or configures, or might.
+        has_own_steps: whether code of the app's handles the replies or the weights, or might.
+        may_react: whether a function of the app's that hears results can change the configs.
         has_real_replies: whether the ClientApp has made all replies; None before the first.
         counts_nodes: whether code of the app's has asked for the nodes.
         sampled: the fewest nodes that its strategies let train in a round.
@@ -89,7 +90,8 @@ class Transcript:
     appended: dict[str, LocalState] = field(default_factory=dict)
     rounds: list[Round] = field(default_factory=list)
     strategy: str | None = None
-    has_own_code: bool = False
+    has_own_steps: bool = False
+    may_react: bool = False
     has_real_replies: bool | None = None
     counts_nodes: bool = False
     sampled: int | None = None
@@ -102,6 +104,11 @@ class Transcript:
     known: Known | None = None
     other_messages: set[str] = field(default_factory=set)
     comparison: Comparison = field(default_factory=Comparison)
+
+    @property
+    def has_own_code(self) -> bool:
+        """Whether only real replies show what the ServerApp does."""
+        return self.has_own_steps or self.may_react
 
     def central_in(self, t: int) -> Central | None:
         """Return the central evaluation of round t, or else the nearest one."""

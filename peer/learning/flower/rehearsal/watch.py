@@ -122,7 +122,8 @@ class Watch:
             self._refuse_what_needs_a_server(strategy)
             self._let_all_nodes_take_part(strategy)
             transcript.strategy = transcript.strategy or type(strategy).__name__
-            transcript.has_own_code |= has_own_methods(strategy) or may_react(strategy)
+            transcript.has_own_steps |= has_own_methods(strategy)
+            transcript.may_react |= may_react(strategy)
             transcript.weight_key = getattr(strategy, "weighted_by_key", transcript.weight_key)
             for name in (*_AGGREGATIONS, "aggregate_evaluate"):
                 if hasattr(strategy, name):
@@ -209,7 +210,7 @@ class Watch:
     def _declare(self, rounds: Any) -> int:
         """Note the rounds that a loop announces, and return them; 0 if they are no number."""
         self._starts += 1
-        self.transcript.has_own_code |= self._starts > 1
+        self.transcript.has_own_steps |= self._starts > 1
         self.grid.expects_own_code |= rounds == 1  # it is called in a loop, or else costs little
         is_known = isinstance(rounds, int)
         self.transcript.declared = rounds if is_known and self._starts == 1 else None
@@ -244,7 +245,7 @@ class Watch:
         self.transcript.evaluate_config = dict(arguments.get("evaluate_config") or {})
         function: Any = arguments.get("evaluate_fn")
 
-        self.transcript.has_own_code |= may_react(strategy, [*call.arguments.values()][1:])
+        self.transcript.may_react |= may_react(strategy, [*call.arguments.values()][1:])
 
         def stand_in(*given: Any, **named: Any) -> Any:
             values = [*given, *named.values()]
@@ -269,7 +270,9 @@ class Watch:
         server, config = real(*given, **named)
         if self._setting.has_plain_server:
             server = Server(client_manager=SimpleClientManager(), strategy=server.strategy)
-        self.transcript.has_own_code |= any(map(has_own_methods, (server, server.client_manager())))
+        self.transcript.has_own_steps |= any(
+            map(has_own_methods, (server, server.client_manager()))
+        )
         self.grid.is_in_flowers_loop = True
         self._take_legacy(server.strategy, config.num_rounds)
         return server, config
@@ -278,7 +281,7 @@ class Watch:
         if isinstance(workflow.fit_workflow, SecAggPlusWorkflow):
             self._refuse_secure_aggregation()
         parts = (workflow.fit_workflow, workflow.evaluate_workflow)
-        self.transcript.has_own_code |= not all(map(is_flowers, parts))
+        self.transcript.has_own_steps |= not all(map(is_flowers, parts))
         self._take_legacy(context.strategy, context.config.num_rounds)
         with patch.object(self.grid, "is_in_flowers_loop", True):
             real(workflow, grid, context)
