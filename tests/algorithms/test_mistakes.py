@@ -116,9 +116,12 @@ def test_an_attack_on_models_is_refused_and_one_on_data_is_not():
 
 
 def test_running_statistics_must_be_said_to_stay_local():
+    def mean_output(module, loader):
+        return float(module(next(iter(loader))[0]).detach().mean())
+
     sizes = set()
     register(start=lambda self, now: sizes.add((now.model.size, tuple(now.shapes))))
-    given = {"data": STUDY["loaders"], "train": STUDY["step"], "evaluate": lambda *_: 0.0}
+    given = {"data": STUDY["loaders"], "train": STUDY["step"], "evaluate": mean_output}
     given["model"] = lambda: nn.Sequential(nn.BatchNorm1d(8, affine=False), nn.Linear(8, 1))
     given["direction"] = "min"
     plan = {"method": "mine", "rounds": 2}
