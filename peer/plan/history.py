@@ -8,6 +8,7 @@ for the keys of `peer.plan.adjustment`.
 from __future__ import annotations
 
 from peer.plan.adjustment import changed_keys, obstacle, values_of
+from peer.plan.module_settings import REPLACED
 from peer.plan.periods import OPEN
 from peer.plan.plan import ADJUSTABLE, Plan
 
@@ -26,6 +27,8 @@ def obstacles(wanted: Plan, before: Plan) -> dict[str, str]:
     """Return the keys that keep `wanted` from continuing `before`, each with the reason."""
     founding, wanted = before.founding, with_epochs_of(before, wanted)
     free = {*ADJUSTABLE, "final.verdict"}
+    if REPLACED not in (wanted.app_server, before.app_server):
+        free.add("app_server")
     if wanted.last >= before.rounds or before.until is not None:
         free.add("rounds")
     keys = [key for key in changed_keys(founding, wanted) if key not in free]

@@ -24,6 +24,7 @@ from peer.plan.keys import OPEN_PLACES
 from peer.plan.meaning import PlanMeaning
 from peer.plan.methods import BY_SUMS, USUAL_GATE, MethodTraits
 from peer.plan.mistakes import describe, meant_key
+from peer.plan.module_settings import REPLACED
 
 ADJUSTABLE = ("until", "pace", "renew", "rolling", "devices")
 """Keys that may change while a federation runs: they are no part of its digest."""
@@ -179,6 +180,8 @@ class Plan(PlanMeaning):
         if final := table.pop("final", None):  # a verdict changes no model
             final.pop("verdict", None)
             table |= {"final": final} if final else {}
+        if self.app_server != REPLACED:  # neither does the check of an app's code
+            table.pop("app_server", None)
         if self.partition.sizes is None:
             del table["partition"]["sizes"]
         # What the method decides counts as if the plan said it.

@@ -13,6 +13,7 @@ from peer.errors import UserError
 from peer.learning.flower.build import OpenApp
 from peer.metrics.app_text import UNLIKE_FLOWER
 from peer.plan import Plan
+from peer.plan.history import obstacles
 from peer.storage.runs.rows import read_metrics
 from tests.flower.apps import MEAN, calls, learner_of, write_app
 from tests.flower.test_rehearsal import CHECKPOINTS, OWN_START, STOPPING, legacy_app, message_app
@@ -82,6 +83,14 @@ def test_a_device_runs_own_server_code_only_by_the_plan_of_its_simulation(tmp_pa
     app = message_app(tmp_path, CHECKPOINTS + "\nedited = True")
     with pytest.raises(UserError, match="the check of other code"):
         on_device(app, app_server=plan.app_server)
+
+
+def test_a_run_goes_on_with_the_check_of_an_edited_app_but_not_with_a_rule_in_its_place():
+    unchecked = Plan(model="flower")
+    checked, replaced = (Plan(model="flower", app_server=own) for own in ("0" * 32, "replaced"))
+    assert unchecked.digest == checked.digest != replaced.digest
+    assert obstacles(checked, unchecked) == {}
+    assert obstacles(replaced, checked).keys() == {"app_server"}
 
 
 def test_only_a_written_mean_is_a_named_rule():

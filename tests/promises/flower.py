@@ -1,25 +1,28 @@
 """The seventh kind of a user's code: a Flower app."""
 
+import functools
 from pathlib import Path
-from weakref import WeakValueDictionary
 
 import numpy as np
 import torch
 from flwr.client import NumPyClient
 
 import panmesh
+from tests.promises import habits
 from tests.promises.kinds import Ending, Program, own_seed
 from tests.promises.task import SEED
 from tests.support import hosted
 
 _APP = Path(__file__).with_name("flower_app")
-_PROGRAMS = WeakValueDictionary()
-"""The programs that a node config can name."""
+_VERDICT = {"verdict": True}
+"""An app gets none unless its plan asks."""
+_PROGRAMS = {}
+"""The program of each site."""
 
 
 def client_fn(context):
-    config = context.node_config
-    return _Client(_PROGRAMS[config["program"]], int(config["site"])).to_client()
+    site = int(context.node_config["site"])
+    return _Client(_PROGRAMS[site], site).to_client()
 
 
 class Flower(Program):
@@ -35,18 +38,25 @@ class Flower(Program):
         super().__init__(*arguments, **options)
         self.network = self._new_network().to(self.device)
         self.initial_arrays = _arrays_of(self.network)
-        _PROGRAMS[id(self)] = self
+
+    def __reduce__(self):
+        """A dry run is another process, which has no stand-in of a GPU."""
+        on_cpu = functools.partial(Flower, has_validation=self.has_validation)
+        return on_cpu, (habits.Plain() if self.device != "cpu" else self.parts, self.sites)
 
     def founding(self):
-        return {"model": "flower"}, {"model": "flower", "training": None}
+        return {"model": "flower"}, {"model": "flower", "training": None, "final": _VERDICT}
 
     def settings(self, index):
-        return {"flower": _APP, "node_config": {"program": id(self), "site": index}}
+        _PROGRAMS[index] = self
+        return {"flower": _APP, "node_config": {"site": index}}
 
     def simulate(self, method, rounds, **keys):
         plan = {"n": len(self.sites), "method": method, "rounds": rounds, "seed": SEED, **keys}
+        plan["final"] = _VERDICT | keys.get("final", {})
+        _PROGRAMS.update(dict.fromkeys(range(len(self.sites)), self))
         endings = []
-        for peer in hosted.run(plan, **self.settings("{index}")):
+        for peer in hosted.run(plan, flower=_APP, node_config={"site": "{index}"}):
             verdict = peer.scores.verdict
             told = (None, None) if verdict is None else (verdict.outcome, verdict.difference)
             endings.append(Ending(peer.score, *told, self.load(peer.state)))

@@ -73,9 +73,23 @@ def test_counting_leaves_a_sampler_as_it_was():
     assert sampler.epochs == 0
 
 
-def test_streams_are_counted_while_they_are_read():
-    streams = Stream(21), Stream(30)
+class Batches(Stream, data.IterableDataset):
+    def __len__(self):
+        return len(loader(self.count, 0))
+
+
+STREAMS = {
+    "plain": Stream,
+    "dataset of batches": Batches,
+    "loader of such": lambda count: data.DataLoader(Batches(count), batch_size=None),
+    "loader of a list": lambda count: data.DataLoader([*Stream(count)], batch_size=None),
+}
+
+
+@pytest.mark.parametrize("make", STREAMS.values(), ids=STREAMS)
+def test_streams_are_counted_while_they_are_read(make):
+    streams = make(21), make(30)
     population = federation([streams, site(1)], rounds=1)
     scores = last_scores(population)[0]
     assert (population.learners[0].samples, scores.samples, scores.verdict.rows) == (21, 30, 30)
-    assert {*map(type, streams)} == {Stream}
+    assert {*map(type, streams)} == {type(make(1))}

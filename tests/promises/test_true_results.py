@@ -162,3 +162,10 @@ def test_the_words_for_personal_layers_need_no_call():
     assert personal(layers, "head") == ["2.bias", "2.weight"]
     with pytest.raises(UserError, match="only your own code knows which layer"):
         personal(lambda: nn.ModuleDict({"net": layers()}), "head")
+
+
+def test_a_site_that_cannot_train_has_no_verdict():
+    sites = [site(number) for number in range(3)]
+    sites[1][0].dataset.tensors[0][3, 2] = torch.nan
+    scores = last_scores(federation(sites, rounds=2))
+    assert [own.verdict is None for own in scores] == [False, True, False]

@@ -9,6 +9,7 @@ import torch
 
 from panmesh import Plan
 from peer.storage.checkpoint import newest_checkpoint
+from peer.storage.model_files import read_model_file
 from peer.storage.runs.rows import read_metrics
 from tests.releases.archives import assert_same_weights, files_in, unpack
 from tests.releases.write_own_code import (
@@ -74,7 +75,8 @@ def test_states_exports_and_pickles_answer_the_same_in_every_form(case, answers)
 def test_a_new_export_of_a_state_has_the_same_tensors_and_answers(case, answers):
     old = f"exports/{case}.safetensors"
     model_of(case, f"finished/{case}/replica-0").export("new.safetensors")
-    assert_same_weights(Path("new.safetensors"), Path(old), tolerance=0)
+    ours, theirs = (read_model_file(Path(file))[0] for file in ("new.safetensors", old))
+    np.testing.assert_equal(ours, theirs)
     assert_same_answers(case, "new.safetensors", answers["models"][case][old])
 
 
@@ -130,6 +132,9 @@ def test_the_state_of_a_flower_app_exports_the_same_arrays():
 
 @pytest.mark.parametrize("stage", STAGES)
 def test_a_flower_app_resumes_with_its_context_to_the_same_arrays(stage):
+    # This is the upgrade step for a plan that names no method.
+    plan = Path(f"{FLOWER}.toml")
+    plan.write_text('method = "panm-grad"\n' + plan.read_text())
     results = resumed(FLOWER, stage)
     results[0].export("new.safetensors")
     assert_same_weights(Path("new.safetensors"), Path(f"exports/{FLOWER}.safetensors"))

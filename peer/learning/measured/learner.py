@@ -98,6 +98,7 @@ class Measured(Scored):
         self._test_samples = samples_given(loaders.test)  # of a stream, known once it is scored
         self._checked_without: list[str] = []
         self._read: set[str] | None = None  # see `peer.learning.idle`
+        self._has_diverged = False  # in the last training
         self._answers: LocalState = {}
         self._notes_calls = isinstance(whole, OpaqueLearner)  # once, as the code may be new
         # The merit of w_0, the noise in it, and the best merit that a choice has seen.
@@ -128,6 +129,7 @@ class Measured(Scored):
         needs something for its scores that no export can hold."""
         self.rest()
         trained = self.whole.fit(model, t)
+        self._has_diverged = not np.isfinite(trained).all()
         whole = self.whole
         if isinstance(whole, OpaqueLearner) and whole.lost != self._checked_without:
             self._check_export(whole, trained)
@@ -255,7 +257,8 @@ class Measured(Scored):
         """See `Scored`. A site without a measure gets a verdict that says so."""
         if self.measure is None:
             return empty_verdict(self._plan, self._test_samples, "nothing")
-        if alone is None:
+        # Any model would gain against one that a fault of the site's data has kept from training.
+        if alone is None or (self._has_diverged and np.array_equal(last[0].vector, self.initial())):
             return None
         loader = self.loaders.test
         if self._test_samples is None:

@@ -24,7 +24,9 @@ _MOST_PASSES: Final = 10
 
 def samples_in(loader: Any) -> int | None:
     """Return the samples of a pass over a DataLoader, a Dataset or an array; None for anything
-    else, and for a stream without a length."""
+    else. That includes a stream whose items may be batches, and one without a length."""
+    if isinstance(loader, IterableDataset):
+        return None
     if is_dataset(loader) or is_array(loader):
         return length_of(loader)
     dataset: Any = getattr(loader, "dataset", None)
@@ -33,12 +35,14 @@ def samples_in(loader: Any) -> int | None:
         return whole
     batcher: Any = loader.batch_sampler
     count = whole if isinstance(dataset, IterableDataset) else None
+    if batcher is None:  # each item is a batch, and only a list of indices tells its size
+        drawn = None if count else _drawn_by(loader.sampler, dataset)
+        return None if drawn == length_of(loader) else drawn
     if type(batcher) is BatchSampler:
         count = count or length_of(batcher.sampler)
     if count is None:
-        return _drawn_by(loader.sampler if batcher is None else batcher, dataset) or whole
-    drops_last = batcher is not None and batcher.drop_last
-    return count - count % batcher.batch_size if drops_last else count
+        return _drawn_by(batcher, dataset) or whole
+    return count - count % batcher.batch_size if batcher.drop_last else count
 
 
 def _drawn_by(sampler: Any, dataset: Sized) -> int | None:
@@ -56,7 +60,7 @@ def _is_several(draw: Any) -> bool:
 
 
 def samples_given(loader: Any, *, without: Any = None) -> int | None:
-    """Return the samples of any form that a site may give; None of a stream without a length.
+    """Return the samples of any form that a site may give; None if only `counting` can tell.
 
     Several loaders in one count together, but for the one `without`, which only validates.
     """
@@ -129,7 +133,7 @@ def counting(stream: Any) -> Iterator[list[int]]:
         place = len(passes)
         passes.append(0)
         for batch in kind.__iter__(own):
-            passes[place] += 1 if is_dataset(own) else rows_of(batch)
+            passes[place] += rows_of(batch)
             yield batch
 
     if _is_loader(stream):

@@ -22,6 +22,7 @@ from peer.learning.modules.buffers import tell_of_buffers
 from peer.learning.modules.layer_groups import evident_groups
 from peer.learning.modules.weights import UNROUNDED, Weights, manifest_of, not_finite_at_start
 from peer.learning.opaque.counting import counting, samples_given, stream_in
+from peer.learning.opaque.loaders import length_of
 from peer.learning.training.own_step.attributes import Attributes
 from peer.learning.training.own_step.step import OwnStep
 from peer.plan import Plan
@@ -65,7 +66,7 @@ class OpaqueLearner:
         if loader is not None:
             tell_of_buffers(self._module, self.manifest.local, plan.training.buffers)
         samples = samples_given(loader, without=validation)
-        self.samples = samples or 1
+        self.samples = samples or length_of(loader) or 1
         self._stream = None if samples else stream_in(loader)  # it is counted in its first round
 
     def _bind(self, frozen_names: Collection[str] | None, buffers: Sequence[str]) -> None:
