@@ -14,8 +14,6 @@ from tests.promises.task import SEED
 from tests.support import hosted
 
 _APP = Path(__file__).with_name("flower_app")
-_VERDICT = {"verdict": True}
-"""An app gets none unless its plan asks."""
 _PROGRAMS = {}
 """The program of each site."""
 
@@ -38,6 +36,7 @@ class Flower(Program):
         super().__init__(*arguments, **options)
         self.network = self._new_network().to(self.device)
         self.initial_arrays = _arrays_of(self.network)
+        self._asked = {"final": {"verdict": True}}
 
     def __reduce__(self):
         """A dry run is another process, which has no stand-in of a GPU."""
@@ -45,15 +44,20 @@ class Flower(Program):
         return on_cpu, (habits.Plain() if self.device != "cpu" else self.parts, self.sites)
 
     def founding(self):
-        return {"model": "flower"}, {"model": "flower", "training": None, "final": _VERDICT}
+        return {"model": "flower"}, {"model": "flower", "training": None, **self._asked}
+
+    def among_strangers(self):
+        """Updates alone cannot show that all others conflict, so the evaluation data must."""
+        self._asked["defence"] = {"gate": True}
+        return self
 
     def settings(self, index):
         _PROGRAMS[index] = self
         return {"flower": _APP, "node_config": {"site": index}}
 
     def simulate(self, method, rounds, **keys):
-        plan = {"n": len(self.sites), "method": method, "rounds": rounds, "seed": SEED, **keys}
-        plan["final"] = _VERDICT | keys.get("final", {})
+        plan = {"n": len(self.sites), "method": method, "rounds": rounds, "seed": SEED}
+        plan |= self._asked | {"final": self._asked["final"] | keys.pop("final", {}), **keys}
         _PROGRAMS.update(dict.fromkeys(range(len(self.sites)), self))
         endings = []
         for peer in hosted.run(plan, flower=_APP, node_config={"site": "{index}"}):

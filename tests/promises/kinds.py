@@ -60,6 +60,10 @@ class Program:
         """Return the options of `bootstrap init`, and the keys that the user then edits."""
         return {"model": "custom"}, {"training": self.training_keys()}
 
+    def among_strangers(self):
+        """Return the program as the manual advises it for a site that may be like no other."""
+        return self
+
     def training_keys(self):
         return {} if self.has_own_step else self.parts.training_keys
 

@@ -62,7 +62,8 @@ def shared(run):
 
 @shared
 def in_conflict(column, habit, count):
-    return column.program(habit(), task.conflicting_sites(count)).simulate("auto", 4)
+    program = column.program(habit(), task.conflicting_sites(count))
+    return program.among_strangers().simulate("auto", 4)
 
 
 @shared
@@ -212,7 +213,7 @@ class Absences(NamedTuple):
 async def a_partner_restarts_and_leaves(column):
     """The first device conflicts with the second, and the third is its only partner. That one is
     absent in rounds 5 and 10, in which devices search for partners."""
-    program = column.program(habits.Plain(), task.conflicting_sites(3))
+    program = column.program(habits.Plain(), task.conflicting_sites(3)).among_strangers()
     async with fleet_of([program] * 3, renew=11 - ROUNDS) as fleet:
         device, _, partner = fleet.devices
         together = [result.loaded for result in fleet.results()]
