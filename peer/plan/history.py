@@ -18,14 +18,14 @@ def adjusted(wanted: Plan, before: Plan) -> Plan:
 
     Where `wanted` has `obstacles` other than its rounds, it is returned as it is.
     """
-    plan = with_epochs_of(before, wanted).founded_as(before.founding)
+    plan = _as_begun(before, wanted).founded_as(before.founding)
     is_same = plan.model_copy(update={"rounds": before.rounds}).digest == before.digest
     return plan if is_same else wanted
 
 
 def obstacles(wanted: Plan, before: Plan) -> dict[str, str]:
     """Return the keys that keep `wanted` from continuing `before`, each with the reason."""
-    founding, wanted = before.founding, with_epochs_of(before, wanted)
+    founding, wanted = before.founding, _as_begun(before, wanted)
     free = {*ADJUSTABLE, "final.verdict"}
     if REPLACED not in (wanted.app_server, before.app_server):
         free.add("app_server")
@@ -68,6 +68,13 @@ def continued(wanted: Plan, before: Plan, t: int) -> Plan:
         rolling = True  # an open federation that gets an end stays what it was
     founded = with_epochs_of(before, founded)
     return founded.model_copy(update={"until": until, "rolling": rolling})
+
+
+def _as_begun(before: Plan, wanted: Plan) -> Plan:
+    """Return a plan with the method and the passes of a federation, where it leaves them open."""
+    if "method" not in wanted.model_fields_set:
+        wanted = wanted.model_copy(update={"method": before.method})
+    return with_epochs_of(before, wanted)
 
 
 def with_epochs_of(before: Plan, wanted: Plan) -> Plan:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Literal
+from typing import Annotated, Literal, Self
 
 from pydantic import Field, field_validator, model_validator
 
@@ -194,13 +194,18 @@ class PlanKeys(PlanTable):
             given = {"share": "sums"} | given
         if isinstance(given, dict) and given.get("share") == "sums":
             given = {"method": AUTO} | given
-        if isinstance(given, dict) and given.get("model") in (CUSTOM, FLOWER):
-            given = {"method": AUTO} | given
         if isinstance(given, dict) and given.get("model") == FLOWER:
             given = {"data": OWN} | mark_of_mean(dotted(given)) | given
             if isinstance(matching := given.get("matching", {}), dict):
                 given["matching"] = {"weighting": app_weighting(dotted(given))} | matching
         return given
+
+    @model_validator(mode="after")
+    def _method_for_own_code(self) -> Self:
+        """It stays unset, so that a federation which has begun with another one can keep that."""
+        if self.model in (CUSTOM, FLOWER) and "method" not in self.model_fields_set:
+            vars(self)["method"] = AUTO
+        return self
 
     @model_validator(mode="before")
     @classmethod

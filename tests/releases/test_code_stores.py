@@ -132,9 +132,6 @@ def test_the_state_of_a_flower_app_exports_the_same_arrays():
 
 @pytest.mark.parametrize("stage", STAGES)
 def test_a_flower_app_resumes_with_its_context_to_the_same_arrays(stage):
-    # This is the upgrade step for a plan that names no method.
-    plan = Path(f"{FLOWER}.toml")
-    plan.write_text('method = "panm-grad"\n' + plan.read_text())
     results = resumed(FLOWER, stage)
     results[0].export("new.safetensors")
     assert_same_weights(Path("new.safetensors"), Path(f"exports/{FLOWER}.safetensors"))

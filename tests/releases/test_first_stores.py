@@ -40,7 +40,11 @@ NEW = Path("new.csv")
 
 @pytest.fixture(scope="module")
 def unpacked(tmp_path_factory):
-    return unpack("f270cb2", tmp_path_factory.mktemp("f270cb2"))
+    """The plan of a custom model gets the changelog's step: these nodes have stored no method."""
+    folder = unpack("f270cb2", tmp_path_factory.mktemp("f270cb2"))
+    plan = folder / "plans/pinned.toml"
+    plan.write_text('method = "panm-grad"\n' + plan.read_text())
+    return folder
 
 
 @pytest.fixture(autouse=True)

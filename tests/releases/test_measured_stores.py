@@ -7,7 +7,8 @@ import numpy as np
 import pytest
 
 from panmesh import Plan
-from tests.releases.archives import assert_same_weights, files_in, unpack
+from peer.storage.model_files import read_model_file
+from tests.releases.archives import files_in, unpack
 from tests.releases.test_ticket_stores import assert_same_verdicts
 from tests.releases.write_measured import (
     CASES,
@@ -82,7 +83,7 @@ def test_new_exports_have_the_same_tensors_and_attributes(answers):
         old = f"exports/{case}.safetensors"
         new = Path(f"{case}.safetensors")
         model_of(case, f"finished/{case}/replica-0").export(new, with_state=True)
-        assert_same_weights(new, Path(old), tolerance=0)
+        np.testing.assert_equal(read_model_file(new)[0], read_model_file(Path(old))[0])
         assert_same_numbers(answers_of(case, new), answers["models"][case][old], new)
 
 
@@ -90,6 +91,9 @@ def test_new_exports_have_the_same_tensors_and_attributes(answers):
 @pytest.mark.parametrize("case", [*CASES, FLOWER])
 def test_a_federation_resumes_to_the_same_models_and_verdicts(case, stage, answers):
     """That takes the stored optimisers, attributes, models alone, and what an algorithm keeps."""
+    if case == FLOWER:  # an app's verdict must now be asked for
+        plan = Path(f"{case}.toml")
+        plan.write_text(plan.read_text() + "final.verdict = true\n")
     ran = set()
     results = learn(case, Path(stage, case), run, on_round=lambda _, row: ran.add(row.t))
     assert ran == (set() if stage == "finished" else {*range(CUT + 1, ROUNDS + 1)})
@@ -104,8 +108,10 @@ def test_a_federation_resumes_to_the_same_models_and_verdicts(case, stage, answe
     if case in JUDGED:
         verdicts = answers["verdicts"][case]
         if ran:  # a verdict that is made now has the luck of training by today's rule
+            # An app's has no parts either, since its evaluation data have chosen none.
+            changed = ("interval", "parts") if case == FLOWER else ("interval",)
             verdicts = {
-                site: {key: value for key, value in verdict.items() if key != "interval"}
+                site: {key: value for key, value in verdict.items() if key not in changed}
                 for site, verdict in verdicts.items()
             }
         assert_same_verdicts(verdicts_in(f"{stage}/{case}"), verdicts)
