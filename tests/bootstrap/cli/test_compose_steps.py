@@ -192,7 +192,7 @@ def test_a_lightning_module_names_its_own_number(up):
 
 @pytest.mark.parametrize(
     ("plan", "method", "rounds"),
-    [("", "panm-grad", 7), ('method = "cfl"', "cfl", 7), ('method = "cfl"\nrounds = 3', "cfl", 3)],
+    [("", "auto", 7), ('method = "cfl"', "cfl", 7), ('method = "cfl"\nrounds = 3', "cfl", 3)],
 )
 def test_a_flower_app_gives_what_the_plan_leaves_out(up, plan, method, rounds):
     shutil.copytree(ROOT / "examples/flower", "app")
@@ -201,10 +201,10 @@ def test_a_flower_app_gives_what_the_plan_leaves_out(up, plan, method, rounds):
     assert (served.task.metric, served.partition.kind) == ("accuracy", "none")
 
 
-def test_three_peers_of_an_app_average_with_all(up):
+def test_three_peers_of_an_app_get_the_method_of_a_fleet_and_its_own_rounds(up):
     shutil.copytree(ROOT / "examples/flower", "app")
     served = up(3, flower="app")
-    assert (served.method, served.matching.k, served.rounds) == ("random", 2, 20)
+    assert (served.method, served.rounds) == ("auto", 20)
 
 
 def test_a_finished_federation_takes_more_rounds_but_no_other_data_or_code(
