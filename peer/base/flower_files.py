@@ -10,7 +10,7 @@ from pathlib import Path
 MOST_BYTES = 100_000
 """[choice] A larger file holds data, and no settings."""
 _SUFFIXES = (".yaml", ".yml", ".json", ".toml")
-_IMPORT = re.compile(r"^[ \t]*(?:from|import)[ \t]+([\w., ]+)", re.MULTILINE)
+_IMPORT = re.compile(r"^[ \t]*(?:from|import)[ \t]+([\w., ]+(?:\([^)]*\))?)", re.MULTILINE)
 _FILE_NAME = re.compile(r"(?<![\w./-])[\w./-]+\.(?:ya?ml|json|toml)\b")
 _WRITES = re.compile(r"""["'][wax][bt+]?["']|\b(write|dump|save|to_json)\w*\(""")
 _OF_SETTINGS = re.compile("(conf|config|configuration|cfg|setting)s?", re.IGNORECASE)

@@ -14,6 +14,7 @@ from peer.base.logs import collected_warnings
 from peer.errors import StateError, UserError
 from peer.learning.flower.arrays import Layout
 from peer.learning.flower.build import OpenApp
+from peer.learning.flower.running import import_flower
 from peer.learning.learner import tensors_of
 from peer.metrics.app_names import accuracy_name, loss_name
 from peer.metrics.headline import headline_of
@@ -294,3 +295,18 @@ def test_a_dry_run_sees_what_the_program_has_set_in_the_app_s_modules(tmp_path, 
     monkeypatch.setitem(sys.modules, "knobs", knobs := importlib.import_module("knobs"))
     knobs.TOP = 8
     assert learner_of(app).initial()[4] == 8
+
+
+def test_a_dry_run_gets_only_those_modules_of_a_package_that_the_app_reaches(tmp_path, monkeypatch):
+    app = write_app(tmp_path, edits={"def initial():": "from lab import nets\ndef initial():"})
+    (package := tmp_path / "lab").mkdir()
+    files = {"__init__": "", "nets": "from . import (\n    knobs,\n)", "knobs": "", "rows": ""}
+    for name, code in files.items():
+        (package / f"{name}.py").write_text(code)
+    monkeypatch.syspath_prepend(tmp_path)
+    for name in ("lab", "lab.knobs", "lab.nets", "lab.rows"):
+        monkeypatch.setitem(sys.modules, name, importlib.import_module(name))
+    import_flower()
+    from peer.learning.flower.importing import variables_of_program
+
+    assert variables_of_program(FlowerApp.of(app)).keys() == {"lab", "lab.nets", "lab.knobs"}

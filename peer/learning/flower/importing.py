@@ -15,7 +15,7 @@ from flwr.clientapp import ClientApp
 from flwr.serverapp import ServerApp
 
 from peer.base.flower_app import FlowerApp, FlowerScript
-from peer.base.flower_files import imported_names
+from peer.base.flower_files import imported_names, joined
 from peer.base.flower_script import MAIN
 from peer.base.logs import warn_once
 from peer.base.name_clash import refuse_if_hidden
@@ -91,14 +91,28 @@ def variables_of_program(app: FlowerApp) -> dict[str, list[bytes]]:
     user's program has imported. It may have set these, and a new import would lack that."""
     if _is_held(app):
         return {}  # a pickle has these variables
-    names = imported_names(app.code + f"\nimport {app.component('clientapp')}".encode())
-    names.difference_update(_OWN_PACKAGES, _imported_here, _modules_of_last_app(), [MAIN])
-    modules = {
-        name: module
-        for name, module in sys.modules.copy().items()
-        if name.partition(".")[0] in names and is_users_module(module)
-    }
+    modules = _modules_in_reach(app.code + f"\nimport {app.component('clientapp')}".encode())
     return {name: [*_pickled_variables(module, modules)] for name, module in modules.items()}
+
+
+def _modules_in_reach(code: bytes) -> dict[str, ModuleType]:
+    """Return the program's loaded modules that some code seems to import, also through others.
+    The rest of a package may be large, and hold data."""
+    fresh = {*_OWN_PACKAGES, *_imported_here, *_modules_of_last_app(), MAIN}
+    words: set[str] = set()
+    reached: dict[str, ModuleType] = {}
+    while code:
+        words |= imported_names(code)
+        new = {
+            name: module
+            for name, module in sys.modules.copy().items()
+            if words.issuperset(name.split(".")) and name.partition(".")[0] not in fresh
+            if name not in reached and is_users_module(module)
+        }
+        reached |= new
+        files = (vars(module).get("__file__") for module in new.values())
+        code = joined([Path(file) for file in files if file])
+    return reached
 
 
 def _pickled_variables(module: ModuleType, imported: Collection[str]) -> Iterator[bytes]:
