@@ -395,12 +395,13 @@ def test_a_gan_trains_without_a_measure_and_with_the_users(pl):
     assert simulated(gan(pl)).models["north"].network()(torch.zeros(1, 2)).shape == (1, 8)
 
     def size(module, batches):
-        return {"loss": module(torch.ones(2)).norm()}
+        real = torch.cat([x for x, _ in batches])
+        return {"loss": (module(torch.ones(2)) - real.mean(0)).norm()}
 
     result = simulated(gan(pl), evaluate=size, metric="loss")
     network = result.models["north"].network()
     scores = [row for row in result.scores if row["method"] == "fedavg"]
-    assert scores[0]["loss"] == pytest.approx(size(network, None)["loss"].item())
+    assert scores[0]["loss"] == pytest.approx(size(network, site(0, size=24)[-1])["loss"].item())
 
 
 def test_a_trainer_goes_on_from_the_optimiser_schedule_and_steps_of_a_plain_step(pl):

@@ -40,7 +40,7 @@ def step(module, loader, t):
 
 def learner_of(data, module=None, train=step, **keys):
     usual = {"n": 2, "rounds": 4, "data": "own", "model": "custom", "training": {"epochs": 1}}
-    plan = Plan(**usual | keys)
+    plan = Plan(**usual | {"method": "panm-grad"} | keys)
     sources = Sources(data, module or network(6, 3), step=train)
     return prepare(plan, 0, sources=sources)[0]
 

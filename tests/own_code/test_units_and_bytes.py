@@ -61,11 +61,6 @@ def test_a_network_that_is_scaled_by_its_card_answers_in_the_labels_unit(priced,
         assert model.card.encoding.target.centre == pytest.approx(500, abs=50)
 
 
-def test_whoever_takes_the_tensors_is_told_their_scale(priced):
-    with pytest.warns(PanmeshWarning, match=f"tensors by {priced.card.encoding.target.scale} "):
-        assert "3.bias" in priced.arrays
-
-
 def pixels(count, shape=(1, 4, 4)):
     x, y = clouds(count, 3, shape)
     return (x * 30 + 120).clamp(0, 255).byte(), y

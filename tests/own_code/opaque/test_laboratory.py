@@ -6,7 +6,7 @@ import torch
 from safetensors.numpy import load_file
 from typer.testing import CliRunner
 
-from panmesh import PanmeshWarning, load_model, simulate_topology
+from panmesh import load_model, simulate_topology
 from peer.base.sources import Sources
 from peer.errors import UserError
 from peer.plan import Plan
@@ -121,7 +121,7 @@ def centring_step(module, batches, t):
 @pytest.mark.parametrize(
     ("train", "evaluate"), [(centring_step, hits), (centring_step, None), (None, hits)]
 )
-def test_the_files_of_a_topology_load_with_their_scores(tmp_path, recwarn, train, evaluate):
+def test_the_files_of_a_topology_load_with_their_scores(tmp_path, train, evaluate):
     sites = [site(i) for i in range(2)]
     result = simulate_topology(
         nx.path_graph(2),
@@ -133,13 +133,12 @@ def test_the_files_of_a_topology_load_with_their_scores(tmp_path, recwarn, train
         metric="accuracy",
         out=tmp_path,
     )
-    notes = [str(own.message) for own in recwarn if issubclass(own.category, PanmeshWarning)]
-    assert sum("load_state_dict takes only" in note for note in notes) == (train is not None)
     files = sorted(tmp_path.rglob("models/peer-*.safetensors"))
     loaded = [load_model(file, model=Centred).network() for file in files]
     scores = [float(hits(module, own[-1])) for module, own in zip(loaded, sites, strict=True)]
     assert scores == pytest.approx([row["accuracy"] for row in result.rows if row["round"] == 2])
-    assert load_file(files[0]).keys() == Centred().state_dict().keys()
+    # A further name keeps `load_state_dict` from taking the weights without the step's attributes.
+    assert len(load_file(files[0]).keys() ^ Centred().state_dict().keys()) == (train is not None)
 
 
 def misses(module, batches):

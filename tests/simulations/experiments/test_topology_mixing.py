@@ -80,8 +80,13 @@ def mark(module, batches, t):
         module.trace[t - 1, indices[0]] += 1
 
 
+def own_share(module, batches):
+    [indices] = next(iter(batches))
+    return {"accuracy": float(module.trace[0, indices[0]])}
+
+
 def traced(graphs, n, plan, **more):
-    code = {"model": lambda: Trace(n), "train": mark, "evaluate": lambda *_: {"accuracy": 0.5}}
+    code = {"model": lambda: Trace(n), "train": mark, "evaluate": own_share}
     plan = {"rounds": ROUNDS, **plan}
     return simulate_topology(graphs, plan, data=loaders, keep_models=True, **code, **more).runs[0]
 
