@@ -13,6 +13,8 @@ from torch import nn
 from torch.nn import functional
 from torch.utils import data as td
 
+from tests.own_code.made_up import is_probed
+
 SITES = ("north", "south")
 LOADERS = (
     "shuffled",
@@ -38,7 +40,7 @@ CALLS = ("sites", "run", "peer")
 GIVEN_TO_STEP = []
 """The loaders that any step has got."""
 STRANGE_INPUTS = []
-"""What any `forward` has got from others than the step and `evaluate`."""
+"""What any `forward` has got from others than the step, `evaluate` and the check for other code."""
 _USERS = threading.local()
 in_use = None
 
@@ -211,7 +213,7 @@ class _Net(nn.Module):
         return torch.as_tensor(self.centre).tolist(), self.means, self.hidden.gain
 
     def forward(self, x):
-        if not getattr(_USERS, "is_running", False):
+        if not getattr(_USERS, "is_running", False) and not is_probed():
             STRANGE_INPUTS.append(x)
         x = x - self.centre - sum(self.means) / len(self.means)
         return self.last(self.middle(self.hidden.gain * self.hidden(x)).tanh())

@@ -2,7 +2,7 @@
 
 1. The step gets the user's very loader, and `local` is the plain loop in every bit.
 2. The reported score is what `evaluate` gives on `network()`, also of an export.
-3. With `evaluate`, nobody else calls `forward`, and none of the probing code runs.
+3. With `evaluate`, only the check for other code calls `forward`, and nothing else probes.
 
 `python -m tests.own_code.test_step_invariants FIRST LAST` checks many seeds.
 """
@@ -45,6 +45,7 @@ PROBING = (
     "peer.learning.training.code_probes",
     "peer.learning.training.model_checks",
 )
+OF_CODE_CHECK = {"batches", "code_probes", "made_up"}
 
 
 @cache
@@ -140,7 +141,7 @@ def check_method(program, method, folder):
         # Without a validation loader, one training alone does without some samples.
         validates = all(len(loaders) == 3 for loaders in sites.values())
         assert got == given if validates else got >= given
-        assert not probed
+        assert {call.partition(".")[0] for call in probed} <= OF_CODE_CHECK
         assert not STRANGE_INPUTS
     else:  # it is also tried on a few batches
         assert got >= given

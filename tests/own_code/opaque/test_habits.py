@@ -62,9 +62,9 @@ def test_tensors_of_words_are_loaders_that_can_be_compared_and_divided():
         loaders_of((torch.zeros(9, 2), torch.zeros(9)))
 
 
-def test_a_graph_does_not_count_by_its_keys():
+def test_a_graph_counts_by_its_nodes_and_not_by_its_keys():
     graph = {"x": torch.zeros(4, 8), "edges": torch.zeros(2, 3), "mask": torch.ones(4)}
-    assert OpaqueLearner(network, step, graph, plan_for(2), 0).samples == 1
+    assert OpaqueLearner(network, step, graph, plan_for(2), 0).samples == 4
 
 
 def test_a_step_that_exits_after_its_rounds_ends_no_run():

@@ -191,7 +191,7 @@ def test_uneven_data_dropout_and_batch_norm(name: str, monkeypatch: pytest.Monke
         return train[: lengths[index]], test[: 300 - 10 * (index // 3)]
 
     monkeypatch.setattr(Dealer, "share", uneven)
-    plan = make_plan(model="custom", training={"epochs": 2})
+    plan = make_plan(model="custom", method="panm-grad", training={"epochs": 2})
     path = f"{__name__}:{name}"
     with Engine(plan, model=path, workers=HERE) as engine:
         assert engine.stacked

@@ -82,7 +82,7 @@ def mark(module, batches, t):
 
 def own_share(module, batches):
     [indices] = next(iter(batches))
-    return {"accuracy": float(module.trace[0, indices[0]])}
+    return {"accuracy": float(module.trace[0, indices[0]].clamp(0, 1))}
 
 
 def traced(graphs, n, plan, **more):
