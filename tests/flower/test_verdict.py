@@ -196,7 +196,7 @@ def test_the_choice_between_equally_good_models_is_no_gain_of_the_federation(sit
 
 @pytest.mark.release
 @pytest.mark.timeout(900)
-def test_the_interval_covers_although_auto_has_matched_by_the_same_data(tmp_path):
+def test_the_interval_covers_the_true_lead_of_auto(tmp_path):
     """The truth is that of a million further examples."""
     app = write_app(tmp_path)
     x = np.random.default_rng(7).normal(size=(10**6, 5))
@@ -209,7 +209,8 @@ def test_the_interval_covers_although_auto_has_matched_by_the_same_data(tmp_path
         keys = {"n": 8, "rounds": 12, "seed": seed}
         found = []
         for method in ("local", "auto"):
-            arrays = final_arrays(f"{method}-{seed}", own, keys | {"method": method})
+            asked = {"method": method, "final": {"verdict": method == "auto"}}
+            arrays = final_arrays(f"{method}-{seed}", own, keys | asked)
             found.append(
                 [np.mean((x @ w + b > 0) == (x @ [2, -1, 1, 0, 1] > 0)) for w, b in arrays]
             )
