@@ -139,15 +139,15 @@ def test_a_comparison_marks_what_has_chosen_by_loss(tmp_path):
         "--peers",
         8,
     ]
-    printed = simulate(*words, "--methods", "fedavg,panm-grad,auto", "--out", "all")
+    printed = simulate(*words, "--methods", "fedavg,panm-grad,auto,panm-loss", "--out", "all")
     with Path("all/comparison.csv").open() as file:
         lines = {line["method"]: line for line in csv.DictReader(file)}
     accuracy = {method: float(line["accuracy_mean"]) for method, line in lines.items()}
     assert accuracy["fedavg"] < 0.6
     assert min(accuracy["panm-grad"], accuracy["auto"]) > 0.9
-    assert [method for method, line in lines.items() if not line["below_local"]] == ["auto"]
+    assert [method for method, line in lines.items() if not line["below_local"]] == ["panm-loss"]
     assert "takes the place of its strategy Slowing" in printed
-    assert "optimistic. That holds for auto." in " ".join(printed.split())
+    assert "optimistic. That holds for panm-loss." in " ".join(printed.split())
 
 
 def test_an_app_without_accuracy_is_judged_by_its_loss(tmp_path):
