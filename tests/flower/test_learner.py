@@ -287,17 +287,34 @@ def test_a_device_without_end_outlives_three_failed_rounds(tmp_path):
         learner.fit(model, 9)
 
 
-def test_a_dry_run_sees_what_the_program_has_set_in_the_app_s_modules(tmp_path, monkeypatch):
+@pytest.fixture
+def imported():
+    """Yield what imports a module as the user's program would, for the time of the test."""
+    names = []
+
+    def load(name):
+        names.append(name)
+        return importlib.import_module(name)
+
+    yield load
+    for name in names:
+        sys.modules.pop(name, None)
+
+
+def test_a_dry_run_sees_what_the_program_has_set_in_the_app_s_modules(
+    tmp_path, monkeypatch, imported
+):
     edits = {"def initial():": "import knobs\ndef initial():", "-0.1, 0.1, 5)": "0, knobs.TOP, 5)"}
     app = write_app(tmp_path, edits=edits)
     (app / "knobs.py").write_text("import threading\nTOP, lock = 1, threading.Lock()")
     monkeypatch.syspath_prepend(app)
-    monkeypatch.setitem(sys.modules, "knobs", knobs := importlib.import_module("knobs"))
-    knobs.TOP = 8
+    imported("knobs").TOP = 8
     assert learner_of(app).initial()[4] == 8
 
 
-def test_a_dry_run_gets_only_those_modules_of_a_package_that_the_app_reaches(tmp_path, monkeypatch):
+def test_a_dry_run_gets_only_those_modules_of_a_package_that_the_app_reaches(
+    tmp_path, monkeypatch, imported
+):
     app = write_app(tmp_path, edits={"def initial():": "from lab import nets\ndef initial():"})
     (package := tmp_path / "lab").mkdir()
     files = {"__init__": "", "nets": "from . import (\n    knobs,\n)", "knobs": "", "rows": ""}
@@ -305,7 +322,7 @@ def test_a_dry_run_gets_only_those_modules_of_a_package_that_the_app_reaches(tmp
         (package / f"{name}.py").write_text(code)
     monkeypatch.syspath_prepend(tmp_path)
     for name in ("lab", "lab.knobs", "lab.nets", "lab.rows"):
-        monkeypatch.setitem(sys.modules, name, importlib.import_module(name))
+        imported(name)
     import_flower()
     from peer.learning.flower.importing import variables_of_program
 
