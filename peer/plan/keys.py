@@ -202,7 +202,8 @@ class PlanKeys(PlanTable):
 
     @model_validator(mode="after")
     def _method_for_own_code(self) -> Self:
-        """It stays unset, so that a federation which has begun with another one can keep that."""
+        """Make `auto` the default for a user's code. The key does not count as given, so that a
+        federation which has begun with another method can keep that."""
         if self.model in (CUSTOM, FLOWER) and "method" not in self.model_fields_set:
             vars(self)["method"] = AUTO
         return self
