@@ -23,7 +23,9 @@ def export(state, out, *flags):
 
 @pytest.mark.ci("True")
 @pytest.mark.parametrize("noise", [False, True])
-def test_the_common_model_is_the_same_file_at_every_site(noise, tmp_path):
+def test_the_common_model_is_the_same_file_at_every_site(noise, tmp_path, monkeypatch):
+    # Another test of this worker may have spent the epsilon of the same rows.
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state-home"))
     data = write(tmp_path, 3)
     plan = private_plan(data) if noise else summed_plan(share="sums")
     results = federate(plan, tmp_path, data)
