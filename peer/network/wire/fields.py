@@ -33,6 +33,9 @@ MAX_SHARED = 16 * 1024 * 1024
 
 CHUNK = 1024 * 1024
 """Bytes of a chunk at most, so that no single frame is large."""
+LEAST_PIECE: Final = 8 * 1024
+MOST_PIECE: Final = 8 * CHUNK
+"""Bytes that a receiver may ask for at once."""
 
 Buffer = bytes | bytearray | memoryview
 PEER_ID: Final = "[0-9a-f]{32}"
@@ -147,12 +150,12 @@ Unanswered = Annotated[tuple[Address, ...], Field(max_length=2, strict=False)]
 
 
 class Wanted(Part):
-    """Which piece of a model a receiver wants: that from an `offset` on, for a link of `rate` bytes
-    a second. `base` is the digest of the sender's last model that it has."""
+    """Which piece of a model a receiver wants: up to `size` bytes from an `offset` on. `base` is
+    the digest of the sender's last model that it has."""
 
     base: Digest = ""
     offset: Annotated[int, Field(ge=0, le=2**41)] = 0
-    rate: Annotated[int, Field(ge=0, le=2**40)] = 0
+    size: Annotated[int, Field(ge=LEAST_PIECE, le=MOST_PIECE)] = LEAST_PIECE
 
 
 class Piece(Part):

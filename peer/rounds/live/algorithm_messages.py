@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import time
 from functools import partial
 from typing import NamedTuple
 
-from peer.errors import ProtocolError, RefusedError, UnreachableError
+from peer.errors import ProtocolError, RefusedError
 from peer.network.swarm.swarm import Swarm
 from peer.network.wire.coding import split
 from peer.network.wire.fields import Piece, Reason, Wanted
@@ -23,7 +22,7 @@ from peer.network.wire.named_arrays import (
 from peer.network.wire.vectors import computed
 from peer.rounds.live.barrier import Ask
 from peer.rounds.live.snapshots import Snapshot
-from peer.rounds.live.transfers import Arrival, Transfers, checksum_of, piece_of, piece_size
+from peer.rounds.live.transfers import Answer, Arrival, Transfers, checksum_of, piece_of
 
 
 class Delivery(NamedTuple):
@@ -53,8 +52,7 @@ class AlgorithmMessages:
         form = str(request.receiver), False
         if form not in snapshot.checksums:
             snapshot.checksums[form] = await computed(self._weights, partial(checksum_of, parts))
-        offset, total = request.wanted.offset, length_of(layouts)
-        size = piece_size(total, request.wanted.rate)
+        offset, size, total = request.wanted.offset, request.wanted.size, length_of(layouts)
         self._transfers.note((request.sender, snapshot.t), offset + size, total)
         piece = Piece(checksum=snapshot.checksums[form], offset=offset)
         # Many small arrays would be more chunks than a receiver takes.
@@ -65,26 +63,17 @@ class AlgorithmMessages:
         """Return what peer `index` has for this one in round t. A second call with the same
         `arrival` goes on with its pieces. Raises like a request."""
         own, most = self._swarm.own.record.index, most_bytes(self._weights)
-        content = None
-        while content is None:
-            wanted = Wanted(offset=len(arrival.content), rate=self._transfers.rate_of(index))
+
+        async def ask(wanted: Wanted) -> Answer[NamedArrays]:
             request = PullArrays(round=t, receiver=own, wait=wait, wanted=wanted)
-            began = time.monotonic()
-            try:
-                reply, chunks = await self._ask(index, "data", request, most)
-            except UnreachableError:
-                self._transfers.note_failure(index)
-                raise
+            reply, chunks = await self._ask(index, "data", request, most)
             total = length_of(reply.arrays)
             if reply.round != t or total > most:
                 raise ProtocolError(f"a message of round {reply.round} with {total} bytes")
-            if reply.piece is None:
-                return Delivery(None)
-            if total < wanted.offset:  # its sender has restarted, and now has a shorter message
-                arrival.content = bytearray()
-                raise RefusedError(Reason.BUSY, "its transfer begins anew")
-            content = self._transfers.receive(
-                index, arrival, reply.piece, chunks, t=t, total=total, rate=wanted.rate, began=began
-            )
+            return Answer(reply, chunks, reply.piece, t, total)
+
+        reply, content = await self._transfers.fetch(index, arrival, ask)
+        if content is None:
+            return Delivery(None)
         decode = partial(decoded, reply.arrays, [content], self._norm_limit)
         return Delivery(await computed(self._weights, decode))

@@ -6,27 +6,19 @@ It travels in pieces, and as a change if the receiver has its base.
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Awaitable, Callable, Hashable
 from dataclasses import dataclass
 from functools import partial
 
 from peer.base.condition import Condition
-from peer.errors import ProtocolError, RefusedError, UnreachableError
+from peer.errors import ProtocolError, RefusedError
 from peer.network.wire.changes import changed
 from peer.network.wire.fields import Piece, Reason, Wanted
 from peer.network.wire.messages import Fetch, Parcel, Response
 from peer.network.wire.vectors import WIDTH, Vector, check_values, encode_vector, receive_vector
 from peer.plan import Plan
 from peer.rounds.feedback import Sent, digest_of
-from peer.rounds.live.transfers import (
-    SILENCE,
-    Arrival,
-    Transfers,
-    checksum_of,
-    piece_of,
-    piece_size,
-)
+from peer.rounds.live.transfers import SILENCE, Answer, Arrival, Transfers, checksum_of, piece_of
 
 Ask = Callable[[Fetch, int], Awaitable[tuple[Parcel, list[memoryview]]]]
 """Sends a request whose reply may have so many bytes. Raises like a request."""
@@ -90,7 +82,7 @@ class Parcels:
         """Return the reply to a request for a vector."""
         wanted = request.wanted
         base, content, checksum = offer.form_for(wanted.base)
-        size = piece_size(len(content), wanted.rate)
+        size = wanted.size
         if not wanted.offset:
             self._transfers.end(request.sender)
         if size < len(content):
@@ -118,9 +110,6 @@ class Parcels:
             reply, chunks = await self._pieces(
                 index, ask, request, arrival, expected, digest=digest
             )
-        except UnreachableError:
-            self._transfers.note_failure(index)
-            raise
         except (ProtocolError, RefusedError) as error:
             if not (isinstance(error, RefusedError) and error.reason == Reason.BUSY):
                 self._arrivals.pop(index, None)
@@ -146,28 +135,23 @@ class Parcels:
     ) -> tuple[Parcel, list[memoryview]]:
         """Return the last reply and all bytes, for a receiver whose base has this `digest`."""
         whole = expected.size * WIDTH[self._plan.network.precision]
-        while True:
-            rate = self._transfers.rate_of(index)
-            wanted = Wanted(base=digest, offset=len(arrival.content), rate=rate)
-            began = time.monotonic()
+
+        async def ask_for(wanted: Wanted) -> Answer[Parcel]:
+            wanted = wanted.model_copy(update={"base": digest})
             reply, chunks = await ask(request.model_copy(update={"wanted": wanted}), whole)
             if (reply.round, reply.number) != (request.round, request.number):
                 raise ProtocolError("not the vector that was asked for")
             if reply.piece is None:
                 if reply.size or chunks:
                     raise ProtocolError("a vector that does not say which piece it is")
-                return reply, chunks
-            base = reply.piece.base
-            if base not in ("", digest):
+            elif reply.piece.base not in ("", digest):
                 raise ProtocolError("a change against another base than was asked for")
-            if reply.size > whole or (reply.size < whole and not base):
+            elif reply.size > whole or (reply.size < whole and not reply.piece.base):
                 raise ProtocolError(f"a vector of {reply.size} bytes, not {whole}")
-            content = self._transfers.receive(
-                index, arrival, reply.piece, chunks,
-                t=reply.round, total=reply.size, rate=rate, began=began,
-            )  # fmt: skip
-            if content is not None:
-                return reply, [content]
+            return Answer(reply, chunks, reply.piece, reply.round, reply.size)
+
+        reply, content = await self._transfers.fetch(index, arrival, ask_for)
+        return reply, [] if content is None else [content]
 
 
 def _changed(content: memoryview, base: Vector, expected: Expected) -> Vector:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import time
+import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
@@ -18,14 +18,7 @@ from peer.plan import Plan
 from peer.rounds.bases import Base, Bases, check_digest
 from peer.rounds.live.barrier import Ask
 from peer.rounds.live.snapshots import Snapshot
-from peer.rounds.live.transfers import (
-    SILENCE,
-    Arrival,
-    Transfers,
-    checksum_of,
-    piece_of,
-    piece_size,
-)
+from peer.rounds.live.transfers import SILENCE, Answer, Arrival, Transfers, checksum_of, piece_of
 
 
 @dataclass(frozen=True)
@@ -59,6 +52,7 @@ class Pulls:
         self._size = size
         self._bases = bases
         self._transfers = transfers
+        self._in_order = asyncio.Lock()  # threads would answer a transfer's pieces in any order
 
     async def answer(self, request: Pull, snapshot: Snapshot, samples: int) -> Response:
         """Return the reply to a request for a snapshot. Raises RefusedError."""
@@ -67,7 +61,8 @@ class Pulls:
         if isinstance(model, Packed):
             digest = model.digest
             content = partial(self._bases.content, model, wanted.base)
-            model, base = await computed(self._size, content)
+            async with self._in_order:
+                model, base = await computed(self._size, content)
         if request.gradient and not snapshot.gradient:
             raise RefusedError(Reason.BAD_REQUEST, "this plan sends no gradients")
         parts = [model, snapshot.gradient] if request.gradient else [model]
@@ -75,9 +70,8 @@ class Pulls:
         form = base, request.gradient
         if form not in snapshot.checksums:
             snapshot.checksums[form] = await computed(self._size, partial(checksum_of, parts))
-        size = piece_size(total, wanted.rate)
         if self._swarm.membership.is_present(request.sender):
-            self._transfers.note((request.sender, snapshot.t), wanted.offset + size, total)
+            self._transfers.note((request.sender, snapshot.t), wanted.offset + wanted.size, total)
         checksum = snapshot.checksums[form]
         reply = Model(
             round=snapshot.t,
@@ -86,7 +80,7 @@ class Pulls:
             samples=samples,
             piece=Piece(checksum=checksum, offset=wanted.offset, base=base, model=digest),
         )
-        return reply, piece_of(parts, wanted.offset, size)
+        return reply, piece_of(parts, wanted.offset, wanted.size)
 
     async def fetch(
         self, index: int, request: Pull, arrival: Arrival, check_round: Callable[[int], None]
@@ -101,8 +95,6 @@ class Pulls:
         try:
             reply, chunks = await self._pieces(index, request, arrival, base, check_round)
         except (UnreachableError, RefusedError) as error:
-            if isinstance(error, UnreachableError):
-                self._transfers.note_failure(index)
             if self._may_go_on(index, error):
                 raise RefusedError(Reason.BUSY, "its transfer is cut") from error
             raise
@@ -135,12 +127,11 @@ class Pulls:
         """Return the last reply, and all the bytes of the snapshot."""
         width = WIDTH[self._plan.network.precision]
         most = self._size * width, self._initial.size * width if request.gradient else 0
-        while True:
-            offset, rate = len(arrival.content), self._transfers.rate_of(index)
-            wanted = Wanted(base=base.digest if base else "", offset=offset, rate=rate)
-            exactly = {"round": arrival.round, "staleness": 0} if offset else {}
+
+        async def ask(wanted: Wanted) -> Answer[Model]:
+            wanted = wanted.model_copy(update={"base": base.digest if base else ""})
+            exactly = {"round": arrival.round, "staleness": 0} if wanted.offset else {}
             asked = request.model_copy(update={"wanted": wanted, **exactly})
-            began = time.monotonic()
             reply, chunks = await self._ask(index, "data", asked, sum(most))
             is_short = reply.model_bytes < most[0] and not self._plan.quantisation
             if is_short or reply.model_bytes > most[0] or reply.gradient_bytes != most[1]:
@@ -149,12 +140,11 @@ class Pulls:
             if not self._plan.quantisation and any(len(chunk) % width for chunk in chunks):
                 raise ProtocolError("a chunk splits a value")
             total = reply.model_bytes + reply.gradient_bytes
-            content = self._transfers.receive(
-                index, arrival, reply.piece, chunks,
-                t=reply.round, total=total, rate=rate, began=began,
-            )  # fmt: skip
-            if content is not None:
-                return reply, [content[: reply.model_bytes], content[reply.model_bytes :]]
+            return Answer(reply, chunks, reply.piece, reply.round, total)
+
+        reply, content = await self._transfers.fetch(index, arrival, ask)
+        assert content is not None, "a model always has its piece"
+        return reply, [content[: reply.model_bytes], content[reply.model_bytes :]]
 
     def _decoded(
         self, index: int, reply: Model, chunks: list[memoryview], base: Base | None

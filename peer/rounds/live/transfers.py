@@ -1,45 +1,41 @@
 """Models travel in pieces, so that a transfer that is cut goes on from where it was.
 
-The receiver asks for one piece after the other, and tells how fast the last one came. A fast link
-thus takes a model at once, and a cut of a slow one costs a small part of it.
+The receiver sizes the pieces by how fast the last ones came, and asks for several ahead. So a fast
+link takes a model at once, a slow one never stands idle, and a cut costs a fraction of a second.
 """
 
 from __future__ import annotations
 
+import asyncio
 import time
-from collections.abc import Hashable, Sequence
+from collections import deque
+from collections.abc import Awaitable, Callable, Hashable, Sequence
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, Generic, NamedTuple
 
 import xxhash
 
 from peer.base.condition import Condition
 from peer.base.files.offload import Offloaded
-from peer.errors import ProtocolError, RefusedError
+from peer.errors import ProtocolError, RefusedError, UnreachableError
 from peer.network.transport.arrivals import STALL
 from peer.network.wire.coding import split
-from peer.network.wire.fields import CHUNK, Piece, Reason
+from peer.network.wire.fields import CHUNK, LEAST_PIECE, MOST_PIECE, Piece, Reason, Wanted
+from peer.network.wire.messages import ReplyT
 
-LEAST: Final = 8 * 1024
-MOST: Final = 64 * CHUNK
-"""Bytes of a piece. It may be as short as half of `LEAST`, if a model then has its `PIECES`."""
-PIECES: Final = 48
-"""[choice] A slow link gets a model in at least so many."""
-SHORTEST: Final = 0.05
-LONGEST: Final = 2.0
-"""[choice] Seconds that a piece should take: no more is lost by a cut, and no time-out is near."""
+PIECE_SECONDS: Final = 0.25
+"""[choice] What a piece should take: no more is lost by a cut, and no time-out is near."""
+AHEAD: Final = 4
+"""[choice] Pieces that are asked for at once. They fill a link whose round trip takes less than all
+but one of them, and are as many as a data socket queues."""
 SILENCE: Final = 2.5
 """[choice] A transfer is given up after so many request time-outs without a byte. One of them may
 pass before a cut is even noticed."""
 
 
-def piece_size(total: int, rate: int) -> int:
-    """Return the bytes of a piece of `total` bytes, for a link of `rate` bytes a second. It
-    splits no value of a vector."""
-    share = total // PIECES + 4  # rounded down, it would leave a last piece of a few bytes
-    wanted = min(max(share, rate * SHORTEST), rate * LONGEST)
-    least = share if LEAST // 2 <= share < LEAST else LEAST
-    return int(min(max(least, wanted), MOST)) // 4 * 4
+def piece_size(rate: float) -> int:
+    """Return the bytes of a piece for a link of `rate` bytes a second. It splits no value."""
+    return int(min(max(LEAST_PIECE, rate * PIECE_SECONDS), MOST_PIECE)) // 4 * 4
 
 
 def checksum_of(parts: Sequence[memoryview | Offloaded]) -> str:
@@ -69,29 +65,50 @@ def piece_of(parts: Sequence[memoryview | Offloaded], offset: int, size: int) ->
     return found
 
 
+class Answer(NamedTuple, Generic[ReplyT]):
+    """A checked `reply` with the `chunks` of a `piece` of a content, which is of round t and has
+    `total` bytes. Without a piece, its sender has no such content."""
+
+    reply: ReplyT
+    chunks: Sequence[memoryview]
+    piece: Piece | None
+    t: int
+    total: int
+
+
+class _Asked(NamedTuple, Generic[ReplyT]):
+    """A request that `began` at a monotonic time, when so many bytes were `outstanding` with it."""
+
+    wanted: Wanted
+    began: float
+    outstanding: int
+    answer: asyncio.Future[Answer[ReplyT]]
+
+
 @dataclass
 class Arrival:
     """The pieces of one transfer that have arrived, and the header of the `first`."""
 
     first: Piece | None = None
     round: int = 0
+    total: int = 0
     content: bytearray = field(default_factory=bytearray)
-    furthest: int = 0
 
-    def add(self, piece: Piece, t: int, chunks: Sequence[memoryview], size: int) -> bool:
-        """Take a piece of round t that must have `size` bytes, and tell whether the transfer is
-        further than ever. That of another content makes it begin anew. Raises ProtocolError."""
-        if piece.offset != len(self.content) or sum(map(len, chunks)) != size:
-            raise ProtocolError("not the piece that was asked for")
-        if not piece.offset:
-            self.first, self.round = piece, t
+    def add(self, wanted: Wanted, answer: Answer[ReplyT]) -> None:
+        """Take the piece that was `wanted`. Raises ProtocolError, and RefusedError as busy if it is
+        of another content, so that the transfer begins anew."""
+        piece = answer.piece
+        assert piece is not None
+        if not wanted.offset:
+            self.first, self.round, self.total = piece, answer.t, answer.total
         elif self.first is None or piece.checksum != self.first.checksum:
             self.content = bytearray()  # its sender has restarted, or has dropped the base
-            return False
-        for chunk in chunks:
+            raise RefusedError(Reason.BUSY, "its transfer begins anew")
+        expected = wanted.offset, min(wanted.size, self.total - wanted.offset), self.total
+        if (piece.offset, sum(map(len, answer.chunks)), answer.total) != expected:
+            raise ProtocolError("not the piece that was asked for")
+        for chunk in answer.chunks:
             self.content += chunk
-        before, self.furthest = self.furthest, max(self.furthest, len(self.content))
-        return self.furthest > before
 
 
 class Transfers:
@@ -104,7 +121,7 @@ class Transfers:
         self._condition = condition
         self._moved: dict[Hashable, tuple[int, float]] = {}  # how far each is, and since when
         self._seconds: dict[Hashable, float] = {}  # for how long each has moved
-        self._rates: dict[int, int] = {}
+        self._rates: dict[int, float] = {}  # bytes a second, by sender
 
     def note(self, transfer: Hashable, done: int, total: int) -> None:
         """Note that a transfer has so many of its `total` bytes done. A repetition is no move."""
@@ -147,42 +164,58 @@ class Transfers:
         times = [at + STALL for _, at in self._moved.values()]
         self._condition.moves_until = max(times, default=0.0)
 
-    def rate_of(self, index: int) -> int:
-        """Return the bytes a second that a peer's last piece came with; 0 if that is not known."""
-        return self._rates.get(index, 0)
+    async def fetch(
+        self, index: int, arrival: Arrival, ask: Callable[[Wanted], Awaitable[Answer[ReplyT]]]
+    ) -> tuple[ReplyT, memoryview | None]:
+        """Return the last reply of the peer of an `index`, and all bytes if it has any.
 
-    def receive(
-        self,
-        index: int,
-        arrival: Arrival,
-        piece: Piece,
-        chunks: Sequence[memoryview],
-        *,
-        t: int,
-        total: int,
-        rate: int,
-        began: float,
-    ) -> memoryview | None:
-        """Take a peer's piece of round t, and return all `total` bytes once they are there.
-
-        It was asked for at the time `began`, for a link of this `rate`. Raises ProtocolError, and
-        RefusedError as busy if the transfer has to begin anew.
+        A second call with the same `arrival` goes on with its pieces. Raises as `ask` and
+        `Arrival.add` do.
         """
-        offset, usual = len(arrival.content), piece_size(total, rate)
-        size = max(0, min(usual, total - offset))
-        found = min(int(size / max(time.monotonic() - began, 1e-4)), 2**40)
-        # The first piece may have waited for its round, and the time of a rest is mostly latency.
-        may_be_faster = size < usual or not offset
-        self._rates[index] = max(found, self.rate_of(index)) if may_be_faster else found
-        if arrival.add(piece, t, chunks, size):
-            self.note(index, len(arrival.content), total)
-        if len(arrival.content) == total:
-            content, arrival.content = memoryview(arrival.content), bytearray()
-            return content
-        if not arrival.content:
-            raise RefusedError(Reason.BUSY, "its transfer begins anew")
-        return None
+        asked: deque[_Asked[ReplyT]] = deque()
+        try:
+            while True:
+                while (wanted := self._next_wanted(index, arrival, asked)) is not None:
+                    outstanding = wanted.offset + wanted.size - len(arrival.content)
+                    task = asyncio.ensure_future(ask(wanted))
+                    asked.append(_Asked(wanted, time.monotonic(), outstanding, task))
+                oldest = asked.popleft()
+                answer = await oldest.answer
+                if answer.piece is None:
+                    return answer.reply, None
+                arrival.add(oldest.wanted, answer)
+                self._note_rate(index, oldest, arrival.total)
+                self.note(index, len(arrival.content), arrival.total)
+                if len(arrival.content) == arrival.total:
+                    content, arrival.content = memoryview(arrival.content), bytearray()
+                    return answer.reply, content
+        except UnreachableError:
+            self._rates.pop(index, None)  # its link may have become slow
+            raise
+        finally:
+            for needless in asked:
+                needless.answer.cancel()
+                needless.answer.add_done_callback(lambda own: own.cancelled() or own.exception())
 
-    def note_failure(self, index: int) -> None:
-        """Ask a peer for small pieces again, since its link may have become slow."""
-        self._rates.pop(index, None)
+    def _next_wanted(
+        self, index: int, arrival: Arrival, asked: Sequence[_Asked[ReplyT]]
+    ) -> Wanted | None:
+        """Return a further piece to ask for now. Only the first one tells what there is."""
+        size, done = piece_size(self._rates.get(index, 0.0)), len(arrival.content)
+        if not asked:
+            return Wanted(offset=done, size=size)
+        offset = asked[-1].wanted.offset + asked[-1].wanted.size
+        has_room = len(asked) < AHEAD and offset + size - done <= MOST_PIECE
+        return (
+            Wanted(offset=offset, size=size)
+            if done and has_room and offset < arrival.total
+            else None
+        )
+
+    def _note_rate(self, index: int, asked: _Asked[ReplyT], total: int) -> None:
+        wanted = asked.wanted
+        unused = max(0, wanted.offset + wanted.size - total)
+        rate = (asked.outstanding - unused) / max(time.monotonic() - asked.began, 1e-4)
+        # The first piece may have waited for its round, and the time of a rest is mostly latency.
+        may_be_faster = unused or not wanted.offset
+        self._rates[index] = max(rate, self._rates.get(index, 0.0)) if may_be_faster else rate
