@@ -28,7 +28,15 @@ from peer.matching.panm.similarity import (
 )
 from peer.matching.selection import draw
 from peer.metrics.rows import WENT_BACK
-from peer.network.wire.quantisation import Rounded, Steps, Values, rounded, step_size, vector_of
+from peer.network.wire.quantisation import (
+    COARSEST_WITH_FEEDBACK,
+    Rounded,
+    Steps,
+    Values,
+    rounded,
+    step_size,
+    vector_of,
+)
 from peer.network.wire.vectors import WIDTH, Precision
 from peer.plan import NetworkPlan, Plan
 from peer.rounds import adoption
@@ -38,8 +46,6 @@ Fit = Callable[[Vector], Vector]
 """Trains a model [e] for the round in question."""
 SKETCH_PRECISION: Precision = "float32"
 """Sketches are small: they travel as they are, whatever the plan says of models."""
-COARSEST_WITH_FEEDBACK = 0.5
-"""[choice] What `peer.network.wire.quantisation.COARSEST` is with error feedback."""
 FEW_WEIGHTS = 1024
 """[choice] Below so many, steps are half as large by default. A change is then hardly longer than
 its headers, and the errors of few weights do not average out in a network's answers."""

@@ -37,6 +37,11 @@ if TYPE_CHECKING:
 COARSEST = 0.25
 """[choice] delta is at most this share of the root mean square of h. In the first rounds the update
 is all of h, and peers are matched by it."""
+COARSEST_WITH_FEEDBACK = 0.5
+"""[choice] The same where the error is fed back."""
+FINEST = 1 / 64
+"""[choice] delta is at least this share of it, which is as exact as a byte a value can be. A rate
+that falls to 0 makes the update vanish, but not what averaging has changed since the last round."""
 _LARGEST = 32_000
 """The largest q; two signed bytes hold it."""
 CODER = zstandard.ZstdCompressionParameters.from_level(1, min_match=7, hash_log=6)
@@ -150,7 +155,8 @@ def step_size(
 ) -> np.float32:
     """Return delta for w^{t-1/2} and w^{t-1}, both [e], and w_0 [trainable].
 
-    It is `factor` times the root mean square of the update, and at most `coarsest` times that of h.
+    It is `factor` times the root mean square of the update, but between `FINEST` and `coarsest`
+    times that of h.
     """
     trainable = initial.size
     with np.errstate(all="ignore"):
@@ -158,7 +164,9 @@ def step_size(
             sum(float(np.square(model[block] - origin[block]).sum()) for block in blocks(trainable))
             for origin in (before, initial)
         )
-        return np.float32(math.sqrt(min(factor**2 * g, coarsest**2 * h) / trainable))
+        return np.float32(
+            math.sqrt(min(max(factor**2 * g, FINEST**2 * h), coarsest**2 * h) / trainable)
+        )
 
 
 def rounded(
