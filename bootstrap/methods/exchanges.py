@@ -210,9 +210,11 @@ class ClusterRounds:
         if not heard:
             return None
         nodes = self.server.tree.nodes
-        before = [node.update for node in nodes]
+        before = {v: node.update for v, node in enumerate(nodes)}
         attempts = self.server.step(t, _vectors(answers), weights)
-        for v, update in enumerate(before):
+        # The halves of a split have moved from the model of their cluster, which its peers have.
+        before |= {half: before[own.node] for own in attempts for half in own.children or ()}
+        for v, update in before.items():
             nodes[v].update = self.rounded.moved(t, v, update, nodes[v].update)
         self.version = t
         return Outcome({i: self.places[i] for i in sorted(heard)}, attempts)

@@ -15,7 +15,13 @@ from peer.metrics.rows import METRICS
 from peer.plan import MatchingPlan, Plan
 from peer.plan.catalog import CUSTOM, FLOWER, OWN
 from peer.plan.methods import AUTO, TABLE_TRAINING, traits_of
-from peer.plan.module_settings import ROUNDS, has_ending, module_training, module_weighting
+from peer.plan.module_settings import (
+    ROUNDS,
+    has_ending,
+    module_rounding,
+    module_training,
+    module_weighting,
+)
 from peer.plan.periods import OPEN
 from peer.plan.safety import GROUPS_REVEAL
 from peer.plan.tables.common import LEAST_MEMBERS
@@ -200,17 +206,17 @@ def _table_lines(wishes: Wishes, roles: dict[str, Any]) -> dict[str, object]:
     }
 
 
-def _method_lines(method: str, matching: str = "") -> str:
+def _method_lines(method: str, matching: str = "", central: str = "") -> str:
     """Return the tables with the number that a method needs to know of the devices' groups.
-    `matching` has further lines of that table."""
+    `matching` and `central` have further lines of these tables."""
     traits = traits_of(method)
     if traits.search:
         comment = "partners in a round; keep it below the size of the smallest group"
         matching = f"k = {MatchingPlan().k}  # {comment}\n{matching}"
     text = f"[matching]\n{matching}\n" if matching else ""
     if traits.several_models:
-        text += "[central]\nclusters = 2  # the number of groups of devices, each with a model\n\n"
-    return text
+        central = f"clusters = 2  # the number of groups of devices, each with a model\n{central}"
+    return text + (f"[central]\n{central}\n" if central else "")
 
 
 def _module_lines(wishes: Wishes, roles: dict[str, Any]) -> dict[str, object]:
@@ -220,7 +226,11 @@ def _module_lines(wishes: Wishes, roles: dict[str, Any]) -> dict[str, object]:
     lines["table"] = tomli_w.dumps({"table": roles}) + "\n" if roles else ""
     lines["tailored"] = "tailored = true  # the rules for a module of your own\n"
     weighting = module_weighting({}, by_sums=wishes.share == "sums")
-    lines["matching"] = _method_lines(wishes.method, f'weighting = "{weighting}"\n')
+    central = "".join(
+        f"quantisation = {step}  # only a round's change travels; 0 sends exact models\n"
+        for step in module_rounding(wishes.method, {"share": wishes.share}).values()
+    )
+    lines["matching"] = _method_lines(wishes.method, f'weighting = "{weighting}"\n', central)
     lines["training"] = _FITTING + tomli_w.dumps(module_training({}))
     if wishes.rounds == OPEN:
         lines["first"] = ROUNDS

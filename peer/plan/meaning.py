@@ -5,6 +5,7 @@ from __future__ import annotations
 from peer.plan.catalog import FLOWER, LANGUAGE_MODEL, OWN, model_of
 from peer.plan.keys import OPEN_PLACES, RENEWAL, PlanKeys
 from peer.plan.methods import AUTO, BY_SUMS, USUAL_GATE, MethodTraits, traits_of
+from peer.plan.module_settings import MODULE_QUANTISATION
 from peer.plan.periods import ENDLESS, OPEN, Periods
 from peer.plan.tables.common import LEAST_MEMBERS
 from peer.plan.tables.data import TablePlan, TaskPlan
@@ -14,8 +15,6 @@ from peer.plan.tables.protection import DefencePlan
 
 LEAST_GATED = 4
 """Training samples from which on a peer can hold out one for the gate."""
-MODULE_QUANTISATION = 2.0
-"""[choice] That of `auto` for a user's module, which has error feedback."""
 
 
 class PlanMeaning(PlanKeys):

@@ -10,11 +10,13 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from peer.plan.fitted_keys import BATCH, FITTABLE, FITTED, FOR_ADAMW, FOR_SGD, STEPS
-from peer.plan.methods import ALONE
+from peer.plan.methods import ALONE, traits_of
 
 ROUNDS: Final = 30
 BASELINE: Final = "fedavg"
 """It means one network for all, so it has no ending unless the plan asks for one."""
+MODULE_QUANTISATION: Final = 2.0
+"""[choice] That of `auto` and of a coordinator for a user's module. Both have error feedback."""
 REPLACED: Final = "replaced"
 """The `app_server` of a plan whose author has named the mean in place of an app's aggregation."""
 
@@ -50,6 +52,14 @@ def module_training(given: Mapping[str, Any]) -> dict[str, Any]:
 def has_ending(method: str) -> bool:
     """Tell whether a method ends with the blend of `auto` in a new plan for a user's module."""
     return method not in (BASELINE, ALONE)
+
+
+def module_rounding(method: str, given: Mapping[str, Any]) -> dict[str, float]:
+    """Return the dotted key by which a coordinator and its peers send only changes, as `auto` does;
+    none for other methods, or where a `given` precision rounds the models already."""
+    is_exact = given.get("network.precision") in (None, "float32")
+    has_coordinator = traits_of(method).is_central and given.get("share") != "sums"
+    return {"central.quantisation": MODULE_QUANTISATION} if has_coordinator and is_exact else {}
 
 
 def module_weighting(given: Mapping[str, Any], *, by_sums: bool) -> str:

@@ -14,7 +14,7 @@ import numpy as np
 import xxhash
 
 from peer.network.wire.changes import change_of
-from peer.network.wire.quantisation import rounded, step_size
+from peer.network.wire.quantisation import COARSEST_WITH_FEEDBACK, rounded, step_size
 from peer.network.wire.vectors import Vector
 from peer.plan import Plan
 
@@ -47,27 +47,36 @@ def base_of_result(plan: Plan, model: Vector) -> Vector:
     return np.zeros_like(model) if plan.traits.sends_updates else model
 
 
+def line_of(plan: Plan, number: int) -> int:
+    """Return under which number a peer keeps a coordinator's model as a base. All of CFL's have
+    one, since a half goes on from the model of its cluster."""
+    return 0 if plan.traits.sends_updates else number
+
+
 class ErrorFeedback:
     """Rounds the vectors of one sender, whose first `trainable` values are weights."""
 
     def __init__(self, plan: Plan, trainable: int | None) -> None:
         self._factor = plan.central.quantisation
         self._trainable = trainable
+        self._begins_whole = not plan.traits.sends_updates or plan.generation > 1
         self.error: Vector | None = None
         """What rounding has left out so far, [trainable]."""
 
     def sent(self, t: int, vector: Vector, base: Vector) -> Sent:
         """Return a `vector` [e] of round t as it is sent, which was made of a `base` [e].
 
-        Round 1 is exact: its change may hold a whole model that was carried over.
+        Round 1 is exact where it holds a whole model: one that the coordinator does not know yet,
+        or one that was carried over a change of the plan.
         """
-        if not self._factor or t == 1:
+        if not self._factor or (t == 1 and self._begins_whole):
             return Sent(vector)
         origin, wanted = base[: self._trainable], vector.copy()
         if self.error is not None:
             wanted[: origin.size] += self.error
         # The step must not follow the error, or a coarse one would let that grow for ever.
-        delta = step_size(vector, base, origin, self._factor, self._factor)
+        factor = min(self._factor, COARSEST_WITH_FEEDBACK) if t == 1 else self._factor
+        delta = step_size(vector, base, origin, factor, factor)
         made = rounded(wanted, origin, delta, None)
         if made is None or len(content := change_of(made, None)) >= vector.nbytes:
             return Sent(vector)

@@ -121,7 +121,8 @@ class CentralPlan(PlanTable):
         ge=0,
         le=16,
         description="peers and coordinator send only a round's change, rounded to steps of this "
-        "many times its root mean square; 2 is usual; models are exact if not given",
+        "many times its root mean square; new plans for a module have 2; models are exact if it "
+        "is 0 or not given",
     )
 
 

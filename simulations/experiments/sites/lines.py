@@ -14,7 +14,7 @@ from typing import Any, Final
 from peer.plan import MatchingPlan, Plan
 from peer.plan.keys import OPEN_PLACES
 from peer.plan.methods import ALONE, AUTO, traits_of
-from peer.plan.module_settings import BASELINE, has_ending
+from peer.plan.module_settings import BASELINE, has_ending, module_rounding
 from simulations.running.run import changed
 
 BLENDED_BASELINE: Final = f"blended-{BASELINE}"
@@ -71,6 +71,8 @@ class Lines:
             defaults["matching.k"] = MatchingPlan().k
         if traits_of(plan.method).several_models:
             defaults["central.clusters"] = 2
+        if self.has_module and plan.traits.is_central:
+            defaults |= module_rounding(plan.method, self.changes)
         open_keys = {key: value for key, value in defaults.items() if self.changes.get(key) is None}
         plan = changed(plan, open_keys)
         # The key stays only where it has an effect, so that other plans keep their digests.

@@ -41,7 +41,7 @@ from peer.network.wire.fields import Task, Work
 from peer.network.wire.vectors import WIDTH
 from peer.rounds.blending import BLENDING
 from peer.rounds.coordinated_task import TaskResult, Translation, best_model, models_of
-from peer.rounds.feedback import ErrorFeedback, Sent
+from peer.rounds.feedback import ErrorFeedback, Sent, line_of
 from peer.rounds.finisher import pools
 from peer.rounds.live.coordinated import IDLE, QUICK, SLOWEST
 from peer.rounds.live.exchange import PULLS_AT_ONCE
@@ -368,7 +368,7 @@ class CoordinatedFederation(VirtualFederation[CoordinatedPeer]):
             return
         if peer.held_of != (task.version, task.draw):
             is_next = peer.held_of == (task.version - 1, task.draw)
-            peer.bases = frozenset(peer.held if is_next else ())
+            peer.bases = frozenset(line_of(self.plan, j) for j in peer.held if is_next)
             peer.held_of, peer.held = (task.version, task.draw), {}
         peer.closing = closing
         self._fetch(peer, task)
@@ -392,7 +392,9 @@ class CoordinatedFederation(VirtualFederation[CoordinatedPeer]):
         if (known := self._decisions.models[number]) is not None:
             assert self._decisions.method is not None
             sent = self._decisions.method.rounded.as_sent(number, known)
-            size = sent.bytes_for(self._model_bytes, has_base=number in peer.bases)
+            has_base = line_of(self.plan, number) in peer.bases
+            is_zero = self.plan.traits.sends_updates and not task.version
+            size = 0 if is_zero else sent.bytes_for(self._model_bytes, has_base=has_base)
         model = self._offer(task, number)
         self._send(peer, self._fetched, task, number, model, up=False, size=size)
 
