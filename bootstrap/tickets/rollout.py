@@ -42,6 +42,11 @@ def rollout_of(members: list[DeviceReport], name: str) -> Rollout:
         raise UserError(f"no member is named {shown([name])}", "bootstrap status lists them")
     if device.condition and device.condition.notice(Cause.MODULE_FAILS):
         raise UserError(f"the module of {device.name} fails", "its own log has the error")
+    if device.condition and device.condition.notice(Cause.STANDS_IN):
+        raise UserError(
+            f"{device.name} still trains its new module alone, which shows whether it works",
+            "run this again when bootstrap status no longer says so",
+        )
     if device.condition is None or device.condition.module is None:
         raise UserError(
             f"{device.name} has not told the bootstrap node of a module of its own",

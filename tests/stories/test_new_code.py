@@ -3,6 +3,7 @@
 import numpy as np
 import pytest
 
+from bootstrap.tickets.rollout import members_of, rollout_of
 from peer.base.condition import Cause
 from peer.errors import UserError
 from peer.learning.training.torch_learner import TorchLearner
@@ -166,3 +167,32 @@ async def test_a_member_whose_trial_step_hangs_is_not_called_dead(tmp_path):
         a.recover()
         await world.wait(75)
         assert (await world.status()).code == 0
+
+
+@simulated
+async def test_status_is_true_while_a_thawed_layer_is_rolled_out(tmp_path):
+    async with World(tmp_path, model="custom", keys={"pace": 600, "renew": 2}) as world:
+        sites = a, *_ = [world.invite(name, has_signals=True) for name in "abc"]
+        for site in sites:
+            site.code = site.code._replace(has_frozen_layer=True)
+            site.start()
+        await world.until(lambda: all(site.has_model for site in sites))
+        await a.kill()
+        a.code = a.code._replace(has_frozen_layer=False)
+        a.slow_down(25)
+        a.start()
+        for _ in range(4):
+            await world.wait(20)
+            said = await world.status()
+            assert said.peers_with(Cause.STANDS_IN) == {0}
+            assert "dead" not in said.text
+            assert not said.code
+        with pytest.raises(UserError, match="a still trains its new module alone"):
+            world.change(module_of="a")
+        a.recover()
+        await world.wait(40)
+        members = members_of(world.node.directory, world.plan)
+        assert rollout_of(members, "a")[1:] == (["a"], ["b", "c"], [])
+        world.change(module_of="a")
+        await world.wait(40)
+        assert await waiting_for_code(world) == [1, 2]

@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
+from peer.base.condition import Cause
 from peer.base.sources import Sources
 from peer.base.user_code import with_place
 from peer.data.dataset.card import ModelCard
@@ -138,10 +139,15 @@ class ModuleKeeper:
         last = await self._in_worker(stand_in, self._state)
         if last is not None and await self._in_worker(self._can_use, last):
             return await self._attempt(folder, make, None)
-        log.info("the module has changed; training the new one alone, to predict with meanwhile")
-        end_stand_in_at(self._state, end)
-        tensors = await self._in_worker(new_code.last_network, self._state)
-        return await self._attempt(folder, make, tensors)
+        text = "the module has changed; training the new one alone, to predict with meanwhile"
+        log.info("%s", text)
+        self._condition.note(Cause.STANDS_IN, text)
+        try:
+            end_stand_in_at(self._state, end)
+            tensors = await self._in_worker(new_code.last_network, self._state)
+            return await self._attempt(folder, make, tensors)
+        finally:
+            self._condition.clear(Cause.STANDS_IN)
 
     async def _attempt(self, folder: Path, make: MakeStandIn, tensors: LocalState | None) -> str:
         """Call `make` for the model in a folder. Return why that has failed, or ""."""

@@ -43,9 +43,14 @@ def with_module(card: ModelCard, sources: Sources) -> ModelCard:
 
 
 def module_name(card: ModelCard, personal: Collection[str], classes: int | None = None) -> str:
-    """Return DIGEST-CLASSES: the digest of the names and shapes of a card's module, if it is made
-    for so many `classes`, by default the card's. `personal` tensors may differ between devices, and
-    do not count. Raises UserError if the module cannot be made."""
+    """Return DIGEST-CLASSES: the digest of the names and shapes of a card's module and of what it
+    trains, if it is made for so many `classes`, by default the card's. `personal` tensors may
+    differ between devices, and do not count. Raises UserError if the module cannot be made."""
+    return _names_of(card, personal, classes)[0]
+
+
+def _names_of(card: ModelCard, personal: Collection[str], classes: int | None) -> tuple[str, str]:
+    """Return the `module_name`, and the name by shapes alone that a stored plan may have."""
     from torch.nn.parameter import is_lazy
 
     from peer.learning.kinds.kind import kind_of_card
@@ -53,12 +58,12 @@ def module_name(card: ModelCard, personal: Collection[str], classes: int | None 
     if classes not in (None, card.schema.classes):
         card = replace(card, schema=replace(card.schema, classes=classes, class_names=None))
     module = kind_of_card(card).module(card)
-    shapes = {
-        name: None if is_lazy(tensor) else list(tensor.shape)
-        for name, tensor in (*module.named_parameters(), *module.named_buffers())
-        if name not in personal
-    }
-    return f"{digest_of(shapes)}-{card.schema.classes}"
+    named = (*module.named_parameters(), *module.named_buffers())
+    tensors = {name: tensor for name, tensor in named if name not in personal}
+    shapes = {name: None if is_lazy(own) else list(own.shape) for name, own in tensors.items()}
+    trained = sorted(name for name, tensor in tensors.items() if tensor.requires_grad)
+    whole = digest_of({"shapes": shapes, "trained": trained})
+    return f"{whole}-{card.schema.classes}", f"{digest_of(shapes)}-{card.schema.classes}"
 
 
 def check_module(plan: Plan, card: ModelCard, personal: Collection[str], own: str) -> None:
@@ -68,7 +73,7 @@ def check_module(plan: Plan, card: ModelCard, personal: Collection[str], own: st
     """
     if plan.module is None or plan.module == own:
         return
-    if module_name(card, personal, int(plan.module.partition("-")[2])) != plan.module:
+    if plan.module not in _names_of(card, personal, int(plan.module.partition("-")[2])):
         raise OtherModuleError(
             "the federation has gone on to another module than this device has",
             "install the new code, and start the device again with its " + flag("model"),

@@ -20,7 +20,7 @@ class Net(nn.Module):
         super().__init__()
         code = PROCESS.get().code or Code()
         self.is_mirrored = code.is_mirrored
-        self.first = nn.Linear(math.prod(shape), 8)
+        self.first = nn.Linear(math.prod(shape), 8).requires_grad_(not code.has_frozen_layer)
         self.middle = nn.Linear(8, code.width)
         self.last = nn.Linear(code.width, outputs)
         if code.has_other_bits:

@@ -20,6 +20,7 @@ class Code(NamedTuple):
     width: int = 6  # of a layer of the module
     has_other_bits: bool = False  # its initial weights are those of another processor
     is_mirrored: bool = False  # it has the same tensors, but reads its inputs backwards
+    has_frozen_layer: bool = False
     samples: Path | None = None  # the file that its data function reads
 
 
