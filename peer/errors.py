@@ -69,6 +69,11 @@ class UserError(_HintedError):
     """
 
 
+class AloneError(UserError):
+    """A device has ended before its last round, because the others were gone. Its state has a
+    model, and can go on with them."""
+
+
 class NameClashError(UserError, ModuleNotFoundError):
     """A package of panmesh hides the user's module of the same name.
 

@@ -7,9 +7,9 @@ round is valid once the driver has stored it and called `tell`. The bootstrap no
 sockets, the virtual network by computed time.
 
 An exchange is over when all present peers of it have answered, or after its deadline
-(`network.round_timeout`) when a quorum has. A peer without an answer is then overdue: nobody waits
-for it until it answers again. [choice] Overdue peers may take part as before. An exchange without
-any answer lasts as long as one of its peers is present.
+(`network.round_timeout`) when a quorum of at least two has. A peer without an answer is then
+overdue: nobody waits for it until it answers again. [choice] Overdue peers may take part as before.
+An exchange without any answer lasts as long as one of its peers is present.
 """
 
 from __future__ import annotations
@@ -202,6 +202,8 @@ class Decisions:
     def open(self, exchange: Exchange, now: float) -> OpenExchange:
         """Ask peers for what a round wants next."""
         self.opened = OpenExchange(exchange, now + self.plan.network.round_timeout)
+        if sum(not self.is_overdue(index) for index in self.present) < 2:
+            self._overdue.clear()  # or a single peer would run the rounds alone
         self._reckon_all()
         return self.opened
 
@@ -210,7 +212,8 @@ class Decisions:
         opened = self.opened
         assert opened is not None
         if self.waited_for:
-            quorum = math.ceil(self.plan.central.quorum * len(opened.exchange.tasks))
+            asked = len(opened.exchange.tasks)
+            quorum = max(min(2, asked), math.ceil(self.plan.central.quorum * asked))
             return now >= opened.deadline and len(opened.answers) >= quorum
         return bool(opened.answers) or not any(map(self._is_asked, self.present))
 

@@ -54,9 +54,6 @@ class Stragglers:
             is_same = done is not None and (done.work, done.model) == (asked.work, asked.model)
             if is_same and self._decisions.is_left_unplaced(index):
                 opened.answers[index] = answer
-        if self._plan.pace and not waiting.can_go_on(self._plan, len(self._punctual()), 0):
-            for index in self._decisions.present:
-                self._decisions.wait_again_for(index)
 
     def postpone(self, opened: OpenExchange, seconds: float) -> None:
         """Let so many seconds of an exchange not count, because a model was under way."""

@@ -8,6 +8,7 @@ from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import islice
 from pathlib import Path
 
 from bootstrap.registry.bulletin import Bulletin
@@ -237,7 +238,13 @@ class Peers:
         elsewhere = None
         if before is not None and before.present and before.update.record.peer == record.peer:
             elsewhere = before.update if before.update.record.control != record.control else None
-        return self._known(to=request.sender, first=elsewhere, least=FEW)
+        known = self._known(to=request.sender, first=elsewhere, least=FEW)
+        if request.update.status.finished and not known.updates:
+            # A device that comes back must not wait for those that have finished meanwhile.
+            ended = (own.update for own in self.registered.values() if not own.present)
+            farewells = [*islice((update for update in ended if update.status.done), 1)]
+            return known.model_copy(update={"updates": tuple(farewells)})
+        return known
 
     def _meet(self, request: Meet) -> Reply:
         """Tell a peer that has no model yet where the others are."""

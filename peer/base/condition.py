@@ -45,6 +45,10 @@ class Cause(StrEnum):
     """A step of a round takes far longer than at the others, and than it did before."""
     STARTS_SLOWLY = "starts-slowly"
     """A starting device has been reading its data, or trying its module, for a long time."""
+    STANDS_IN = "stands-in"
+    """A starting device trains its new module alone, to predict with until the rounds have."""
+    MISSED_ROUNDS = "missed-rounds"
+    """The device has had no part in many of the last T rounds."""
     RACING = "racing"
     """The device takes part in the choice of the optimiser and its rate."""
     FITTING = "fitting"
@@ -115,6 +119,8 @@ class Ending(StrEnum):
     """It was asked to stop, or it has finished."""
     INTERRUPTED = "interrupted"
     """It should start again by itself, as after a change of the plan. If not, it is dead."""
+    ALONE = "alone"
+    """The others were gone for too long, or had finished without it."""
     ERROR = "error"
     DISK_FULL = "disk-full"
 
@@ -191,8 +197,8 @@ class Condition:
     @property
     def is_outside(self) -> bool:
         """Whether something keeps the device from coming as far as the rounds."""
-        is_kept_out = Cause.BYTES_SPENT in self.notices or not BLOCKING.isdisjoint(self.notices)
-        return not self.has_begun and is_kept_out
+        keeping_out = BLOCKING | {Cause.BYTES_SPENT, Cause.STANDS_IN}
+        return not self.has_begun and not keeping_out.isdisjoint(self.notices)
 
     def note(
         self,

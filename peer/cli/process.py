@@ -18,7 +18,7 @@ from peer.base.files.environment import SUPERVISED
 from peer.base.files.full_disk import says_disk_full
 from peer.base.logs import with_usage
 from peer.cli.entry_points import is_command
-from peer.errors import StateError, UserError
+from peer.errors import AloneError, StateError, UserError
 from peer.runtime.health.file_limit import allow_open_files
 from peer.settings.variables import unread
 from peer.storage.run_directory import panmesh_version
@@ -29,6 +29,8 @@ from peer.text.terminal import escape_the_unencodable, print
 log = logging.getLogger(__name__)
 
 USER_ERROR = 2
+LEFT_ALONE = 3
+"""A device has ended with a model, but before its last round: the others were gone."""
 ERROR, HINT = "error: ", "hint: "
 """How the lines begin in which a command tells of a person's mistake."""
 TRY_AGAIN = 75
@@ -63,6 +65,8 @@ def run_command(command: Callable[[], Any]) -> NoReturn:
         finally:
             # At the interpreter's end nobody could catch what this raises.
             sys.stdout.flush()
+    except AloneError as error:
+        _fail(str(error), error.hint, LEFT_ALONE)
     except (UserError, StateError) as error:
         _fail(str(error), error.hint)
     except BrokenPipeError:
@@ -100,13 +104,13 @@ def end_by_exception() -> None:
     on_request_to_end(lambda: sys.exit(128 + signal.SIGTERM))
 
 
-def _fail(message: str, hint: str = "") -> NoReturn:
+def _fail(message: str, hint: str = "", code: int = USER_ERROR) -> NoReturn:
     """Tell a person what is wrong, and exit."""
     with suppress(OSError):  # where stderr is full, too, the exit code must say it
         print(f"{ERROR}{message}", file=sys.stderr)
         if hint:
             print(f"{HINT}{with_usage(hint)}", file=sys.stderr)
-    sys.exit(TRY_AGAIN if says_disk_full(message) and os.getenv(SUPERVISED) == "1" else USER_ERROR)
+    sys.exit(TRY_AGAIN if says_disk_full(message) and os.getenv(SUPERVISED) == "1" else code)
 
 
 def _forget_output() -> None:

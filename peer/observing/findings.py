@@ -33,6 +33,8 @@ COPY_IS_NAMED: Final = 7 * 86_400.0
 OTHER_CODE: Final = "other-code"
 """The cause of the finding that modules with the same tensors compute different outputs."""
 ENDINGS: Final[Mapping[Ending, str]] = {
+    Ending.ALONE: "has ended without the others, and has missed the rest of the learning; start it "
+    "again while they run",
     Ending.ERROR: "has ended with an error; its own log has the reason",
     Ending.DISK_FULL: "has ended because its disk is full; make room, and start it again",
 }
@@ -59,6 +61,9 @@ WORDS: Final[Mapping[str, str]] = {
     "the device",
     Cause.STARTS_SLOWLY: "the device has been started, but reading its data or trying its "
     "module takes long, and may hang",
+    Cause.STANDS_IN: "the module has changed, and is first trained alone, to predict with",
+    Cause.MISSED_ROUNDS: "over a third of the last rounds went on without it, so the others have "
+    "learned little of its samples",
     Cause.RACING: "the optimiser and its rate are being chosen",
     Cause.FITTING: "a fit of the common models is running",
     Cause.FIT_FAILED: "the fit of the common models has failed, and is tried again",
@@ -108,6 +113,8 @@ _OF_OTHERS: Final = (Cause.PASSES_OVER, Cause.AWAITS_PEERS)
 _EXPLAINING: Final = (Cause.LAGS, Cause.TOO_SLOW, Cause.HANGS, Cause.FITTING)
 """Causes by which a device says itself why it is late."""
 _RUNNING: Final = (Presence.ALIVE, Presence.JOINING)
+_LASTING: Final = (Cause.CLASSES_LEFT_OUT, Cause.MISSED_ROUNDS)
+"""Causes that still hold while their device is away, or has finished."""
 _UNSURE: Final = (Presence.SUSPECT, Presence.UNKNOWN)
 _ABOUT_ONE: Final = (Cause.BYTES_SPENT, Cause.PLAN_REFUSED, Cause.AWAITS_CONSENT)
 """Causes whose words have one device as their subject."""
@@ -200,8 +207,7 @@ def _noticed(
             yield _offline(index, spent, now)
         stuck = stuck_causes(plan, seen.condition, now, has_begun=has_begun)
         for notice in seen.condition.notices:
-            # A class stays left out while its site is away.
-            if seen.presence not in _RUNNING and notice.cause != Cause.CLASSES_LEFT_OUT:
+            if seen.presence not in _RUNNING and notice.cause not in _LASTING:
                 continue
             if notice.cause in _OF_OTHERS and notice.members and not partial:
                 continue  # `_late` tells it of those members

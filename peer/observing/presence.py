@@ -49,7 +49,7 @@ PAST_MEMBER = frozenset({Presence.REVOKED, Presence.WITHDRAWN})
 HERE = frozenset({Presence.ALIVE, Presence.JOINING, Presence.FINISHED})
 GONE = frozenset({Presence.DEAD, Presence.LEFT, *PAST_MEMBER})
 NO_MEMBER = frozenset({Presence.INVITED, Presence.EXPIRED, *PAST_MEMBER})
-FAILED = frozenset({Ending.ERROR, Ending.DISK_FULL})
+FAILED = frozenset({Ending.ALONE, Ending.ERROR, Ending.DISK_FULL})
 
 
 @dataclass

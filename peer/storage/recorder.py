@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import shutil
 import time
+from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -122,6 +123,7 @@ class Recorder:
         self._hinted = False
         self._diverged_in_a_row = 0
         self._next_remedy = 0  # the first round that may name the remedy for lasting divergence
+        self._rounds_run: deque[int] = deque(maxlen=plan.rounds + 1)
         self._sparing = Sparing(plan)
         self._started = time.monotonic()
 
@@ -130,6 +132,15 @@ class Recorder:
         """Whether every training so far diverged, and none was made up for."""
         return bool(self._untrained)
 
+    @property
+    def missed_rounds(self) -> int:
+        """How many of the last T rounds it has not run. Where the rounds go on, those before its
+        first one do not count."""
+        if not (run := self._rounds_run):
+            return 0
+        first = max(run[-1] - self.plan.rounds + 1, 1 if self.plan.until is None else run[0])
+        return len(set(range(first, run[-1] + 1)).difference(run))
+
     def rename(self, devices: tuple[str, ...]) -> None:
         """Store the devices' names with the plan, if they have changed."""
         if devices != self.plan.devices:
@@ -137,6 +148,7 @@ class Recorder:
             self.plan = self._writer.plan
 
     def _count(self, row: MetricRow) -> None:
+        self._rounds_run.append(row.t)
         self.diverged += row.diverged
         if row.notes.get("took_part", True):
             self._diverged_in_a_row = self._diverged_in_a_row + 1 if row.diverged else 0
@@ -227,16 +239,7 @@ class Recorder:
         ends = self.plan.periods.ends(state.t)
         if ends:
             self.keep_spent()  # by a final step
-        checkpoint = Checkpoint(
-            self.plan.digest,
-            self.index,
-            **vars(state),
-            counters=self._byte_counts(),
-            schema=self._schema,
-            frozen=self._manifest.frozen_digest,
-        )
-        if self._probing is not None:
-            checkpoint = self._probing.with_probes(checkpoint, is_usable=ends)
+        checkpoint = self._checkpoint_of(state, is_usable=ends)
         has_finished = state.t >= self.plan.last
         has_diverged = self.last is not None and self.last[0].diverged
         checkpoint = self._sparing.shorten(checkpoint, has_diverged=has_diverged)
@@ -251,6 +254,24 @@ class Recorder:
             self._state.keep_usable(None)
         if ends:
             keep_for_rollback(self._state.path, has_finished=has_finished)
+
+    def keep_usable(self, state: PeerState) -> None:
+        """Write a state as the usable checkpoint alone, from which no round goes on."""
+        self.keep_spent()  # by a final step
+        self._state.keep_usable(self._checkpoint_of(state, is_usable=True))
+
+    def _checkpoint_of(self, state: PeerState, *, is_usable: bool) -> Checkpoint:
+        checkpoint = Checkpoint(
+            self.plan.digest,
+            self.index,
+            **vars(state),
+            counters=self._byte_counts(),
+            schema=self._schema,
+            frozen=self._manifest.frozen_digest,
+        )
+        if self._probing is None:
+            return checkpoint
+        return self._probing.with_probes(checkpoint, is_usable=is_usable)
 
     def record(
         self,

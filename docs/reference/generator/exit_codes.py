@@ -5,7 +5,7 @@ from __future__ import annotations
 import signal
 
 from generator.markup import page, paragraph, table
-from peer.cli.process import INTERRUPTED, READER_GONE, SUPERVISED, TRY_AGAIN, USER_ERROR
+from peer.cli.process import INTERRUPTED, LEFT_ALONE, READER_GONE, SUPERVISED, TRY_AGAIN, USER_ERROR
 from simulations.cli.main import FAILED
 
 SUCCEEDED = 0
@@ -82,6 +82,12 @@ CASES = (
         USER_ERROR,
         "Status had nobody to ask, and no record to read.",
         "Check `--state` or `--bootstrap`.",
+    ),
+    (
+        LEFT_ALONE,
+        "A device has ended before its last round, since [the others were gone](running.md#outages)"
+        ". It has a model.",
+        "Start it again when they are back. If they have finished, raise the rounds first.",
     ),
     (
         TRY_AGAIN,

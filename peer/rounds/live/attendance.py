@@ -22,7 +22,7 @@ ACQUAINTANCE = 3.0
 def has_company(context: PeerContext, t: int) -> bool:
     """Tell whether enough devices are present for a peer's round t."""
     # A device that has stepped aside announces the horizon as its first round.
-    present = len(context.swarm.known(context.plan.horizon - 1)) + 1
+    present = len(context.swarm.known(max(t, context.plan.horizon - 1))) + 1
     return quorum_of_round(context.plan, t).is_met(present)
 
 
@@ -31,12 +31,15 @@ async def watch_attendance(
 ) -> None:
     """Keep a peer's notices true, also in the pause between two rounds; never returns."""
     acquainted_at = time.monotonic() + ACQUAINTANCE
-    while True:
-        if (left := acquainted_at - time.monotonic()) <= 0:
-            _note_company(context)
-            service.note_attendance()
-        await context.swarm.changed(left if left > 0 else LOOK)
-        on_change()
+    try:
+        while True:
+            if (left := acquainted_at - time.monotonic()) <= 0:
+                _note_company(context)
+                service.note_attendance()
+            await context.swarm.changed(left if left > 0 else LOOK)
+            on_change()
+    finally:
+        context.state.condition.clear(Cause.AWAITS_COMPANY)
 
 
 def _note_company(context: PeerContext) -> None:

@@ -17,6 +17,7 @@ from contextlib import suppress
 from functools import cache, partial
 from typing import Any, Final, Protocol
 
+from peer.base.tasks import background
 from peer.errors import ProtocolError, RefusedError, UnreachableError
 from peer.network.security.offences import Offence
 from peer.network.swarm.swarm import Swarm
@@ -157,6 +158,21 @@ class Barrier:
                 for task in tasks:
                     task.cancel()
         return heard if 2 * len(heard) >= len(asked) else []
+
+    async def does_any_answer(self, asked: Collection[int]) -> bool:
+        """Tell whether one of the `asked` is within reach."""
+
+        async def answers(index: int) -> bool:
+            with suppress(ProtocolError, RefusedError, UnreachableError):
+                await self._status_from(index, Await(round=0, wait=0.0))
+                return True
+            return False
+
+        async with background() as start:
+            for answered in asyncio.as_completed([start(answers(j), f"ask-{j}") for j in asked]):
+                if await answered:
+                    return True
+        return False
 
     # Answers.
 

@@ -16,6 +16,7 @@ from peer.plan import Plan
 from peer.rounds.finisher import Finisher
 from peer.rounds.live.hang_watch import HangWatch
 from peer.rounds.live.lateness import Lateness
+from peer.rounds.live.model_notices import note_missed, note_renewal
 from peer.rounds.live.service import Service
 from peer.rounds.result import Result
 from peer.storage.checkpoint import PeerState
@@ -101,6 +102,29 @@ class LiveRounds:
             untrained=self._recorder.untrained,
             headline=headline_of(self.plan),
         )
+
+    def _note_standing(self) -> None:
+        """Bring the notices up to date that a finished round can change."""
+        note_renewal(self.state.condition, self.learner)
+        note_missed(self.state.condition, self._recorder.missed_rounds, self.plan.rounds)
+
+    async def _keep_last_model(self, saved: Callable[[], PeerState]) -> None:
+        """Make a usable model of the `saved` state of a device that ends before its first one.
+
+        Its checkpoints stay as they are, so that it can still go on with the others.
+        """
+        self._lateness.end()
+        plan = self.finisher.plan_of(self.learner, self.plan)
+        state: PeerState = await self._in_worker(saved)
+        # Only a choice on validation samples tells whether an early network beats training alone.
+        is_too_early = not plan.blends and 2 * state.t < plan.rounds
+        if not state.t or is_too_early or self.state.has_usable:
+            return
+        model = state.exported
+        for step in self.finisher.steps(plan, plan.rounds):
+            model = await self._in_worker(step, self.learner, model)
+        final = replace(await self._in_worker(saved), personal=model)
+        await self._in_worker(self._recorder.keep_usable, final)
 
     async def _refreshed(self, learner: Learner) -> Learner:
         """Return the learner for the next round."""

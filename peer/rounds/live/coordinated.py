@@ -1,7 +1,7 @@
 """The rounds of one peer that a central coordinator leads: FedAvg, IFCA and CFL.
 
 The peer asks for a task, does it, reports it, and asks again; the coordinator fetches the result.
-The peer never starts a round by itself, and waits for a coordinator without end. It does no task
+The peer never starts a round by itself, and rests while it gets no task. It does no task
 twice, even if a restarted coordinator asks for it again.
 """
 
@@ -10,11 +10,15 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
+from functools import partial
+
+import numpy as np
 
 from peer.base.condition import Cause
 from peer.base.rng import Purpose, generator
 from peer.base.tasks import background
 from peer.errors import (
+    AloneError,
     ModelMismatchError,
     NotAdmittedError,
     ProtocolError,
@@ -34,12 +38,13 @@ from peer.network.wire.vectors import WIDTH
 from peer.plan.tables.common import MAX_PEERS
 from peer.rounds.assignment import ClusterAssignment
 from peer.rounds.coordinated_task import TaskResult, Translation, best_model, models_of
-from peer.rounds.feedback import ErrorFeedback
+from peer.rounds.feedback import ErrorFeedback, line_of
 from peer.rounds.finisher import Experience, Finisher
 from peer.rounds.live.attendance import watch_attendance
+from peer.rounds.live.company import Rest
 from peer.rounds.live.context import LiveRounds, PeerContext
 from peer.rounds.live.lateness import Stage, in_the_rounds
-from peer.rounds.live.model_notices import note_renewal, note_step
+from peer.rounds.live.model_notices import note_step
 from peer.rounds.live.parcels import Expected, Offer, Parcels
 from peer.rounds.live.race import LiveRace
 from peer.rounds.live.snapshots import PATIENCE, RESTING_PATIENCE
@@ -99,7 +104,7 @@ class Coordinated(LiveRounds):
         self._result: TaskResult[Offer] | None = None
         self._parcels = Parcels(plan, context.state.condition)
         self._feedback = ErrorFeedback(plan, self.learner.manifest.trainable)
-        self._bases: dict[int, Vector] = {}  # what the coordinator has last sent, by number
+        self._bases: dict[int, Vector] = {}  # what the coordinator has last sent, by `line_of`
         self._models: dict[int, Vector] = {}
         self._models_of: tuple[int, int] | None = None
         self._clock = Stopwatch()
@@ -128,7 +133,10 @@ class Coordinated(LiveRounds):
         return self._parcels.answer(request, result.vector)
 
     async def run(self) -> Result:
-        """Do the coordinator's tasks until the plan's last round is closed."""
+        """Do the coordinator's tasks until the plan's last round is closed.
+
+        Raises AloneError if it, or all other peers, are gone for good.
+        """
         await self._resume_training()
         patience = self.plan.network.linger
         if self.status.finished >= self.plan.last:
@@ -138,9 +146,12 @@ class Coordinated(LiveRounds):
         async with background() as start:
             start(watch_attendance(self._context, self.service, lambda: None), "attendance")
             start(self._lateness.watch(), "lateness")
-            while self.status.finished < self.plan.last:
-                if (task := await self._next_task()) is not None:
-                    await self._try(task)
+            try:
+                while self.status.finished < self.plan.last:
+                    await self._try(await self._awaited_task())
+            except AloneError:
+                await self._keep_last_model(partial(self._state_with, self.status.finished))
+                raise
         await self._finish(patience)
         return self._outcome(self.status.finished, self._model, self._assignment.bag(self.index))
 
@@ -175,7 +186,7 @@ class Coordinated(LiveRounds):
         self.service.resume(checkpoint.t)
         self._model = checkpoint.exported
         self._race.resume(self.learner)
-        note_renewal(self.state.condition, self.learner)
+        self._note_standing()
         self._advance(checkpoint.t, None)
         if checkpoint.t < self.plan.last:
             self.finisher.reopen(self.learner)
@@ -187,6 +198,14 @@ class Coordinated(LiveRounds):
         self.swarm.set_status(self.status)
 
     # Asking.
+
+    async def _awaited_task(self) -> Task:
+        """Return the next task. Only the wait for the federation's start has no end."""
+        rest = Rest(self.plan, self.status.finished + 1)
+        while (task := await self._next_task()) is None:
+            if self.status.finished or self._result is not None:
+                rest.check()
+        return task
 
     async def _next_task(self) -> Task | None:
         """Report, and return the next task that is not done yet; None when there is none.
@@ -405,18 +424,23 @@ class Coordinated(LiveRounds):
             diverged=self._diverged_in == t,
             notes=assignment.notes(self.index, self.plan),
         )
-        note_renewal(self.state.condition, self.learner)
-        kept = {"standing": assignment.encode(self.plan.places).hex()}
-        if self._permuted_by != self.plan.digest:
-            kept[PERMUTED_BY] = self._permuted_by
-        personal = None if self._model is model else self._model  # what the final steps have made
-        state = PeerState(t, model, model, kept, local=local_state(self.learner), personal=personal)
+        self._note_standing()
+        state = self._state_with(t, model)
         await self._commit(lambda: state)
         if self.plan.periods.ends(t) and t < self.plan.last:
             await self._in_worker(self._recorder.write_model, self.learner, self._model)
             self.finisher.reopen(self.learner)
         self._advance(t, self._scores)
         self._clock = Stopwatch()
+
+    def _state_with(self, t: int, model: Vector | None = None) -> PeerState:
+        """Return the state after round t, whose `model` [e] is the exported one if not given."""
+        model = self._model if model is None else model
+        kept = {"standing": self._assignment.encode(self.plan.places).hex()}
+        if self._permuted_by != self.plan.digest:
+            kept[PERMUTED_BY] = self._permuted_by
+        personal = None if self._model is model else self._model  # what the final steps have made
+        return PeerState(t, model, model, kept, local=local_state(self.learner), personal=personal)
 
     async def _finish(self, patience: float) -> None:
         """Write the peer's result, and tell the coordinator if it answers within the seconds."""
@@ -466,10 +490,14 @@ class Coordinated(LiveRounds):
 
         # An update of CFL is the sum of one mean a round, each below the limit.
         limit = network.norm_limit * max(1, version)
-        expected = Expected(manifest.size, manifest.trainable, limit, self._bases.get(number))
-        request = Fetch(round=version, number=number)
-        received = await self._parcels.fetch(self.index, ask, request, expected)
+        line = line_of(self.plan, number)
+        expected = Expected(manifest.size, manifest.trainable, limit, self._bases.get(line))
+        received: Vector | None
+        if self.plan.traits.sends_updates and not version:  # there has been no update yet
+            received = np.zeros_like(self._initial)
+        else:
+            request = Fetch(round=version, number=number)
+            received = await self._parcels.fetch(self.index, ask, request, expected)
         if received is not None and self.plan.central.quantisation:
-            others = {} if self.plan.traits.sends_updates else self._bases
-            self._bases = others | {number: received}
+            self._bases[line] = received
         return received

@@ -61,6 +61,7 @@ from peer.rounds.directory import Entry, collect, read_entries, reply_with
 from peer.rounds.finisher import PLAIN, Experience, Finisher
 from peer.rounds.live.algorithm_messages import AlgorithmMessages, Delivery
 from peer.rounds.live.barrier import Barrier
+from peer.rounds.live.company import Company, Rest
 from peer.rounds.live.pulls import Pulls, Received
 from peer.rounds.live.snapshots import PATIENCE, Snapshot, SnapshotStore
 from peer.rounds.live.transfers import SILENCE, Arrival, Transfers
@@ -175,6 +176,8 @@ class SnapshotExchange:
             size = most_bytes(trainable)
         transport.allow(Allowance.of_snapshots(size, plan.network.history))
         self.tally = Tally()
+        self.company: Company | None = None
+        """What lets the device rest while it is cut off. Without it, exchanges come back empty."""
 
     def follow(self) -> None:
         """From now on take the newest snapshot of each peer, and fetch it only once."""
@@ -292,19 +295,29 @@ class SnapshotExchange:
     async def gather(
         self, indices: Iterable[int], fetch: Callable[[int], Awaitable[Item | None]]
     ) -> dict[int, Item]:
-        """Return {index: result of `fetch`} of the peers that answered, in index order."""
+        """Return {index: result of `fetch`} of the peers that answered, in index order.
+
+        While the device is cut off from all others, it rests and then asks again.
+        """
         ordered = sorted(indices)
-        async with asyncio.TaskGroup() as group:
-            tasks = [
-                group.create_task(
-                    self._swarm.unless_passed_over(index, fetch), name=f"fetch-{index}"
-                )
-                for index in ordered
-            ]
+        rest = Rest(self._plan, self._snapshots.status.finished + 1)
+        while not (found := await self._gathered(ordered, fetch)):
+            if not (ordered and self.company and await self.company.has_rested(rest)):
+                break
+            self._deadline = asyncio.get_running_loop().time() + self._plan.network.round_timeout
         self.tally.exchanges += len(ordered)
-        found = {index: task.result() for index, task in zip(ordered, tasks, strict=True)}
-        self.tally.missing += sum(item is None for item in found.values())
-        return {index: item for index, item in found.items() if item is not None}
+        self.tally.missing += len(ordered) - len(found)
+        return found
+
+    async def _gathered(
+        self, indices: list[int], fetch: Callable[[int], Awaitable[Item | None]]
+    ) -> dict[int, Item]:
+        async with asyncio.TaskGroup() as group:
+            tasks = {
+                j: group.create_task(self._swarm.unless_passed_over(j, fetch), name=f"fetch-{j}")
+                for j in indices
+            }
+        return {j: item for j, task in tasks.items() if (item := task.result()) is not None}
 
     async def probe(self, index: int, t: int) -> Probed | None:
         """Return the sketches of g and h of peer `index` in round `t`, or None."""

@@ -18,7 +18,7 @@ from typing import Any
 from peer.base.condition import Cause
 from peer.base.quorum import Quorum
 from peer.base.tasks import background
-from peer.errors import StateError, UserError
+from peer.errors import AloneError, StateError, UserError
 from peer.learning.learner import Vector, enter_round
 from peer.matching.abilities import Arrays, runs_algorithm, seeks_groups
 from peer.matching.base import Evidence, MatcherSettings, PulledModels
@@ -35,11 +35,12 @@ from peer.rounds.addends import Mean
 from peer.rounds.finisher import Finisher
 from peer.rounds.hooks import Hooks
 from peer.rounds.live.attendance import ACQUAINTANCE, has_company, watch_attendance
-from peer.rounds.live.context import LOOK, LiveRounds, PeerContext
+from peer.rounds.live.company import Company, Rest
+from peer.rounds.live.context import LiveRounds, PeerContext
 from peer.rounds.live.exchange import Probed, SnapshotExchange
 from peer.rounds.live.laggards import Laggards
 from peer.rounds.live.lateness import Stage, in_the_rounds
-from peer.rounds.live.model_notices import note_renewal, note_step
+from peer.rounds.live.model_notices import note_step
 from peer.rounds.live.pace import Pace
 from peer.rounds.live.pulls import Received
 from peer.rounds.live.race import LiveRace
@@ -93,6 +94,8 @@ class GossipRounds(LiveRounds):
             condition=context.state.condition,
             bases=self._work.bases,
         )
+        if not (self._is_experiment or self._alone):  # a script decides who is present
+            self.exchange.company = Company(context, self.exchange.barrier)
         self._laggards = Laggards(
             context, self._lateness, self.exchange.barrier, self.pace.is_hurried
         )
@@ -123,20 +126,27 @@ class GossipRounds(LiveRounds):
             raise StateError(f"the checkpoint in {self.state.path} is of no use: {error}") from None
         self._race.resume(self.learner)
         self._show_tests()
-        note_renewal(self.state.condition, self.learner)
+        self._note_standing()
         if self.plan.rounds <= checkpoint.t < self.plan.last:
             self._work.reopen()
         if checkpoint.t < self.plan.last:
             log.info("resuming after round %d", checkpoint.t)
 
     async def run(self) -> Result:
-        """Run from the first or next round to the plan's last, then serve the others."""
+        """Run from the first or next round to the plan's last, then serve the others.
+
+        Raises AloneError if they are gone for good.
+        """
         await self._resume_training()
         async with background() as start:
             start(watch_attendance(self._context, self.service, self.pace.look), "attendance")
             start(self._lateness.watch(self._step_aside_if_late), "lateness")
             start(self._laggards.watch(), "laggards")
-            await self._run_rounds(await self._begin())
+            try:
+                await self._run_rounds(await self._begin())
+            except AloneError:
+                await self._keep_last_model(self._work.saved)
+                raise
         await self._finish()
         return self._outcome(self.status.finished, self._exported, self._matcher.bag)
 
@@ -174,8 +184,8 @@ class GossipRounds(LiveRounds):
 
     async def _next_round(self, t: int) -> int:
         """Wait for the company that round t needs, and return the round to run with it."""
-        while not has_company(self._context, t):
-            await self.swarm.changed(LOOK)
+        if self.exchange.company is not None:
+            await self.exchange.company.wait(Rest(self.plan, t))
         if self.plan.network.staleness == "async":  # those may be any number of rounds apart
             return t
         first = await self._keep_up(t)
@@ -229,7 +239,7 @@ class GossipRounds(LiveRounds):
         since that peer started: rounds before its start prove nothing, as all peers may have
         restarted at once. Only peers that answered at their addresses count. A late peer first
         learns of all members, so that it chooses among the same peers as they do. A restarted peer
-        does not wait for ever: the others may be gone. Raises UserError at a new peer when they
+        soon stops waiting here, and rests as in any round. Raises UserError at a new peer when they
         have finished and gone.
         """
         now = asyncio.get_running_loop().time
@@ -256,7 +266,7 @@ class GossipRounds(LiveRounds):
                     'raise its rounds, or set them to "open", and start the others again',
                 )
             if now() >= started + alone_after:
-                log.warning("no other peer of this federation found; continuing alone")
+                log.warning("no other peer of this federation found")
                 return
             if now() >= told_at:
                 present = self.swarm.known(self.plan.horizon) if self.swarm.is_crowd else met
@@ -488,7 +498,7 @@ class GossipRounds(LiveRounds):
             **vars(self.exchange.tally),
         )
         self._show_tests()
-        note_renewal(self.state.condition, self.learner)
+        self._note_standing()
         self._notes = {}
         await self._commit(self._work.saved)
         if self.plan.periods.ends(end.t) and end.t < self.plan.last:
@@ -566,6 +576,10 @@ class GossipRounds(LiveRounds):
         await self._in_worker(self._recorder.write_model, self.learner, self._exported)
         self._recorder.write_account()
         linger = self.plan.network.linger
-        if not await self.exchange.barrier.wait_for_end(linger):
+        barrier, company = self.exchange.barrier, self.exchange.company
+        have_finished = await barrier.wait_for_end(linger)
+        if have_finished and company is not None and await company.has_one_returned(linger):
+            have_finished = await barrier.wait_for_end(linger)
+        if not have_finished:
             log.info("other peers have not finished after %g s; leaving", linger)
         self._recorder.write_account()

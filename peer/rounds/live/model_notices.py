@@ -1,6 +1,6 @@
-"""Tells the log and status that a device's step fails, or that it has kept its model.
+"""Tells the log and status that a device's step fails, it has kept its model, or missed rounds.
 
-A verdict has these warnings too, but only at a renewal, and not every device has one.
+A verdict has the first two warnings too, but only at a renewal, and not every device has one.
 """
 
 from __future__ import annotations
@@ -35,3 +35,16 @@ def note_renewal(condition: Condition, learner: Learner) -> None:
     text = f"the model of round {t} stays in use, since its renewal was clearly worse"
     if condition.note(Cause.KEPT_MODEL, text):
         log.warning("%s", text)
+
+
+def note_missed(condition: Condition, missed: int, rounds: int) -> None:
+    """Note whether a device has `missed` much of the last so many `rounds`. [choice] That is over a
+    third of them."""
+    if 3 * missed <= rounds:
+        condition.clear(Cause.MISSED_ROUNDS)
+        return
+    is_news = Cause.MISSED_ROUNDS not in condition.notices
+    text = f"{missed} of the last {rounds} rounds went on without this device"
+    condition.note(Cause.MISSED_ROUNDS, text)
+    if is_news:
+        log.info("%s", text)

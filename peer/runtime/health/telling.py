@@ -12,7 +12,7 @@ from typing import Final
 
 from peer.base.condition import Cause, Condition, Ending
 from peer.base.files.full_disk import end_on_full_disk, is_disk_full, says_disk_full
-from peer.errors import PanmeshError, ProtocolError, RefusedError, UnreachableError
+from peer.errors import AloneError, PanmeshError, ProtocolError, RefusedError, UnreachableError
 from peer.network.transport.transport import Transport
 from peer.network.wire.address import dial_address
 from peer.network.wire.conditions import CHECK_INTERVAL, ToldCondition, condition_digest
@@ -34,6 +34,8 @@ AFTER_REFUSAL: Final = 600.0
 
 def ending_by(error: BaseException) -> Ending:
     """Return the ending of a device that an error ends."""
+    if isinstance(error, AloneError):
+        return Ending.ALONE
     is_full = is_disk_full() or says_disk_full(str(error))
     return Ending.DISK_FULL if is_full else Ending.ERROR
 

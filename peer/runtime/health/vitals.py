@@ -141,7 +141,7 @@ class HealthFile:
         report = self._report(self._facts(ending))
         if ending is not Ending.INTERRUPTED:
             report["stopped"] = True
-        if ending in (Ending.ERROR, Ending.DISK_FULL):
+        if ending in (Ending.ALONE, Ending.ERROR, Ending.DISK_FULL):
             if isinstance(error, BaseExceptionGroup):
                 error = first_failure(error)
             words = repr(error)
