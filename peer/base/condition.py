@@ -183,6 +183,8 @@ class Condition:
     others_move_until: float = 0.0
     """The same between other devices. That cannot be seen from here, so [choice] they get as long
     again as a transfer of this device has taken."""
+    last_transfer: float = 0.0
+    """The seconds from the first piece of the last model that has arrived to its last one."""
 
     @property
     def others_may_move(self) -> bool:

@@ -33,6 +33,7 @@ class BlendFinisher(Finisher):
     """A peer's experience is the `ErrorSummary` of its blend's candidates."""
 
     plan_of = staticmethod(access.as_finished_by)
+    train_alone = staticmethod(access.train_alone)
     reopen = staticmethod(access.reopen)
     validates = staticmethod(access.validates)
     head = staticmethod(insight.head_of)

@@ -84,6 +84,9 @@ class Finisher:
             model = step(learner, model)
         return model
 
+    def train_alone(self, learner: Learner, t: int) -> None:
+        """Do now what those steps would have to make up for the rounds until t."""
+
     def reopen(self, learner: Learner) -> None:
         """Let a learner evaluate the federated model again, after those steps."""
 

@@ -15,9 +15,11 @@ import pytest
 from peer.base.condition import Condition
 from peer.base.files import shelf
 from peer.errors import StateError
+from peer.learning.blend.access import final_stage_in
+from peer.learning.ending.training import OWN
 from peer.rounds.live.transfers import Transfers
 from peer.storage.checkpoint import CHECKPOINTS, newest_checkpoint, read_checkpoint
-from peer.storage.runs.rows import read_topology
+from peer.storage.runs.rows import read_metrics, read_topology
 from tests.support.simulator.loop import PROCESS
 from tests.support.simulator.seams import simulate, simulated
 from tests.support.simulator.world import World
@@ -36,6 +38,7 @@ METHODS = {
     "rounded fedavg": {"method": "fedavg", "central": {"quantisation": 2.0}},
     "rounded cfl": {"method": "cfl", "central": {"quantisation": 2.0}},
 }
+MODULES = {"fedavg": "module", "auto": "wide_module", "rounded cfl": "widest_module"}
 
 
 def module(shape, classes, width=WIDTH):
@@ -50,13 +53,18 @@ def wide_module(shape, classes):
     return module(shape, classes, 2 * WIDTH)
 
 
+def widest_module(shape, classes):
+    """Return one whose single change at a coordinator does."""
+    return module(shape, classes, 3 * WIDTH)
+
+
 def large_world(folder, method="auto", **keys):
     keys = {"rounds": 30, "min_peers": 3, "training": {"lr": 1e-3}} | METHODS[method] | keys
     return World(folder, model="custom", keys=keys)
 
 
-def join_three(world, factory="module", **link):
-    sites = [world.invite(name, 40, **link) for name in "abc"]
+def join(world, factory="module", names="abc", **link):
+    sites = [world.invite(name, 40, **link) for name in names]
     for site in sites:
         site.settings["model"] = f"{__name__}:{factory}"
         site.start()
@@ -90,9 +98,7 @@ async def first_rounds(folder, method, *, is_cut):
     folder.mkdir()
     async with large_world(folder, method) as world:
         cuts = cut_each_transfer(world, 0) if is_cut else None
-        sites = join_three(
-            world, "module" if method == "fedavg" else "wide_module", bandwidth=UPLINK
-        )
+        sites = join(world, MODULES[method], bandwidth=UPLINK)
         await world.until(lambda: all(site.round >= ROUNDS for site in sites), 1500)
         moved = sum(site.host.moved for site in sites)
         for site in sites:
@@ -108,7 +114,7 @@ async def first_rounds(folder, method, *, is_cut):
 def test_a_cut_in_each_transfer_of_a_slow_link_costs_a_tenth_at_most(tmp_path, method):
     calm, losses = simulate(lambda: first_rounds(tmp_path / "calm", method, is_cut=False))
     cut, losses_with_cuts = simulate(lambda: first_rounds(tmp_path / "cut", method, is_cut=True))
-    print(f"{method}: {cut / calm:.3f} times the bytes")
+    print(f"{method}: {cut / calm:.3f} times the {calm} bytes")
     assert losses_with_cuts == losses
     assert cut <= 1.1 * calm
 
@@ -118,7 +124,7 @@ def test_a_cut_in_each_transfer_of_a_slow_link_costs_a_tenth_at_most(tmp_path, m
 @simulated
 async def test_a_transfer_that_moves_outlasts_the_time_out_of_its_round(tmp_path, method):
     async with large_world(tmp_path, method, network={"round_timeout": 15.0}) as world:
-        sites = join_three(world)
+        sites = join(world)
         await world.sent(sites[0], lambda header: header["kind"] in ("pull", "report"))
         sites[0].host.bandwidth = 4000 if method == "auto" else 25_000
         await world.until(lambda: all(site.round >= ROUNDS for site in sites), 1000)
@@ -129,6 +135,46 @@ async def test_a_transfer_that_moves_outlasts_the_time_out_of_its_round(tmp_path
             ] * ROUNDS
             assert not site.logged("WARNING training")
         assert not sites[0].logged("alone")
+
+
+@pytest.mark.ci("auto")
+@pytest.mark.parametrize("method", ["auto", "rounded cfl"])
+@simulated
+async def test_a_round_takes_what_its_bytes_need_and_none_is_much_heavier(tmp_path, method):
+    """The rate falls to 0 in the last rounds."""
+    keys = {"rounds": 10, "until": None, "pace": 0, "final": {"sums": False}}
+    async with large_world(tmp_path, method, min_peers=4, **keys) as world:
+        sites = join(world, "wide_module", "abcd", bandwidth=UPLINK, latency=0.025)
+        await world.until(lambda: all(site.round >= 10 for site in sites))
+    rows = read_metrics(sites[0].state)[:10]
+    received, sent, seconds = (
+        np.diff([getattr(row, key) for row in rows])
+        for key in ("wire_received", "wire_sent", "time")
+    )
+    # A coordinator sends only after it has received.
+    needed = (np.maximum(received, sent) if method == "auto" else received + sent) / UPLINK
+    print(f"{method}: {(seconds / needed).round(2)} times the need of {received} bytes")
+    assert np.median(seconds / needed) <= 1.3
+    assert max(rows[0].wire_received, *received) <= 2 * np.median(received)
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("method", ["auto", "rounded cfl"])
+def test_training_alone_while_models_travel_changes_no_result(tmp_path, method):
+    async def ending(folder, **link):
+        folder.mkdir()
+        async with large_world(folder, method, rounds=6, until=None, pace=0) as world:
+            sites = join(world, "wide_module", **link)
+            await world.until(lambda: sites[0].round >= 3)
+            stage = final_stage_in(sites[0].rounds.learner)
+            trained_alone = stage.alone.model.rounds_of(OWN)
+            await world.until(lambda: all(site.round >= 6 for site in sites))
+            return trained_alone, [(site.row.loss, site.verdict) for site in sites]
+
+    waited, calm = simulate(lambda: ending(tmp_path / "fast"))
+    overlapped, slow = simulate(lambda: ending(tmp_path / "slow", bandwidth=UPLINK))
+    assert waited == 0 < overlapped
+    assert slow == calm
 
 
 @simulated
@@ -158,7 +204,7 @@ async def test_steady_partners_get_changes_of_under_three_bits_a_weight(tmp_path
                 sizes.append(header.get("model_bytes", header.get("size")))
 
         world.network.rules.append(watch)
-        sites = join_three(world)
+        sites = join(world)
         await world.until(lambda: all(site.round >= ROUNDS for site in sites))
     assert 0 < np.mean(sizes) < SIZE * 3 / 32
 
@@ -175,7 +221,7 @@ async def test_a_round_writes_two_sizes_at_most(tmp_path, monkeypatch):
 
     monkeypatch.setattr(shelf, "write_atomically", counted)
     async with large_world(tmp_path, rounds=16) as world:
-        sites = join_three(world)
+        sites = join(world)
         await world.until(lambda: all(site.round >= 18 for site in sites), 3000)
         for site in sites:
             checkpoints = [*site.state.glob(CHECKPOINTS)]
@@ -197,7 +243,7 @@ async def test_kills_and_lost_or_late_answers_leave_whole_states(tmp_path, seed)
             return 12 * ("piece" in header and rng.random() < 0.03)
 
         world.network.rules.append(is_late)
-        sites = join_three(world)
+        sites = join(world)
         for _ in range(3):
             site = rng.choice(sites)
             await world.sent(site, lambda header: "piece" in header)

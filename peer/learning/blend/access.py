@@ -31,6 +31,12 @@ def final_stage_in(learner: Learner) -> FinalStage[Any] | None:
     return whole if isinstance(whole, FinalStage) else None
 
 
+def train_alone(learner: Learner, t: int) -> None:
+    """Bring a learner's model alone up to round t, if it has one. Raises UserError."""
+    if (stage := final_stage_in(learner)) is not None:
+        stage.train_alone(t)
+
+
 def can_finish(learner: Learner) -> bool:
     """Tell whether a learner of a plan with a blend makes one. A user's own learner does not."""
     return isinstance(learner, Proxy) or final_stage_in(learner) is not None

@@ -161,6 +161,11 @@ class BlendStage(FinalStage[_Choice]):
             self.alone.keep_up(t, *self._tracks)
         return self._fit_federated(model, t)
 
+    def train_alone(self, t: int) -> None:
+        """See `FinalStage`."""
+        if not (self._is_rolling or self._is_uncertain):
+            self.alone.train(t, *self._tracks)
+
     def _outliving_step(self, t: int) -> AbstractContextManager[None]:
         """After round T, a failing step ends no device, although a model alone that is made anew
         begins with round 1."""

@@ -53,6 +53,11 @@ class FinalStage(Wrapper, ABC, Generic[ChoiceT]):
     def standing(self) -> Standing | None:
         """What is known of the model in use; None unless the plan renews it."""
 
+    @abstractmethod
+    def train_alone(self, t: int) -> None:
+        """Bring the model alone up to round t, whose `fit` is done, though it is not its turn. That
+        changes no result. Raises UserError if the user's code fails."""
+
     def conclude(self, model: Vector, advice: Any, t: int | None = None, /) -> Vector:
         """Make the final model and its verdict, as far as the plan asks for them, of the federated
         `model` [e] of round t (T if not given). Return the vector [e] to export. The `advice`

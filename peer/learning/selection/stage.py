@@ -106,9 +106,15 @@ class SelectionStage(FinalStage[_Choice]):
             network = scored.network(model)
             self._best.offer(network, scored.score(network))
         trained = self._fit_federated(model, t)
-        if scored.is_ready_for_alone and is_turn_alone(self.manifest, t) and not is_rolling:
-            self._train_alone(t)
+        if is_turn_alone(self.manifest, t):
+            self.train_alone(t)
         return trained
+
+    def train_alone(self, t: int) -> None:
+        """See `FinalStage`."""
+        is_rolling = self._plan.rolls and t > self._plan.rounds
+        if self.whole.is_ready_for_alone and not is_rolling:
+            self._train_alone(t)
 
     def _train_alone(self, t: int) -> bool:
         """Bring the model alone up to round t, and tell whether there is one."""

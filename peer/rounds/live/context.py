@@ -28,6 +28,8 @@ if TYPE_CHECKING:
 
 LOOK = 60.0
 """Seconds between two looks at the members when nothing happens: a ban ends without an event."""
+LEAST_WAIT = 0.5
+"""[choice] Seconds of a transfer that are worth using."""
 
 
 @dataclass(frozen=True)
@@ -102,6 +104,13 @@ class LiveRounds:
             untrained=self._recorder.untrained,
             headline=headline_of(self.plan),
         )
+
+    async def _use_the_wait(self, t: int, trained_for: float) -> None:
+        """Train the model alone while the models of round t travel, if they take longer than the
+        seconds that this peer has `trained_for`. Otherwise a large one waits for its turn, which
+        spares disk and memory."""
+        if self.state.condition.last_transfer > max(trained_for, LEAST_WAIT):
+            await self._in_worker(self.finisher.train_alone, self.learner, t)
 
     def _note_standing(self) -> None:
         """Bring the notices up to date that a finished round can change."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections.abc import Callable
 from functools import partial
 
@@ -16,7 +17,7 @@ import numpy as np
 
 from peer.base.condition import Cause
 from peer.base.rng import Purpose, generator
-from peer.base.tasks import background
+from peer.base.tasks import Start, background
 from peer.errors import (
     AloneError,
     ModelMismatchError,
@@ -108,6 +109,7 @@ class Coordinated(LiveRounds):
         self._models: dict[int, Vector] = {}
         self._models_of: tuple[int, int] | None = None
         self._clock = Stopwatch()
+        self._trained_for = 0.0  # seconds, in the last training
         self._diverged_in = 0
         self._has_just_renewed = False
         self._accepted = self._lost = False
@@ -148,18 +150,20 @@ class Coordinated(LiveRounds):
             start(self._lateness.watch(), "lateness")
             try:
                 while self.status.finished < self.plan.last:
-                    await self._try(await self._awaited_task())
+                    await self._try(await self._awaited_task(), start)
             except AloneError:
                 await self._keep_last_model(partial(self._state_with, self.status.finished))
                 raise
         await self._finish(patience)
         return self._outcome(self.status.finished, self._model, self._assignment.bag(self.index))
 
-    async def _try(self, task: Task) -> None:
+    async def _try(self, task: Task, start: Start) -> None:
         try:
             with self._transport.activity.working():
                 await self._race.run(self.learner, self.service, task.round)
                 await self._do(task)
+            if task.work is Work.TRAIN:  # the worker has nothing to do until the round closes
+                start(self._use_the_wait(task.round, self._trained_for), "meanwhile")
         except ProtocolError as error:
             await self._blame(error)
         except RefusedError as refusal:  # of another version by now
@@ -377,7 +381,9 @@ class Coordinated(LiveRounds):
         start = model_to_train(self.plan, task.round, self.learner, before, self._initial)
         if task.version == 0 and self._context.carried is not None:
             start = self._context.carried
+        began = time.monotonic()
         trained: Vector = await self._in_worker(self.learner.fit, start, task.round)
+        self._trained_for = time.monotonic() - began
         self._clock.lap("train")
         note_step(self.state.condition, self.learner, task.round)
         await self._in_worker(self._recorder.keep_spent)

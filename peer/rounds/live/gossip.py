@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -101,6 +101,7 @@ class GossipRounds(LiveRounds):
         )
         self._race = LiveRace(context, self._in_worker)
         self._notes: dict[str, Any] = {}
+        self._trained_for = 0.0  # seconds, in this round
 
     @property
     def status(self) -> Status:
@@ -353,6 +354,7 @@ class GossipRounds(LiveRounds):
                 case program.Train():
                     answer, rounded = await self._train(t)
                     clock.lap("train")
+                    self._trained_for = clock.laps["train"]
                     self._lateness.begin(t, Stage.CLOSING, is_awaited=not self.snapshots.is_aside)
                 case program.Publish() if self.plan.traits.family == "sums":
                     await self._advance(self.status.model_copy(update={"published": t}))
@@ -460,12 +462,22 @@ class GossipRounds(LiveRounds):
         self, t: int, neighbours: list[int], probed: dict[int, Probed], heard: dict[int, Received]
     ) -> PulledModels:
         """Pull the models of the neighbours that did not come with their evidence."""
-        found = heard | await self.exchange.gather(
+        found = heard | await self._gather_models(
+            t,
             [j for j in neighbours if j not in heard],
             lambda j: self.exchange.pull(j, t, probed=probed.get(j)),
         )
         models = {j: found[j].model for j in neighbours if j in found}
         return self._work.pulled(t, models, {j: found[j].samples for j in models})
+
+    async def _gather_models(
+        self, t: int, peers: list[int], pull: Callable[[int], Awaitable[Received | None]]
+    ) -> dict[int, Received]:
+        async with background() as start:
+            meanwhile = start(self._use_the_wait(t, self._trained_for), "meanwhile")
+            models = await self.exchange.gather(peers, pull)
+            await meanwhile
+        return models
 
     async def _receive(self, t: int, senders: list[int]) -> dict[int, Arrays]:
         """Return the messages for an algorithm, without those that it cannot read."""
@@ -542,13 +554,13 @@ class GossipRounds(LiveRounds):
                 told = [(j, item.sketches) for j, item in probed.items()]
                 return await self._in_worker(compare, told), probed, {}
             case Evidence.GRADIENT:
-                models = await exchange.gather(
-                    candidates, lambda j: exchange.pull(j, t, gradient=True)
+                models = await self._gather_models(
+                    t, candidates, lambda j: exchange.pull(j, t, gradient=True)
                 )
                 similar = await self._in_worker(compare, self._exact_evidence(models))
                 return similar, {}, models
             case Evidence.LOSS:
-                models = await exchange.gather(candidates, lambda j: exchange.pull(j, t))
+                models = await self._gather_models(t, candidates, lambda j: exchange.pull(j, t))
                 similar = await self._in_worker(
                     rules.similarities_by_loss,
                     await self._in_worker(self._vectors, models),

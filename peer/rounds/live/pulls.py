@@ -130,7 +130,7 @@ class Pulls:
 
         async def ask(wanted: Wanted) -> Answer[Model]:
             wanted = wanted.model_copy(update={"base": base.digest if base else ""})
-            exactly = {"round": arrival.round, "staleness": 0} if wanted.offset else {}
+            exactly = {"round": arrival.round, "staleness": 0} if arrival.content else {}
             asked = request.model_copy(update={"wanted": wanted, **exactly})
             reply, chunks = await self._ask(index, "data", asked, sum(most))
             is_short = reply.model_bytes < most[0] and not self._plan.quantisation

@@ -1,7 +1,7 @@
 """Models travel in pieces, so that a transfer that is cut goes on from where it was.
 
 The receiver sizes the pieces by how fast the last ones came, and asks for several ahead. So a fast
-link takes a model at once, a slow one never stands idle, and a cut costs a fraction of a second.
+link takes a model at once, a slow one never stands idle, and a cut costs a small part of it.
 """
 
 from __future__ import annotations
@@ -23,19 +23,24 @@ from peer.network.wire.coding import split
 from peer.network.wire.fields import CHUNK, LEAST_PIECE, MOST_PIECE, Piece, Reason, Wanted
 from peer.network.wire.messages import ReplyT
 
-PIECE_SECONDS: Final = 0.25
-"""[choice] What a piece should take: no more is lost by a cut, and no time-out is near."""
-AHEAD: Final = 4
-"""[choice] Pieces that are asked for at once. They fill a link whose round trip takes less than all
-but one of them, and are as many as a data socket queues."""
+PIECES: Final = 16
+"""[choice] A slow link gets a model in about so many, so that a cut loses a small part of it."""
+SHORTEST: Final = 0.05
+LONGEST: Final = 0.25
+"""[choice] Seconds that a piece should take: its header is cheap, and no time-out is near."""
+AHEAD: Final = 8
+"""[choice] Pieces that are asked for at once, so that the link is busy during a round trip. Half as
+many wait for a model that is not there yet."""
 SILENCE: Final = 2.5
 """[choice] A transfer is given up after so many request time-outs without a byte. One of them may
 pass before a cut is even noticed."""
 
 
-def piece_size(rate: float) -> int:
-    """Return the bytes of a piece for a link of `rate` bytes a second. It splits no value."""
-    return int(min(max(LEAST_PIECE, rate * PIECE_SECONDS), MOST_PIECE)) // 4 * 4
+def piece_size(total: int, rate: float) -> int:
+    """Return the bytes of a piece of `total` bytes, for a link of `rate` bytes a second. It splits
+    no value of a vector."""
+    wanted = min(max(total / PIECES, rate * SHORTEST), rate * LONGEST)
+    return int(min(max(LEAST_PIECE, wanted), MOST_PIECE)) // 4 * 4
 
 
 def checksum_of(parts: Sequence[memoryview | Offloaded]) -> str:
@@ -122,6 +127,7 @@ class Transfers:
         self._moved: dict[Hashable, tuple[int, float]] = {}  # how far each is, and since when
         self._seconds: dict[Hashable, float] = {}  # for how long each has moved
         self._rates: dict[int, float] = {}  # bytes a second, by sender
+        self._totals: dict[int, int] = {}  # the bytes of each sender's last content
 
     def note(self, transfer: Hashable, done: int, total: int) -> None:
         """Note that a transfer has so many of its `total` bytes done. A repetition is no move."""
@@ -173,6 +179,7 @@ class Transfers:
         `Arrival.add` do.
         """
         asked: deque[_Asked[ReplyT]] = deque()
+        first_came = 0.0
         try:
             while True:
                 while (wanted := self._next_wanted(index, arrival, asked)) is not None:
@@ -186,7 +193,10 @@ class Transfers:
                 arrival.add(oldest.wanted, answer)
                 self._note_rate(index, oldest, arrival.total)
                 self.note(index, len(arrival.content), arrival.total)
+                first_came = first_came or time.monotonic()
                 if len(arrival.content) == arrival.total:
+                    self._condition.last_transfer = time.monotonic() - first_came
+                    self._totals[index] = arrival.total
                     content, arrival.content = memoryview(arrival.content), bytearray()
                     return answer.reply, content
         except UnreachableError:
@@ -200,22 +210,23 @@ class Transfers:
     def _next_wanted(
         self, index: int, arrival: Arrival, asked: Sequence[_Asked[ReplyT]]
     ) -> Wanted | None:
-        """Return a further piece to ask for now. Only the first one tells what there is."""
-        size, done = piece_size(self._rates.get(index, 0.0)), len(arrival.content)
+        """Return a further piece to ask for now. Until the first one has told how many bytes there
+        are, they are expected to be as many as last time."""
+        done = len(arrival.content)
+        total = arrival.total if done else self._totals.get(index, 0)
+        size = piece_size(total, self._rates.get(index, 0.0))
         if not asked:
             return Wanted(offset=done, size=size)
         offset = asked[-1].wanted.offset + asked[-1].wanted.size
-        has_room = len(asked) < AHEAD and offset + size - done <= MOST_PIECE
-        return (
-            Wanted(offset=offset, size=size)
-            if done and has_room and offset < arrival.total
-            else None
-        )
+        most = AHEAD if done else AHEAD // 2
+        has_room = len(asked) < most and offset + size - done <= MOST_PIECE
+        return Wanted(offset=offset, size=size) if has_room and offset < total else None
 
     def _note_rate(self, index: int, asked: _Asked[ReplyT], total: int) -> None:
         wanted = asked.wanted
         unused = max(0, wanted.offset + wanted.size - total)
         rate = (asked.outstanding - unused) / max(time.monotonic() - asked.began, 1e-4)
-        # The first piece may have waited for its round, and the time of a rest is mostly latency.
-        may_be_faster = unused or not wanted.offset
+        # The first pieces may wait for their round, and a short one's time is mostly latency.
+        is_among_first = asked.outstanding == wanted.offset + wanted.size
+        may_be_faster = unused or is_among_first
         self._rates[index] = max(rate, self._rates.get(index, 0.0)) if may_be_faster else rate

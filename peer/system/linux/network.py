@@ -1,10 +1,11 @@
-"""Passes bytes between sockets inside the kernel, and asks it about addresses."""
+"""Passes bytes between sockets inside the kernel, and asks it about addresses and devices."""
 
 from __future__ import annotations
 
 import errno
 import os
 import socket
+import struct
 import sys
 import weakref
 from contextlib import suppress
@@ -17,6 +18,9 @@ if sys.platform == "linux":
 
 _PASSING: Final = 0x01 | 0x20 | 0x08
 """IFA_F_TEMPORARY, IFA_F_DEPRECATED and IFA_F_DADFAILED of linux/if_addr.h."""
+_ATTACH: Final = 0x400454CA
+_BARE_FRAMES: Final = 0x0002 | 0x1000
+"""TUNSETIFF, and IFF_TAP with IFF_NO_PI, of linux/if_tun.h."""
 
 
 class Pipe:
@@ -67,3 +71,12 @@ def passing_addresses() -> set[IPv6Address]:
         return set()
     flags = {IPv6Address(int(own[0], 16)): int(own[4], 16) for own in map(str.split, lines)}
     return {address for address, own in flags.items() if own & _PASSING}
+
+
+def open_tap(name: str) -> int:
+    """Return the descriptor of a TAP device, which reads and writes whole Ethernet frames. Raises
+    OSError."""
+    descriptor = os.open("/dev/net/tun", os.O_RDWR)
+    if sys.platform == "linux":
+        fcntl.ioctl(descriptor, _ATTACH, struct.pack("16sH22x", name.encode(), _BARE_FRAMES))
+    return descriptor

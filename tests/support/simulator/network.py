@@ -87,6 +87,7 @@ class Network:
         for connection in list(self.sockets):
             ends = {connection.host, (connection.other or connection).host}
             if len(ends) == 2 and host in ends:
+                connection.drop_unsent()
                 connection.take(b"")
 
     def close_all(self, process):
@@ -280,8 +281,11 @@ class Socket(Source):
             self._giving_up = None
         self._transmit()
 
-    def _give_up(self):
+    def drop_unsent(self):
         self._unsent.clear()
+
+    def _give_up(self):
+        self.drop_unsent()
         self.shutdown()
 
     def _at(self, when, callback, *arguments):
