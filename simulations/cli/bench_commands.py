@@ -104,6 +104,14 @@ def bench(
     relay: Annotated[
         bool, typer.Option("--relay", help="Instead, compare relayed with direct throughput.")
     ] = False,
+    links: Annotated[
+        str | None,
+        typer.Option(
+            help="Instead, run four real devices and Flower on slow links, as root: 2,100,1 is 2 "
+            "Mbit/s, a round trip of 100 ms and 1 % of loss. That takes 35 minutes.",
+            metavar="RATE,MS,LOSS",
+        ),
+    ] = None,
     live: Annotated[
         str | None,
         typer.Option(
@@ -159,6 +167,7 @@ def bench(
         "--ray": cluster.ray, "--live": live, "--whole": whole, "--sites": sites or label or site,
         "--profile": profile, "--trees": trees, "--own-module": own_module,
         "--crowd": crowd or busy or kill, "--flower": flower, "--devices": devices,
+        "--links": links,
     }  # fmt: skip
     asked = _asked_modes(modes)
     if tables:
@@ -186,8 +195,10 @@ def bench(
         names = _built_in(models)
         shares = _measured(lambda: {name: operations.shares_of(name) for name in names}, table)
         print(operations.shares_text(shares))
-    elif own_module or trees or flower or devices:
-        _bench_rival(repeats, table, own_module=own_module, trees=trees, devices=devices)
+    elif own_module or trees or flower or devices or links is not None:
+        _bench_rival(
+            repeats, table, own_module=own_module, trees=trees, devices=devices, links=links
+        )
     elif "--crowd" in asked:
         _bench_crowd(sizes or CROWDS, table, busy=busy, kill=kill)
     else:
@@ -239,12 +250,19 @@ def _bench_images(images: int, models: list[str], table: Path | None) -> None:
 
 
 def _bench_rival(
-    repeats: int, table: Path | None, *, own_module: bool, trees: bool, devices: bool
+    repeats: int,
+    table: Path | None,
+    *,
+    own_module: bool,
+    trees: bool,
+    devices: bool,
+    links: str | None,
 ) -> None:
-    """Compare an own module or devices with a plain loop, the trees with LightGBM, or fedavg with
-    Flower."""
+    """Compare an own module or devices with a plain loop, the trees with LightGBM, or fedavg or
+    devices on slow links with Flower."""
     from simulations.experiments.bench.devices.needs import devices_text, run_devices
     from simulations.experiments.bench.flower.speed import flower_table, run_flower
+    from simulations.experiments.bench.links.speed import link_of, links_text, run_links
     from simulations.experiments.bench.module_speed import module_line, run_module
     from simulations.experiments.bench.tree_speed import run_trees, trees_table
 
@@ -252,6 +270,8 @@ def _bench_rival(
         print(module_line(_measured(partial(run_module, repeats=repeats), table)))
     elif devices:
         print(devices_text([*_recorded(run_devices(), table)]))
+    elif links is not None:
+        print(links_text([*_recorded(run_links(link_of(links)), table)]))
     elif trees:
         print(trees_table(_recorded(run_trees(), table)))
     else:

@@ -67,6 +67,16 @@ class Namespaces:
         self._shape(i, "eth0", up)
         self._shape(None, f"port{i}", down)
 
+    def cut_open(self, i: int) -> None:
+        """Let peer i's way to the bridge end in its two `taps_of`, between which a process must
+        then pass the packets."""
+        ip, (near, far) = ["ip", "-n", self._namespace(None)], taps_of(i)
+        _run([*ip, "link", "add", f"way{i}", "up", "type", "bridge"])
+        for tap in (near, far):
+            _run([*ip, "tuntap", "add", tap, "mode", "tap"])
+        for device, bridge in ((f"port{i}", f"way{i}"), (near, f"way{i}"), (far, "bridge")):
+            _run([*ip, "link", "set", device, "master", bridge, "up"])
+
     def part(self, sides: Sequence[int]) -> None:
         """Drop what would go between peers of different sides [n], and between the bridge's own
         address and those that are not on the side of peer 0."""
@@ -151,19 +161,25 @@ class Namespaces:
         return f"panmesh-{self._owner}-{'bridge' if i is None else i}"
 
 
-def check_possible(n: int) -> None:
-    """Raise UserError unless n namespaces can be made here."""
+def taps_of(i: int) -> tuple[str, str]:
+    """Return the TAP devices of a way that is cut open: on peer i's side, and on the bridge's."""
+    return f"near{i}", f"far{i}"
+
+
+def check_possible(n: int, asked_by: str = "--netns") -> None:
+    """Raise UserError unless n namespaces can be made here. They are `asked_by` a flag."""
     if not (has_linux_kernel() and is_root()):
+        emulated = "leave it out: the same links are then emulated, without root"
         raise UserError(
-            "--netns makes network namespaces, which takes root on Linux",
-            "leave it out: the same links are then emulated, without root",
+            f"{asked_by} makes network namespaces, which takes root on Linux",
+            emulated if asked_by == "--netns" else "run it as root",
         )
     if missing := [tool for tool in TOOLS if shutil.which(tool) is None]:
         raise UserError(
-            f"--netns needs the command {missing[0]}", "packages iproute2 and nftables have it"
+            f"{asked_by} needs the command {missing[0]}", "packages iproute2 and nftables have it"
         )
     if n > MOST_PEERS:
-        raise UserError(f"--netns has room for {MOST_PEERS} peers, not {n}")
+        raise UserError(f"{asked_by} has room for {MOST_PEERS} peers, not {n}")
 
 
 def sweep() -> None:
