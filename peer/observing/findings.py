@@ -176,8 +176,8 @@ def _pause(plan: Plan, members: Mapping[int, Sighting]) -> Finding | None:
     running = len(members) - len(absent)
     front = max((seen.round for seen in members.values()), default=0)
     needed = quorum_of_round(plan, front + 1).least
-    if not front and len(members) >= plan.quorum:
-        needed = plan.quorum
+    if not front:
+        needed = plan.quorum if len(members) >= plan.quorum else 1
     if running >= needed or not members:
         return None
     why = "no device is running"

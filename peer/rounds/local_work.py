@@ -255,8 +255,9 @@ class LocalWork:
                 t, SiteDescriptions(self.learner, self.finisher, plan.seed, done.start, done.model)
             )
             self.account = account if self.offers_model else None
-        state.model, state.packed = set_aside(done.start), None
+        state.model = set_aside(done.start)
         sent = self._rounded(t, done.start, done.model)
+        state.packed = None
         error = rules.rounding_error(plan, t, done.model, sent)
         self._rounding_error = None if sent is None or error is None else (sent.delta, error)
         # New memory for a large vector costs more time than all of its arithmetic.
@@ -289,7 +290,13 @@ class LocalWork:
             return None
         initial = self.initial[: self._trainable]
         return rules.rounded_for(
-            self.plan, self.index, t, before=before, model=model, initial=initial
+            self.plan,
+            self.index,
+            t,
+            before=before,
+            model=model,
+            initial=initial,
+            last_sent=self._own,
         )
 
     def pulled(

@@ -120,7 +120,14 @@ def against_drift(model: Vector, own: Values, trainable: int, share: float) -> V
 
 
 def rounded_for(
-    plan: Plan, index: int, t: int, *, before: Vector, model: Vector, initial: Vector
+    plan: Plan,
+    index: int,
+    t: int,
+    *,
+    before: Vector,
+    model: Vector,
+    initial: Vector,
+    last_sent: Callable[[], Values] | None = None,
 ) -> Rounded | None:
     """Return the `model` [e] that peer `index` made of `before` [e] in round t, quantised around
     w_0, `initial` [trainable]; None if it is sent as it is. For plans with quantisation.
@@ -129,10 +136,13 @@ def rounded_for(
     what others receive, and the check of a sketch needs no tolerance that a liar could widen.
 
     Where changes are sent, it rounds to the nearest and keeps the `rounding_error`. That is as free
-    of bias in the long run, has half the variance, and leaves most integers as they were.
+    of bias in the long run, has half the variance, and leaves most integers as they were. The
+    change is that since the model [e] that was `last_sent`.
     """
     if plan.sends_changes:
-        delta = step_size(model, before, initial, plan.quantisation, COARSEST_WITH_FEEDBACK)
+        delta = step_size(
+            model, before, initial, plan.quantisation, COARSEST_WITH_FEEDBACK, last_sent=last_sent
+        )
         if initial.size < FEW_WEIGHTS and plan.network.quantisation is None:
             delta /= np.float32(2)
         return rounded(model, initial, delta, None)

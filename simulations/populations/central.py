@@ -273,8 +273,6 @@ class CentralPopulation(Population):
         """Return the bytes of a coordinator's model for a peer that has its last version."""
         if model is None:
             return self._whole
-        if self.plan.traits.sends_updates and not self.method.version:
-            return 0  # there has been no update yet
         return self.method.rounded.as_sent(number, model).bytes_for(self._whole)
 
     def _arriving(self, i: int, before: Vector, trained: Vector) -> Vector | None:

@@ -1,5 +1,7 @@
 """Races of the protocols that drawn stories meet too seldom, each as a short script."""
 
+import asyncio
+
 import pytest
 
 from panmesh import load_model
@@ -71,14 +73,15 @@ async def test_the_node_hears_of_the_end_after_one_broken_announcement(tmp_path)
 async def test_a_coordinator_waits_for_a_peer_that_stopped_just_before_it(tmp_path):
     keys = PLAIN | {"method": "cfl", "until": None, "rounds": 12, "pace": 1}
     async with World(tmp_path, tickets=False, keys=keys) as world:
-        a, b = world.join("a", "b")
+        a, b, c = world.join("a", "b", "c")
         await world.until(lambda: b.round == 2)
         await b.stop()
         await world.until(lambda: a.round == 3)
-        await a.stop()
+        await asyncio.gather(a.stop(), c.stop())
         await world.node.stop()
         world.node.start()
         a.start()
+        c.start()
         await world.wait(10)
         b.start()
         await world.until(lambda: not b.is_running)

@@ -77,8 +77,9 @@ async def test_one_that_lives_but_never_delivers_costs_one_round_timeout(wire, t
     for site in sites:
         rows = read_metrics(site.state)
         # The wire and the forger spoil the first round already. The peer behind the wire is asked
-        # no more once it is found unreachable, or has hurried through its own rounds and left.
-        assert [row.missing for row in rows] in ([2, 5, 3, 3], [2, 5, 4, 3])
+        # no more once it is found unreachable, which one that trickles is not.
+        missing = [row.missing for row in rows]
+        assert missing in ([[2, 5, 4, 4]] if wire is trickle else [[2, 5, 3, 3], [2, 5, 4, 3]])
         seconds = [row.seconds.round for row in rows]
         assert max(seconds) < patience + REQUEST_TIMEOUT + grace + 0.5
         # From then on each of them is given the time of one answer to a probe and one to a pull.
@@ -100,7 +101,7 @@ async def test_one_that_lives_but_never_delivers_costs_one_round_timeout(wire, t
     [
         ("kill", 3, 1),
         ("standstill", 3, 1),
-        ("kill with the node", 3, 2),
+        ("kill with the node", 4, 2),
         pytest.param("kill", 12, 5, marks=pytest.mark.release),
     ],
 )

@@ -17,7 +17,7 @@ of the same model, for a receiver that has an earlier one.
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
@@ -39,9 +39,8 @@ COARSEST = 0.25
 is all of h, and peers are matched by it."""
 COARSEST_WITH_FEEDBACK = 0.5
 """[choice] The same where the error is fed back."""
-FINEST = 1 / 64
-"""[choice] delta is at least this share of it, which is as exact as a byte a value can be. A rate
-that falls to 0 makes the update vanish, but not what averaging has changed since the last round."""
+FINE = 1 / 64
+"""[choice] Steps of this share of it make a whole model about a byte a value."""
 _LARGEST = 32_000
 """The largest q; two signed bytes hold it."""
 CODER = zstandard.ZstdCompressionParameters.from_level(1, min_match=7, hash_log=6)
@@ -151,22 +150,36 @@ def joined(halves: Steps, count: int) -> Steps:
 
 
 def step_size(
-    model: Vector, before: Vector, initial: Vector, factor: float, coarsest: float = COARSEST
+    model: Vector,
+    before: Vector,
+    initial: Vector,
+    factor: float,
+    coarsest: float = COARSEST,
+    *,
+    last_sent: Callable[[], Values] | None = None,
 ) -> np.float32:
     """Return delta for w^{t-1/2} and w^{t-1}, both [e], and w_0 [trainable].
 
-    It is `factor` times the root mean square of the update, but between `FINEST` and `coarsest`
-    times that of h.
+    It is `factor` times the root mean square of the update, and at most `coarsest` times that of h.
+
+    A rate that falls to 0 makes the update vanish, but not what averaging has changed since the
+    model [e] that was `last_sent`. So steps that are finer than `FINE` follow that change, which
+    then takes about two bits a value.
     """
     trainable = initial.size
+
+    def squares_from(origin: Values) -> float:
+        differences = (model[block] - origin[block] for block in blocks(trainable))
+        return sum(float(np.square(own).sum()) for own in differences)
+
     with np.errstate(all="ignore"):
-        g, h = (
-            sum(float(np.square(model[block] - origin[block]).sum()) for block in blocks(trainable))
-            for origin in (before, initial)
-        )
-        return np.float32(
-            math.sqrt(min(max(factor**2 * g, FINEST**2 * h), coarsest**2 * h) / trainable)
-        )
+        h = squares_from(initial)
+        squared = min(factor**2 * squares_from(before), coarsest**2 * h)
+        if last_sent is not None and squared < FINE**2 * h:
+            farthest = max(np.abs(model[own] - initial[own]).max() for own in blocks(trainable))
+            countable = trainable * (float(farthest) / (_LARGEST - 1)) ** 2
+            squared = max(squared, min(squares_from(last_sent()), FINE**2 * h), countable)
+        return np.float32(math.sqrt(squared / trainable))
 
 
 def rounded(

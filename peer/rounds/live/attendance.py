@@ -47,7 +47,9 @@ def _note_company(context: PeerContext) -> None:
     t = context.swarm.own.status.finished + 1
     # Without the relays of tickets, a coordinator may reach devices that do not reach each other.
     has_relays = isinstance(context.credentials, ListedCredentials)
-    if has_company(context, t) or (context.plan.traits.is_central and not has_relays):
+    is_unknown = context.plan.traits.is_central and not has_relays
+    has_begun = context.swarm.own.status.reached > 0
+    if has_company(context, t) or is_unknown or not has_begun:
         condition.clear(Cause.AWAITS_COMPANY)
         return
     text = "no other device is present; resting until one is"

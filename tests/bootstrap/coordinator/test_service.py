@@ -278,45 +278,47 @@ async def test_a_vector_of_no_use_is_left_out_and_counted(
         assert (await a.fetch(2, 0)) is not None
 
 
+async def round_of(*peers: Puppet) -> list[tuple[Task, ClusterAssignment]]:
+    """Let some peers close a round that all others have answered."""
+    await asyncio.gather(*(peer.train(1, 2, 3, 4) for peer in peers))
+    return await asyncio.gather(*(peer.close() for peer in peers))
+
+
 async def test_one_that_offends_again_and_again_is_neither_asked_nor_waited_for() -> None:
-    async with theatre(plan(rounds=5, network={"ban_score": 50})) as (a, b):
-        await asyncio.gather(a.report(), b.report())
+    async with theatre(plan(n=3, rounds=5, network={"ban_score": 50})) as (a, b, c):
+        await asyncio.gather(a.report(), b.report(), c.report())
         for t in (1, 2):
-            await a.train(1, 2, 3, 4)
             assert (await b.train(float("nan"), 2, 3, 4)).round == t
-            await a.close()
+            await round_of(a, c)
         assert b.faults["left-out"] == 1
         for t in (3, 4):
-            assert (await a.train(1, 2, 3, 4)).round == t
             # It may still have the models that it helped to find, and no more.
             task, _ = await b.report()
             assert task is None or task.work is Work.CLOSE
-            closing, assignment = await a.close()
+            (closing, assignment), _ = await round_of(a, c)
             assert closing.round == t
-            assert assignment.trained == {a.index: 0}
+            assert assignment.trained == {a.index: 0, c.index: 0}
 
 
 async def test_who_reports_in_anothers_name_earns_it_no_points() -> None:
-    async with theatre(plan(rounds=5, network={"ban_score": 50})) as (a, b):
-        await asyncio.gather(a.report(), b.report())
+    async with theatre(plan(n=3, rounds=5, network={"ban_score": 50})) as (a, b, c):
+        await asyncio.gather(a.report(), b.report(), c.report())
         async with puppet(b.node, int(b.peer, 16)) as double:
             assert (double.peer, double.index) == (b.peer, b.index)
             for _ in range(2):
-                await a.train(1, 2, 3, 4)
                 await double.train(float("nan"), 2, 3, 4)
-                await a.close()
+                await round_of(a, c)
             assert b.faults["left-out"] == 1
         # The round that has begun is without whoever it was; the next is with the real one, which
         # has reported before that round begins.
         await b.report()
-        training = asyncio.create_task(b.train(3, 4, 5, 6))
+        training = asyncio.create_task(b.train(4, 5, 6, 7))
         for _ in range(2):
-            await a.train(1, 2, 3, 4)
-            await a.close()
+            await round_of(a, c)
         assert (await training).round == 4
         model = await a.fetch(4, 0)
         assert model is not None
-        assert model.tolist() == [2, 3, 4, 5]
+        assert model.tolist() == pytest.approx([2, 3, 4, 5])
 
 
 async def test_what_was_not_asked_is_not_heard() -> None:
@@ -432,7 +434,7 @@ async def test_the_late_are_left_behind_at_the_deadline() -> None:
 
 async def test_the_overdue_do_not_keep_those_who_deliver_waiting() -> None:
     table = {"round_timeout": 0.5, "request_timeout": 600.0}
-    crowd = plan(n=6, network=table, central={"quorum": 0.1})
+    crowd = plan(n=7, network=table, central={"quorum": 0.1})
     asked = 0
     first = asyncio.Event()
 
@@ -443,19 +445,19 @@ async def test_the_overdue_do_not_keep_those_who_deliver_waiting() -> None:
         return await asyncio.Future()
 
     clock = ManualClock()
-    async with theatre(crowd, clock=clock) as (quick, *slow):
-        await asyncio.gather(*(peer.report() for peer in (quick, *slow)))
-        await quick.train(1, 1, 1, 1)
+    async with theatre(crowd, clock=clock) as peers:
+        quick, slow = peers[:2], peers[2:]
+        await asyncio.gather(*(peer.report() for peer in peers))
+        await asyncio.gather(*(peer.train(1, 1, 1, 1) for peer in quick))
         clock.now += 1
-        await quick.close()
+        await asyncio.gather(*(peer.close() for peer in quick))
         # All five are overdue. Now they say that they have trained, and never hand it over.
         for peer in slow:
             peer.transport.router.otherwise = never
             await peer.report(await peer.task(Work.TRAIN))
         await asyncio.wait_for(first.wait(), 30)
         # Neither the round's deadline nor that of a request passes in this test.
-        await quick.train(3, 3, 3, 3)
-        await quick.close()
+        await round_of(*quick)
         assert asked == 1
 
 
@@ -500,8 +502,9 @@ async def test_the_dead_and_those_who_left_are_not_waited_for() -> None:
         assert closing.round == 1
         assert assignment == ClusterAssignment({0: 0, 1: 0, 2: 0}, {a.index: 0})
         # One that returns goes on where the others are.
-        await a.task(Work.TRAIN)
+        assert (await a.report(wait=1.0))[0] is None  # no round is run by a single peer
         assert (await b.close())[0].round == 1
+        assert (await a.task(Work.TRAIN)).round == 2
 
 
 async def test_a_round_in_which_nobody_answers_is_run_again() -> None:

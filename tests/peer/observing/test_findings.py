@@ -31,6 +31,8 @@ HARMLESS = {
     Cause.AWAITS_THREE,
     Cause.AWAITS_CONTRIBUTORS,
     Cause.RACING,
+    Cause.STANDS_IN,
+    Cause.MISSED_ROUNDS,
     Cause.FITTING,
     Cause.LAGS,
     Cause.AWAITS_PEERS,

@@ -53,11 +53,12 @@ async def test_a_cut_transfer_goes_on_even_after_its_version():
     with pytest.raises(UnreachableError):
         await fetch(receiver, sender.ask)
     assert receiver.is_moving(0, "")
+    asked = len(sender.sizes)
     sender.parcels._transfers.note("1" * 32, 1, 2)  # a fast link has asked for all the rest
     sender.parcels.forget()
     sender.offer = None
     assert (await fetch(receiver, sender.ask)).tobytes() == SENT.vector.tobytes()
-    assert sum(sender.sizes) - sender.sizes[1] == 4 * SIZE
+    assert sum(sender.sizes[asked:]) == 4 * SIZE - sender.sizes[0]
     assert not receiver.is_moving(0, "")
 
 

@@ -78,13 +78,12 @@ def test_over_any_network_it_is_the_laboratory_bit_by_bit(
 
 
 def test_bytes_received_are_those_of_the_laboratory_but_for_what_live_peers_know() -> None:
-    """Every round each peer gets the standing of all, 8 n bytes. Of CFL the zeros of the root are
-    fetched, which the laboratory does not count; of IFCA initial models are computed, not sent."""
-    for method, more in (("fedavg", 0), ("cfl", MODEL_BYTES)):
+    """Every round each peer gets the standing of all, 8 n bytes. Of IFCA, initial models are computed, not sent."""
+    for method in ("fedavg", "cfl"):
         scenario = make_scenario(NETWORK, method=method)
         federation, _ = run(scenario)
         rounds, n = scenario.plan.rounds, scenario.plan.n
-        received = rounds * (MODEL_BYTES + 8 * n) + more
+        received = rounds * (MODEL_BYTES + 8 * n)
         assert [peer.received for peer in federation.peers] == [received] * n
     scenario = make_scenario(NETWORK, method="ifca", rounds=3, seed=2)
     federation, rows = run(scenario)
