@@ -59,6 +59,7 @@ class ErrorFeedback:
     def __init__(self, plan: Plan, trainable: int | None) -> None:
         self._factor = plan.central.quantisation
         self._trainable = trainable
+        self._periods = plan.periods
         self._begins_whole = not plan.traits.sends_updates or plan.generation > 1
         self.error: Vector | None = None
         """What rounding has left out so far, [trainable]."""
@@ -75,7 +76,9 @@ class ErrorFeedback:
         if self.error is not None:
             wanted[: origin.size] += self.error
         # The step must not follow the error, or a coarse one would let that grow for ever.
-        factor = min(self._factor, COARSEST_WITH_FEEDBACK) if t == 1 else self._factor
+        # The first change is all that is learned yet, and a final model gets no further feedback.
+        is_fine = t == 1 or self._periods.ends(t)
+        factor = min(self._factor, COARSEST_WITH_FEEDBACK) if is_fine else self._factor
         delta = step_size(vector, base, origin, factor, factor)
         made = rounded(wanted, origin, delta, None)
         if made is None or len(content := change_of(made, None)) >= vector.nbytes:

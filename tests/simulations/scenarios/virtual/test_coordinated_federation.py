@@ -78,7 +78,8 @@ def test_over_any_network_it_is_the_laboratory_bit_by_bit(
 
 
 def test_bytes_received_are_those_of_the_laboratory_but_for_what_live_peers_know() -> None:
-    """Every round each peer gets the standing of all, 8 n bytes. Of IFCA, initial models are computed, not sent."""
+    """Every round each peer gets the standing of all, 8 n bytes. Initial models are computed,
+    not sent."""
     for method in ("fedavg", "cfl"):
         scenario = make_scenario(NETWORK, method=method)
         federation, _ = run(scenario)
