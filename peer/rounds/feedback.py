@@ -14,7 +14,7 @@ import numpy as np
 import xxhash
 
 from peer.network.wire.changes import change_of
-from peer.network.wire.quantisation import COARSEST_WITH_FEEDBACK, rounded, step_size
+from peer.network.wire.quantisation import COARSEST_WITH_FEEDBACK, FEW_WEIGHTS, rounded, step_size
 from peer.network.wire.vectors import Vector
 from peer.plan import Plan
 
@@ -68,9 +68,10 @@ class ErrorFeedback:
         """Return a `vector` [e] of round t as it is sent, which was made of a `base` [e].
 
         Round 1 is exact where it holds a whole model: one that the coordinator does not know yet,
-        or one that was carried over a change of the plan.
+        or one that was carried over a change of the plan. So is every round of few weights.
         """
-        if not self._factor or (t == 1 and self._begins_whole):
+        is_short = vector.size < FEW_WEIGHTS
+        if not self._factor or is_short or (t == 1 and self._begins_whole):
             return Sent(vector)
         origin, wanted = base[: self._trainable], vector.copy()
         if self.error is not None:

@@ -30,6 +30,7 @@ from peer.matching.selection import draw
 from peer.metrics.rows import WENT_BACK
 from peer.network.wire.quantisation import (
     COARSEST_WITH_FEEDBACK,
+    FEW_WEIGHTS,
     Rounded,
     Steps,
     Values,
@@ -46,9 +47,6 @@ Fit = Callable[[Vector], Vector]
 """Trains a model [e] for the round in question."""
 SKETCH_PRECISION: Precision = "float32"
 """Sketches are small: they travel as they are, whatever the plan says of models."""
-FEW_WEIGHTS = 1024
-"""[choice] Below so many, steps are half as large by default. A change is then hardly longer than
-its headers, and the errors of few weights do not average out in a network's answers."""
 ERROR_UNIT = np.float32(1 / 128)
 
 
@@ -137,7 +135,8 @@ def rounded_for(
 
     Where changes are sent, it rounds to the nearest and keeps the `rounding_error`. That is as free
     of bias in the long run, has half the variance, and leaves most integers as they were. The
-    change is that since the model [e] that was `last_sent`.
+    change is that since the model [e] that was `last_sent`. [choice] By default, few weights have
+    steps of half the size.
     """
     if plan.sends_changes:
         delta = step_size(

@@ -74,8 +74,8 @@ async def test_everybody_sees_the_groups(tmp_path, share):
 @simulated
 async def test_a_device_that_stops_within_a_renewal_makes_no_groups(tmp_path):
     async with World(tmp_path, model="custom", keys={"pace": 10, "renew": 2}) as world:
-        a, b = world.join("a", "b", has_signals=True)
-        await world.until(lambda: a.has_model and b.has_model)
+        a, b, c = world.join("a", "b", "c", has_signals=True)
+        await world.until(lambda: a.has_model and b.has_model and c.has_model)
         a.slow_down(3)
         await world.until(lambda: b.round == 6 or (a.round == 5 and a.process.blocked_since))
         await b.stop()
@@ -83,4 +83,4 @@ async def test_a_device_that_stops_within_a_renewal_makes_no_groups(tmp_path):
         await world.wait(10)
         said = await world.status()
         assert "it pays to form" not in said.text
-        assert said.summary["learn_together"]["groups"] == [[0, 1]]
+        assert said.summary["learn_together"]["groups"] == [[0, 1, 2]]

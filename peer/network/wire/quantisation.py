@@ -41,6 +41,9 @@ COARSEST_WITH_FEEDBACK = 0.5
 """[choice] The same where the error is fed back."""
 FINE = 1 / 64
 """[choice] Steps of this share of it make a whole model about a byte a value."""
+FEW_WEIGHTS = 1024
+"""[choice] Below so many, a change is hardly longer than its headers, and the errors of rounding do
+not average out in a network's answers."""
 _LARGEST = 32_000
 """The largest q; two signed bytes hold it."""
 CODER = zstandard.ZstdCompressionParameters.from_level(1, min_match=7, hash_log=6)
