@@ -16,6 +16,7 @@ from peer.network.wire.changes import Packed
 from peer.network.wire.vectors import WIDTH
 from peer.plan import Plan
 from peer.rounds import rules
+from peer.rounds.feedback import ErrorFeedback
 from peer.runtime.health.allocator import reuse_memory
 from peer.runtime.owner.daily_bytes import DAY
 from peer.storage.kept_models import MOST_KEPT
@@ -114,11 +115,14 @@ def timed(learner: Learner, plan: Plan, *, has_trained: bool) -> Timed | None:
 def _bytes_sent(plan: Plan, learner: Learner, model: Vector) -> int:
     initial = learner.initial()
     weights = initial[: learner.manifest.trainable]
+    whole = model.size * WIDTH[plan.network.precision]
+    if plan.traits.is_central:  # as in a steady round
+        return ErrorFeedback(plan, weights.size).sent(2, model, initial).bytes_for(whole)
     made = None
     if plan.quantisation:
         made = rules.rounded_for(plan, 0, 1, before=initial, model=model, initial=weights)
     if made is None:
-        return model.size * WIDTH[plan.network.precision]
+        return whole
     return len(Packed.of(made).content) if plan.sends_changes else len(made.encoded())
 
 
@@ -128,6 +132,9 @@ def needs_of(timed: Timed, plan: Plan, devices: int) -> Needs:
     partners = 1 if plan.traits.is_central else min(plan.matching.k, devices - 1)
     sent = 0 if plan.traits.is_alone else partners * timed.sent
     early, later = (EARLY_CHANGE, LATER_CHANGE) if plan.sends_changes else (1.0, 1.0)
+    sends_whole_once = (
+        plan.traits.is_central and not plan.traits.sends_updates and sent < timed.size
+    )
 
     trainings = plan.rounds * (1 + timed.trains_alone) + TUNING_ROUNDS * timed.chooses
     beside = EVALUATIONS * timed.evaluation + ROUNDINGS * timed.rounding
@@ -144,7 +151,7 @@ def needs_of(timed: Timed, plan: Plan, devices: int) -> Needs:
         memory=timed.peak + BESIDE_TRAINING * timed.size,
         disk=on_disk + timed.whole,
         seconds=trainings * timed.training + plan.rounds * beside,
-        first_sent=plan.rounds * early * sent,
+        first_sent=plan.rounds * early * sent + sends_whole_once * timed.size,
         daily_sent=rounds_a_day and rounds_a_day * later * sent,
         daily_written=rounds_a_day and rounds_a_day * written,
     )
