@@ -227,7 +227,7 @@ def _module_lines(wishes: Wishes, roles: dict[str, Any]) -> dict[str, object]:
     lines["tailored"] = "tailored = true  # the rules for a module of your own\n"
     weighting = module_weighting({}, by_sums=wishes.share == "sums")
     central = "".join(
-        f"quantisation = {step}  # only a round's change travels; 0 sends exact models\n"
+        f"quantisation = {step}  # only a round's change travels, rounded; 0 sends exact models\n"
         for step in module_rounding(wishes.method, {"share": wishes.share}).values()
     )
     lines["matching"] = _method_lines(wishes.method, f'weighting = "{weighting}"\n', central)

@@ -33,8 +33,8 @@ COPY_IS_NAMED: Final = 7 * 86_400.0
 OTHER_CODE: Final = "other-code"
 """The cause of the finding that modules with the same tensors compute different outputs."""
 ENDINGS: Final[Mapping[Ending, str]] = {
-    Ending.ALONE: "has ended without the others, and has missed the rest of the learning; start it "
-    "again while they run",
+    Ending.ALONE: "has ended without the others, with a model of the rounds so far; start it "
+    "again together with them",
     Ending.ERROR: "has ended with an error; its own log has the reason",
     Ending.DISK_FULL: "has ended because its disk is full; make room, and start it again",
 }

@@ -34,7 +34,8 @@ class NetworkPlan(PlanTable):
     round_timeout: float = Field(
         default=600.0,
         gt=0,
-        description="seconds after which a round goes on without the peers that are late",
+        description="seconds after which a round goes on without the peers that are late; "
+        "a device without any gives up after twelve of them",
     )
     probe_interval: float = Field(
         default=1.0, gt=0, le=60, description="seconds between checks that a peer is alive"

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import logging
+import math
 import time
 from collections.abc import Callable
 
 from peer.base.condition import Cause
+from peer.metrics.formatting import duration
 from peer.network.security.member_list import ListedCredentials
-from peer.plan.quorum import quorum_of_round
+from peer.plan.quorum import longest_rest, quorum_of_round
 from peer.plan.tables.common import LEAST_MEMBERS
 from peer.rounds.live.context import LOOK, PeerContext
 from peer.rounds.live.service import Service
@@ -55,5 +57,7 @@ def _note_company(context: PeerContext) -> None:
     text = "no other device is present; resting until one is"
     if quorum_of_round(context.plan, t).least == LEAST_MEMBERS:
         text = f"sums need {LEAST_MEMBERS} devices; resting until so many are present"
+    if math.isfinite(limit := longest_rest(context.plan)):
+        text += f", for at most {duration(limit)}"
     if condition.note(Cause.AWAITS_COMPANY, text):
         log.info("%s", text)

@@ -7,6 +7,7 @@ import time
 from itertools import compress
 
 from peer.errors import AloneError
+from peer.metrics.formatting import duration
 from peer.network.wire.address import Answer
 from peer.network.wire.fields import PeerRecord, State
 from peer.plan import Plan
@@ -35,8 +36,8 @@ class Rest:
         self._looked = now
         if self._seconds >= self._limit:
             raise AloneError(
-                f"the others have not come back for round {self.t} in {self._limit / 60:.0f} "
-                "minutes, so this device ends with the model that it has",
+                f"the others have not come back for round {self.t} in {duration(self._limit)}, so "
+                "this device has ended with a model of what it has learned so far",
                 "start it again when they are back, and it goes on; a longer "
                 "network.round_timeout lets it wait longer",
             )
@@ -69,7 +70,7 @@ class Company:
             if self.have_all_gone:
                 raise AloneError(
                     "the others have finished without this device, which has missed the rounds "
-                    f"from {t} on and ends with the model that it has",
+                    f"from {t} on, and has a model of what it has learned so far",
                     "raise the plan's rounds and start all devices again, and it catches up",
                 )
             rest.check()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass, replace
 from typing import TYPE_CHECKING, Any
@@ -25,6 +26,8 @@ from peer.storage.state import StateDirectory
 
 if TYPE_CHECKING:
     from peer.network.security.membership_file import Credentials
+
+log = logging.getLogger(__name__)
 
 LOOK = 60.0
 """Seconds between two looks at the members when nothing happens: a ban ends without an event."""
@@ -129,6 +132,7 @@ class LiveRounds:
         is_too_early = not plan.blends and 2 * state.t < plan.rounds
         if not state.t or is_too_early or self.state.has_usable:
             return
+        log.info("making the final model of round %d from that of round %d", plan.rounds, state.t)
         model = state.exported
         for step in self.finisher.steps(plan, plan.rounds):
             model = await self._in_worker(step, self.learner, model)

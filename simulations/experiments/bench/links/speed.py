@@ -29,7 +29,8 @@ def link_of(text: str) -> Link:
         0.5 <= link.megabits <= 20 and 0 <= link.milliseconds <= 2000 and 0 <= link.percent <= 10
     ):
         raise UserError(
-            f"--links {text} is no link of 0.5 to 20 Mbit/s, up to 2000 ms and up to 10 % of loss",
+            f"--links {text} is no link: it needs RATE,MS,LOSS, with 0.5 to 20 Mbit/s, at most "
+            "2000 ms and at most 10 %",
             "write 2,100,1 for 2 Mbit/s, a round trip of 100 ms and 1 % of the packets lost",
         )
     return link
