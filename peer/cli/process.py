@@ -66,7 +66,8 @@ def run_command(command: Callable[[], Any]) -> NoReturn:
             # At the interpreter's end nobody could catch what this raises.
             sys.stdout.flush()
     except AloneError as error:
-        _fail(str(error), error.hint, LEFT_ALONE)
+        _tell(str(error), error.hint)
+        sys.exit(LEFT_ALONE)
     except (UserError, StateError) as error:
         _fail(str(error), error.hint)
     except BrokenPipeError:
@@ -104,13 +105,17 @@ def end_by_exception() -> None:
     on_request_to_end(lambda: sys.exit(128 + signal.SIGTERM))
 
 
-def _fail(message: str, hint: str = "", code: int = USER_ERROR) -> NoReturn:
-    """Tell a person what is wrong, and exit."""
+def _tell(message: str, hint: str) -> None:
     with suppress(OSError):  # where stderr is full, too, the exit code must say it
         print(f"{ERROR}{message}", file=sys.stderr)
         if hint:
             print(f"{HINT}{with_usage(hint)}", file=sys.stderr)
-    sys.exit(TRY_AGAIN if says_disk_full(message) and os.getenv(SUPERVISED) == "1" else code)
+
+
+def _fail(message: str, hint: str = "") -> NoReturn:
+    """Tell a person what is wrong, and exit."""
+    _tell(message, hint)
+    sys.exit(TRY_AGAIN if says_disk_full(message) and os.getenv(SUPERVISED) == "1" else USER_ERROR)
 
 
 def _forget_output() -> None:

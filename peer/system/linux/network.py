@@ -80,3 +80,17 @@ def open_tap(name: str) -> int:
     if sys.platform == "linux":
         fcntl.ioctl(descriptor, _ATTACH, struct.pack("16sH22x", name.encode(), _BARE_FRAMES))
     return descriptor
+
+
+def has_tcp_port(pid: int, port: int) -> bool:
+    """Tell whether a TCP socket in the network namespace of a process has a port."""
+    tables = (Path(f"/proc/{pid}/net", name) for name in ("tcp", "tcp6"))
+    return any(f":{port:04X} " in table.read_text("ascii") for table in tables if table.exists())
+
+
+def bytes_moved(pid: int) -> dict[str, int]:
+    """Return the bytes that each device in the network namespace of a process has received and
+    sent. Raises OSError."""
+    lines = Path(f"/proc/{pid}/net/dev").read_text("ascii").splitlines()[2:]
+    rows = (line.replace(":", " ").split() for line in lines)
+    return {row[0]: int(row[1]) + int(row[9]) for row in rows}

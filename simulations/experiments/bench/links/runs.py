@@ -20,6 +20,7 @@ from peer.data.loading.loading import load_dataset
 from peer.errors import FederationError
 from peer.storage.run_directory import METRICS
 from peer.system.children import python_command
+from peer.system.linux.network import bytes_moved, has_tcp_port
 from simulations.engine import children
 from simulations.experiments.bench.harness import announce, timed_command
 from simulations.experiments.bench.links.wires import Wire
@@ -101,9 +102,7 @@ class Hosts:
 
     def await_server(self) -> None:
         """Return once the server listens. Raises FederationError."""
-        pid = self._processes["server"].pid
-        tables = [Path(f"/proc/{pid}/net", name) for name in ("tcp", "tcp6")]
-        self._await(lambda: any(f":{PORT:04X} " in own.read_text("ascii") for own in tables))
+        self._await(lambda: has_tcp_port(self._processes["server"].pid, PORT))
 
     def watched(self, what: str, rounds: int, scores: Scores) -> list[Reached]:
         """Return what each round has reached from now on. Raises FederationError."""
@@ -129,10 +128,8 @@ class Hosts:
         raise FederationError(f"nothing has happened for {PATIENCE:g} s")
 
     def _moved(self) -> float:
-        counters = Path(f"/proc/{self._processes['wires'].pid}/net/dev").read_text("ascii")
-        by_device = dict(line.strip().split(":") for line in counters.splitlines()[2:])
-        columns = [by_device[taps_of(i)[0]].split() for i in range(DEVICES)]
-        return fmean(int(own[0]) + int(own[8]) for own in columns)
+        by_device = bytes_moved(self._processes["wires"].pid)
+        return fmean(by_device[taps_of(i)[0]] for i in range(DEVICES))
 
 
 @contextmanager

@@ -14,6 +14,7 @@ import random
 import sys
 from typing import Final, NamedTuple
 
+from peer.system import event_loop
 from peer.system.linux.network import open_tap
 from simulations.scenarios.real.namespaces import QUEUE_SECONDS, taps_of
 
@@ -63,4 +64,4 @@ async def _carry(wires: list[Wire]) -> None:
 
 
 if __name__ == "__main__":
-    asyncio.run(_carry([Wire(*wire) for wire in json.loads(sys.argv[1])]))
+    event_loop.run(_carry([Wire(*wire) for wire in json.loads(sys.argv[1])]))
