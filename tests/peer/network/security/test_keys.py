@@ -101,21 +101,21 @@ async def test_one_that_is_revoked_ends_or_says_so(
     tmp_path: Path, file: Path, informed: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
     """It ends where its own file tells it; with an old file it tries on, and says that nobody
-    admits it. What it has learned stays; the other learns on."""
+    admits it. What it has learned stays; the others learn on."""
     network = {
         "request_timeout": 2.0,
         "probe_interval": 0.2,
         "probe_timeout": 0.5,
         "suspicion": 0.5,
     }
-    plan = small(n=2, rounds=100_000, method="random", model="sklearn-sgd", network=network)
+    plan = small(n=3, rounds=100_000, method="random", model="sklearn-sgd", network=network)
     old = tmp_path / "old.toml"
     rewrite(old, MembershipFile.load(file))
     credentials = Credentials(IdentityKey.load(file.with_name("bootstrap.pem")), file)
     async with BootstrapNode(plan, listen="127.0.0.1:0", credentials=credentials) as node:
         serving = asyncio.create_task(node.serve())
-        states, running = [tmp_path / "revoked", tmp_path / "other"], []
-        for state, its in zip(states, [file if informed else old, file], strict=True):
+        states, running = [tmp_path / name for name in ("revoked", "other", "third")], []
+        for state, its in zip(states, [file if informed else old, file, file], strict=True):
             settings = PeerSettings.gather(
                 config=None,
                 bootstrap=[node.address.rpartition("@")[2]],
