@@ -213,7 +213,8 @@ class ClusterRounds:
         before = {v: node.update for v, node in enumerate(nodes)}
         attempts = self.server.step(t, _vectors(answers), weights)
         # The halves of a split have moved from the model of their cluster, which its peers have.
-        before |= {half: before[own.node] for own in attempts for half in own.children or ()}
+        for attempt in attempts:
+            before |= dict.fromkeys(attempt.children or (), before[attempt.node])
         for v, update in before.items():
             nodes[v].update = self.rounded.moved(t, v, update, nodes[v].update)
         self.version = t

@@ -241,7 +241,7 @@ class Peers:
         known = self._known(to=request.sender, first=elsewhere, least=FEW)
         if request.update.status.finished and not known.updates:
             # A device that comes back must not wait for those that have finished meanwhile.
-            ended = (own.update for own in self.registered.values() if not own.present)
+            ended = (entry.update for entry in self.registered.values() if not entry.present)
             farewells = [*islice((update for update in ended if update.status.done), 1)]
             return known.model_copy(update={"updates": tuple(farewells)})
         return known

@@ -173,13 +173,13 @@ def step_size(
 
     def squares_from(origin: Values) -> float:
         differences = (model[block] - origin[block] for block in blocks(trainable))
-        return sum(float(np.square(own).sum()) for own in differences)
+        return sum(float(np.square(difference).sum()) for difference in differences)
 
     with np.errstate(all="ignore"):
         h = squares_from(initial)
         squared = min(factor**2 * squares_from(before), coarsest**2 * h)
         if last_sent is not None and squared < FINE**2 * h:
-            farthest = max(np.abs(model[own] - initial[own]).max() for own in blocks(trainable))
+            farthest = max(np.abs(model[part] - initial[part]).max() for part in blocks(trainable))
             countable = trainable * (float(farthest) / (_LARGEST - 1)) ** 2
             squared = max(squared, min(squares_from(last_sent()), FINE**2 * h), countable)
         return np.float32(math.sqrt(squared / trainable))

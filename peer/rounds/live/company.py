@@ -54,7 +54,9 @@ class Company:
     @property
     def have_all_gone(self) -> bool:
         """Whether the others have finished and gone."""
-        farewells = (own.status for own in self._swarm.members() if own.state is State.LEFT)
+        farewells = (
+            member.status for member in self._swarm.members() if member.state is State.LEFT
+        )
         has_finished = any(status.finished >= self._plan.last for status in farewells)
         return has_finished and not self._swarm.membership.living()
 
@@ -93,8 +95,8 @@ class Company:
     async def has_one_returned(self, seconds: float) -> bool:
         """Wait up to some `seconds` for the members that have fallen silent before their end, and
         tell whether one of them is back."""
-        dead = [own for own in self._swarm.members() if own.state is State.DEAD]
-        unfinished = [own.record for own in dead if not own.status.done]
+        dead = [member for member in self._swarm.members() if member.state is State.DEAD]
+        unfinished = [member.record for member in dead if not member.status.done]
         may_return = await asyncio.gather(*map(self._may_be_cut_off, unfinished))
         awaited = {record.index for record in compress(unfinished, may_return)}
         deadline = time.monotonic() + seconds

@@ -205,7 +205,7 @@ class Transfers:
         finally:
             for needless in asked:
                 needless.answer.cancel()
-                needless.answer.add_done_callback(lambda own: own.cancelled() or own.exception())
+                needless.answer.add_done_callback(lambda task: task.cancelled() or task.exception())
 
     def _next_wanted(
         self, index: int, arrival: Arrival, asked: Sequence[_Asked[ReplyT]]

@@ -60,7 +60,9 @@ def _names_of(card: ModelCard, personal: Collection[str], classes: int | None) -
     module = kind_of_card(card).module(card)
     named = (*module.named_parameters(), *module.named_buffers())
     tensors = {name: tensor for name, tensor in named if name not in personal}
-    shapes = {name: None if is_lazy(own) else list(own.shape) for name, own in tensors.items()}
+    shapes = {
+        name: None if is_lazy(tensor) else list(tensor.shape) for name, tensor in tensors.items()
+    }
     trained = sorted(name for name, tensor in tensors.items() if tensor.requires_grad)
     whole = digest_of({"shapes": shapes, "trained": trained})
     return f"{whole}-{card.schema.classes}", f"{digest_of(shapes)}-{card.schema.classes}"

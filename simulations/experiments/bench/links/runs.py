@@ -208,4 +208,6 @@ def by_flower(link: Link, rounds: int) -> list[Reached]:
         hosts.await_server()
         for site in range(DEVICES):
             hosts.start(f"client-{site}", site, [*flower, "client", hosts.server, str(site)])
-        return hosts.watched("Flower", rounds, lambda: [(float(own),) for own in _lines_of(scores)])
+        return hosts.watched(
+            "Flower", rounds, lambda: [(float(line),) for line in _lines_of(scores)]
+        )

@@ -63,9 +63,9 @@ def row_of(
     the median round's time over what its bytes or its training need, and `heaviest` the most bytes
     of a round over the median's.
     """
-    goal = fmean(own.accuracy for own in flowers[2 * len(flowers) // 3 :])
+    goal = fmean(end.accuracy for end in flowers[2 * len(flowers) // 3 :])
     t, first = _first_with(goal, reached)
-    _, rival = _first_with(min(goal, max(own.accuracy for own in flowers)), flowers)
+    _, rival = _first_with(min(goal, max(end.accuracy for end in flowers)), flowers)
     assert rival is not None
     steps = [*pairwise([Reached(0, 0, 0), *reached])]
     moved = [after.moved - before.moved for before, after in steps]
@@ -87,7 +87,7 @@ def row_of(
 
 def _first_with(goal: float, reached: Sequence[Reached]) -> tuple[int | None, Reached | None]:
     return next(
-        ((t, own) for t, own in enumerate(reached, 1) if own.accuracy >= goal), (None, None)
+        ((t, end) for t, end in enumerate(reached, 1) if end.accuracy >= goal), (None, None)
     )
 
 
