@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from peer.cli.process import TRY_AGAIN, USER_ERROR, run_command
+from peer.cli.process import LEFT_ALONE, TRY_AGAIN, USER_ERROR, run_command
 from peer.errors import StateError
 from simulations.running.launcher import free_port
 from tests.support.invited import Terminal, table_plan, write_site
@@ -26,8 +26,9 @@ def test_systemd_finds_no_fault_in_the_units():
     )
     assert (len(UNITS), done.returncode) == (2, 0)
     assert "panmesh" not in done.stdout + done.stderr  # it only warns of an unknown key
-    for unit in UNITS:
-        assert f"\nRestartPreventExitStatus={USER_ERROR}\n" in unit.read_text()
+    node, peer = (unit.read_text() for unit in UNITS)
+    assert f"\nRestartPreventExitStatus={USER_ERROR}\n" in node
+    assert f"\nRestartPreventExitStatus={USER_ERROR} {LEFT_ALONE}\n" in peer
 
 
 def variables_of(unit):

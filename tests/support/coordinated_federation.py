@@ -37,13 +37,13 @@ class Target:
 
     def __init__(self, plan: Plan, index: int) -> None:
         rng = np.random.default_rng(plan.cluster_of(index))
-        own = rng.normal(size=SIZE + BUFFERS)
-        own += 0.2 * np.random.default_rng(1000 + index).normal(size=SIZE + BUFFERS)
+        own = rng.normal(size=self.manifest.size)
+        own += 0.2 * np.random.default_rng(1000 + index).normal(size=self.manifest.size)
         self.target = own.astype(np.float32)
         self.samples = index + 1
 
     def initial(self) -> Vector:
-        return np.random.default_rng(7).normal(size=SIZE + BUFFERS).astype(np.float32)
+        return np.random.default_rng(7).normal(size=self.manifest.size).astype(np.float32)
 
     def fit(self, model: Vector, t: int) -> Vector:
         return ((model + self.target) / 2).astype(np.float32)

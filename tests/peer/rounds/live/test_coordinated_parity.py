@@ -12,8 +12,9 @@ import pytest
 
 from bootstrap.methods.cfl.tree_store import TREE, TreeStore
 from peer.learning.build import prepare
-from peer.learning.learner import Learner
+from peer.learning.learner import Entry, Learner, Manifest
 from peer.metrics.rows import MetricRow, TopologyRow
+from peer.network.wire.quantisation import FEW_WEIGHTS
 from peer.plan import Plan
 from peer.plan.tables.protection import UNDEFENDED
 from peer.runtime.node import LearnerFactory
@@ -24,6 +25,7 @@ from simulations.reports.gallery import pictures_of_run
 from simulations.scenarios.spec.scenario import Scenario
 from simulations.scenarios.virtual.coordinated_federation import CoordinatedFederation
 from tests.support.coordinated_federation import (
+    BUFFERS,
     SECRET,
     Target,
     check_attempt,
@@ -227,20 +229,26 @@ async def test_others_on_digits(tmp_path: Path, method: str) -> None:
     await check(digits(method), tmp_path, trained)
 
 
+class LargeTarget(Target):
+    """It has enough weights for its changes to be rounded."""
+
+    manifest = Manifest((Entry("weight", (FEW_WEIGHTS,)), Entry("mean", (BUFFERS,), False)))
+
+
 @pytest.mark.ci("cfl")
 @pytest.mark.parametrize("method", ["cfl", "ifca", "fedavg"])
 async def test_rounded_changes_give_the_same_bits_and_bytes_everywhere(tmp_path, method):
     network = {"request_timeout": 60.0, "linger": 1.0, "probe_interval": 30.0}
     plan = small(method, rounds=12, central={"quantisation": 2.0}, network=network)
-    rows = await check(plan, tmp_path)
-    exact = [row for own in laboratory(small(method, rounds=12)).run() for row in own]
+    rows = await check(plan, tmp_path, LargeTarget)
+    exact = [row for own in laboratory(small(method, rounds=12), LargeTarget).run() for row in own]
     assert rows[-1]["bag"] == exact[-1]["bag"]
     assert rows[-1]["payload_sent"] < exact[-1]["payload_sent"] / 2
     # These learners never lower their rate, so the noise of rounding stays.
     assert abs(rows[-1]["loss"] - exact[-1]["loss"]) < 0.05 * exact[plan.n - 1]["loss"]
     assert rows[-1]["loss"] != exact[-1]["loss"]
 
-    learning = LearnersLearning([Target(plan, i) for i in range(plan.n)])
+    learning = LearnersLearning([LargeTarget(plan, i) for i in range(plan.n)])
     virtual = CoordinatedFederation(Scenario(plan=plan), learning).run()
     columns = {"t", "index", "loss", "payload_sent", "payload_received"}
     expected = {(row.t, row.index): row.model_dump(include=columns) for row, _ in virtual}
