@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import Counter
 from dataclasses import replace
 
-from peer.base.condition import Cause
+from peer.base.condition import Cause, Ending
 from peer.metrics import app_text, group_text, verdict_text
 from peer.metrics.formatting import (
     clock_time,
@@ -189,8 +189,10 @@ def gain_lines(log: FederationLog) -> list[str]:
     due = []
     # There are models after round T, though only the node may know of their verdicts.
     last = plan.rounds if plan.hides_scores or log.trouble else plan.last
+    has_ended_alone = any(log.sighting(index).failure is Ending.ALONE for index in log.members)
+    is_first_due = log.round < last and not summed and not has_ended_alone
     # Only its device knows whether an app can have a verdict.
-    if log.round < last and not summed and plan.model != FLOWER:
+    if is_first_due and plan.model != FLOWER:
         due = [f"The first usable models come after round {plan.periods.end_of(log.round + 1)}"]
         due[0] += ", with their verdicts" * (not plan.hides_scores)
         if not log.round and plan.generation == 1 and plan.table.labels:

@@ -38,12 +38,21 @@ def fine_tuned(plan: Plan, learner: Learner, model: Vector) -> Vector:
     """Return `model` [e] after training.fine_tune more rounds of local training, alone.
 
     [choice] They count on from T: the learning rate decays further, and under privacy they spend
-    epsilon as any round does. If one diverges, the model before it stays.
+    epsilon as any round does.
     """
-    for t in range(plan.last + 1, plan.last + 1 + plan.training.fine_tune):
+    rounds = range(plan.last + 1, plan.last + 1 + plan.training.fine_tune)
+    return trained_locally(plan, learner, model, rounds, "training.fine_tune")
+
+
+def trained_locally(
+    plan: Plan, learner: Learner, model: Vector, rounds: range, purpose: str
+) -> Vector:
+    """Return `model` [e] after the trainings of these `rounds`, without any averaging. If one fails
+    or diverges, the model before it stays, and a warning of a failure names the `purpose`."""
+    for t in rounds:
         trained = learner.fit(model, t)
         if failure := step_failure(innermost(learner)):
-            warn_once(f"training.fine_tune ends early, since {failure}")
+            warn_once(f"{purpose} ends early, since {failure}")
             break
         if not is_sound(trained, plan.network.norm_limit, learner.manifest.trainable):
             break

@@ -134,19 +134,25 @@ def _round_by_sums(plan: Plan, matcher: SummingMatcher, t: int, finisher: Finish
     return Evaluate(t, [], [], members, training.diverged, notes, overall)
 
 
-def keep_up(plan: Plan, i: int, matcher: Matcher, t: int, rumour: int) -> Program:
+def keep_up(
+    plan: Plan, i: int, matcher: Matcher, t: int, rumour: int, *, is_outrun: bool = False
+) -> Program:
     """Find the round that peer i runs next: t, or a later one if it has fallen behind.
 
     While the others still store the snapshots of round t, it was only slow. After a longer absence
     it continues at their round. The `rumour` of their round may be a lie, so each of them is asked.
+    For `is_outrun`, see `rules.has_fallen_behind`.
 
     [choice] Neither paper has absences. Models come from the bag, or else from l random peers, and
     the least loss on the peer's training samples decides.
     """
-    if is_unbound(plan, matcher) or not rules.has_fallen_behind(plan, t, rumour):
+    if is_unbound(plan, matcher) or not rules.has_fallen_behind(
+        plan, t, rumour, is_outrun=is_outrun
+    ):
         return Begin(t, {})
     known, reached = yield AskProgress()
-    if not rules.has_fallen_behind(plan, t, front := rules.front_of(plan, reached)):
+    front = rules.front_of(plan, reached)
+    if not rules.has_fallen_behind(plan, t, front, is_outrun=is_outrun):
         return Begin(t, {})
     front = rules.round_to_join(plan, front) - 1
     # An algorithm's state belongs to its own model, so it takes no other.

@@ -379,9 +379,13 @@ def front_of(plan: Plan, rounds: Iterable[int]) -> int:
     return confirmed(rounds) if plan.n else typical(rounds)
 
 
-def has_fallen_behind(plan: Plan, t: int, front: int) -> bool:
-    """Tell whether peers in round `front` no longer store a snapshot for round `t`."""
-    return t <= plan.last and front - t >= slack(plan.network)
+def has_fallen_behind(plan: Plan, t: int, front: int, *, is_outrun: bool = False) -> bool:
+    """Tell whether peers in round `front` no longer store a snapshot for round `t`.
+
+    A peer that `is_outrun` cannot count on what they store, and `front` is then the round that they
+    have finished.
+    """
+    return t <= plan.last and front - t >= (0 if is_outrun else slack(plan.network))
 
 
 def round_to_join(plan: Plan, *fronts: int) -> int:

@@ -78,7 +78,10 @@ def join(world, size=4, *, seconds=1.0, **link):
 
 
 def rounds_alone(site):
-    return sum(not row.neighbours for row in read_topology(site.state))
+    """Count the rounds without a partner, but not those in which it takes the others' model."""
+    notes = {row.t: row.notes for row in read_metrics(site.state)}
+    unpaired = [notes[row.t] for row in read_topology(site.state) if not row.neighbours]
+    return sum(told.get("took_part", True) and "caught_up_with" not in told for told in unpaired)
 
 
 def have_ended(sites):
@@ -117,8 +120,8 @@ async def accuracy_of(folder, method, size, number, outage=None, *, is_hidden=Fa
         return accuracy(sites[number])
 
 
-@pytest.mark.ci("2", "5")
-@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.ci("2", "5", "24", "26")
+@pytest.mark.parametrize("seed", range(60))
 def test_a_device_that_is_back_in_time_loses_at_most_two_points(tmp_path, seed):
     rng = random.Random(seed)
     method = [*METHODS][seed % len(METHODS)]
@@ -192,13 +195,28 @@ async def test_a_device_whose_partners_never_return_ends_with_a_model_and_can_go
         assert site.round <= 8
         assert not site.load_model().is_made_alone
         assert accuracy(site) > 70
-        assert "a: has ended without the others" in (await world.status()).text
+        said = (await world.status()).text
+        assert "a: has ended without the others" in said
+        assert "first usable models" not in said
 
         site.may_exit = False
         for own in sites:
             own.start()
         await world.until(lambda: have_ended(sites))
         assert [own.round for own in sites] == [ROUNDS] * size
+
+
+@simulated
+async def test_without_an_ensemble_a_device_left_early_trains_its_network_to_the_end(tmp_path):
+    async with fleet(tmp_path, "fedavg", size=2, network={"round_timeout": 15.0}) as world:
+        site, partner = join(world, 2)
+        site.may_exit = True
+        await world.until(lambda: site.round >= 1)
+        await partner.kill()
+        await world.until(lambda: not site.is_running, 2 * longest_rest(world.plan))
+        assert site.round <= 2
+        assert not site.load_model().is_made_alone
+        assert accuracy(site) > 78  # the network of round 2 has under 70
 
 
 @simulated

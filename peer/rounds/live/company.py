@@ -17,7 +17,22 @@ from peer.rounds.live.barrier import Barrier
 from peer.rounds.live.context import LOOK, PeerContext
 
 _ASKING = 1.0
-"""Seconds between two questions to members that count as alive, and have not answered."""
+"""Seconds between two looks for members that have not answered."""
+
+
+class _TimeAwake:
+    """The length of a wait without its suspensions, since a device that sleeps hears of nobody."""
+
+    def __init__(self) -> None:
+        self._seconds = 0.0
+        self._looked = time.monotonic()
+
+    def seconds(self, longest_look: float) -> float:
+        """Return the seconds so far, of which at most `longest_look` are since the last call."""
+        now = time.monotonic()
+        self._seconds += min(now - self._looked, longest_look)
+        self._looked = now
+        return self._seconds
 
 
 class Rest:
@@ -26,15 +41,11 @@ class Rest:
     def __init__(self, plan: Plan, t: int) -> None:
         self.t = t
         self._limit = longest_rest(plan)
-        self._seconds = 0.0
-        self._looked = time.monotonic()
+        self._awake = _TimeAwake()
 
     def check(self) -> None:
-        """Raise AloneError once the wait has lasted too long. A suspension counts as one look."""
-        now = time.monotonic()
-        self._seconds += min(now - self._looked, 2 * LOOK)
-        self._looked = now
-        if self._seconds >= self._limit:
+        """Raise AloneError once the wait has lasted too long."""
+        if self._awake.seconds(2 * LOOK) >= self._limit:
             raise AloneError(
                 f"the others have not come back for round {self.t} in {duration(self._limit)}, so "
                 "this device has ended with a model of what it has learned so far",
@@ -99,11 +110,11 @@ class Company:
         unfinished = [member.record for member in dead if not member.status.done]
         may_return = await asyncio.gather(*map(self._may_be_cut_off, unfinished))
         awaited = {record.index for record in compress(unfinished, may_return)}
-        deadline = time.monotonic() + seconds
+        awake = _TimeAwake()
         while awaited.isdisjoint(self._swarm.known(self._plan.horizon)):
-            if not awaited or (left := deadline - time.monotonic()) <= 0:
+            if not awaited or awake.seconds(2 * _ASKING) >= seconds:
                 return False
-            await self._swarm.changed(left)
+            await self._swarm.changed(_ASKING)
         return True
 
     async def _may_be_cut_off(self, record: PeerRecord) -> bool:

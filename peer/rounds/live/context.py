@@ -14,7 +14,7 @@ from peer.metrics.headline import headline_of
 from peer.network.swarm.swarm import Swarm
 from peer.network.transport.transport import Transport
 from peer.plan import Plan
-from peer.rounds.finisher import Finisher
+from peer.rounds.finisher import Finisher, trained_locally
 from peer.rounds.live.hang_watch import HangWatch
 from peer.rounds.live.lateness import Lateness
 from peer.rounds.live.model_notices import note_missed, note_renewal
@@ -128,12 +128,17 @@ class LiveRounds:
         self._lateness.end()
         plan = self.finisher.plan_of(self.learner, self.plan)
         state: PeerState = await self._in_worker(saved)
-        # Only a choice on validation samples tells whether an early network beats training alone.
-        is_too_early = not plan.blends and 2 * state.t < plan.rounds
-        if not state.t or is_too_early or self.state.has_usable:
+        if not state.t or self.state.has_usable:
             return
         log.info("making the final model of round %d from that of round %d", plan.rounds, state.t)
         model = state.exported
+        # An early network may be worse than training alone, and only an ensemble finds that out.
+        # Under privacy, more trainings would spend what the later rounds need.
+        if not (plan.blends or plan.privacy.enabled):
+            remaining = range(state.t + 1, plan.rounds + 1)
+            model = await self._in_worker(
+                trained_locally, plan, self.learner, model, remaining, "the last training"
+            )
         for step in self.finisher.steps(plan, plan.rounds):
             model = await self._in_worker(step, self.learner, model)
         final = replace(await self._in_worker(saved), personal=model)

@@ -176,6 +176,8 @@ class SnapshotExchange:
             size = most_bytes(trainable)
         transport.allow(Allowance.of_snapshots(size, plan.network.history))
         self.tally = Tally()
+        self.was_gone = False
+        """Whether a peer has refused something of this round, since it no longer has it."""
         self.company: Company | None = None
         """What lets the device rest while it is cut off. Without it, exchanges come back empty."""
 
@@ -199,7 +201,7 @@ class SnapshotExchange:
 
     def begin_round(self) -> None:
         """Reset the counts, and start the `round_timeout` of all exchanges of a round."""
-        self.tally = Tally()
+        self.tally, self.was_gone = Tally(), False
         self._transfers.end_all(silent_for=self._plan.network.round_timeout)
         self._deadline = asyncio.get_running_loop().time() + self._plan.network.round_timeout
 
@@ -541,6 +543,7 @@ class SnapshotExchange:
                 self._swarm.misbehaved(index, str(error), offence)
                 return None
             except RefusedError as refusal:
+                self.was_gone |= refusal.reason == Reason.GONE
                 if refusal.reason not in (Reason.NOT_YET, Reason.BUSY):
                     return None
                 is_cut = self._transfers.has_moved(math.inf, index)

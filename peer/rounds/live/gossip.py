@@ -102,6 +102,7 @@ class GossipRounds(LiveRounds):
         self._race = LiveRace(context, self._in_worker)
         self._notes: dict[str, Any] = {}
         self._trained_for = 0.0  # seconds, in this round
+        self._was_too_late = False  # for the others' models or mean, in its last round
 
     @property
     def status(self) -> Status:
@@ -186,7 +187,10 @@ class GossipRounds(LiveRounds):
     async def _next_round(self, t: int) -> int:
         """Wait for the company that round t needs, and return the round to run with it."""
         if self.exchange.company is not None:
+            is_out_of_touch = self._was_too_late or not has_company(self._context, t)
             await self.exchange.company.wait(Rest(self.plan, t))
+            if is_out_of_touch:  # its rumours of the others' rounds are old, and answers mend them
+                await self._progress()
         if self.plan.network.staleness == "async":  # those may be any number of rounds apart
             return t
         first = await self._keep_up(t)
@@ -294,13 +298,15 @@ class GossipRounds(LiveRounds):
 
     async def _keep_up(self, t: int) -> int:
         """Answer `program.keep_up`, and return the round to run next."""
-        rumour = rules.typical(status.reached for status in self._living())
-        steps = program.keep_up(self.plan, self.index, self._matcher, t, rumour)
+        rumour = rules.typical(map(self._front_by, self._living()))
+        steps = program.keep_up(
+            self.plan, self.index, self._matcher, t, rumour, is_outrun=self._is_outrun
+        )
         answer: object = None
         while True:
             match await self._in_worker(self._work.advance, steps, answer):
                 case program.AskProgress():
-                    reached = await self._reached()
+                    reached = [*map(self._front_by, await self._progress())]
                     answer = self._sources(t, self.swarm.trusted(self.plan.horizon)), reached
                 case program.PullNewest(front, sources) if self.plan.by_sums:
                     await self._skip_to(front + 1)
@@ -330,9 +336,23 @@ class GossipRounds(LiveRounds):
     def _vectors(received: dict[int, Received]) -> dict[int, Vector]:
         return {j: vector_of(item.model) for j, item in received.items()}
 
+    @property
+    def _is_outrun(self) -> bool:
+        """Whether a round that the others have finished is lost to this peer. Masked means are not
+        stored, and peers that do not wait for it drop each snapshot just before it asks."""
+        return self.plan.averages or self._was_too_late
+
+    def _front_by(self, status: Status) -> int:
+        """Return the round of another peer that `rules.has_fallen_behind` takes."""
+        return status.finished if self._is_outrun else status.reached
+
     async def _reached(self) -> list[int]:
+        return [status.reached for status in await self._progress()]
+
+    async def _progress(self) -> list[Status]:
+        """Ask the peers in the rounds, or a sample of a crowd, and return their status."""
         asked = self._sample(list(in_the_rounds(self.plan, self.swarm, whole=True)))
-        return [status.reached for status in await self.exchange.barrier.progress(asked)]
+        return await self.exchange.barrier.progress(asked)
 
     async def _skip_to(self, t: int) -> None:
         """Declare that this peer has no snapshots of rounds before `t`: nobody waits for them."""
@@ -509,6 +529,7 @@ class GossipRounds(LiveRounds):
             weights=self._work.applied if self._is_experiment else None,
             **vars(self.exchange.tally),
         )
+        self._was_too_late = not end.neighbours and (self.plan.averages or self.exchange.was_gone)
         self._show_tests()
         self._note_standing()
         self._notes = {}
