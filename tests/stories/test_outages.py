@@ -206,9 +206,11 @@ async def test_a_device_whose_partners_never_return_ends_with_a_model_and_can_go
         assert [own.round for own in sites] == [ROUNDS] * size
 
 
+@pytest.mark.ci("fedavg")
+@pytest.mark.parametrize("method", ["auto", "fedavg"])
 @simulated
-async def test_without_an_ensemble_a_device_left_early_trains_its_network_to_the_end(tmp_path):
-    async with fleet(tmp_path, "fedavg", size=2, network={"round_timeout": 15.0}) as world:
+async def test_a_device_that_is_left_early_trains_its_network_to_the_end(tmp_path, method):
+    async with fleet(tmp_path, method, size=2, network={"round_timeout": 15.0}) as world:
         site, partner = join(world, 2)
         site.may_exit = True
         await world.until(lambda: site.round >= 1)

@@ -130,11 +130,11 @@ class LiveRounds:
         state: PeerState = await self._in_worker(saved)
         if not state.t or self.state.has_usable:
             return
-        log.info("making the final model of round %d from that of round %d", plan.rounds, state.t)
+        log.info("ending without the others, from the network of round %d", state.t)
         model = state.exported
-        # An early network may be worse than training alone, and only an ensemble finds that out.
-        # Under privacy, more trainings would spend what the later rounds need.
-        if not (plan.blends or plan.privacy.enabled):
+        # An early network may be far worse than training alone, and a few validation samples may
+        # not show that. Under privacy, more trainings would spend what the later rounds need.
+        if not plan.privacy.enabled:
             remaining = range(state.t + 1, plan.rounds + 1)
             model = await self._in_worker(
                 trained_locally, plan, self.learner, model, remaining, "the last training"
