@@ -217,6 +217,9 @@ class Transfers:
         size = piece_size(total, self._rates.get(index, 0.0))
         if not asked:
             return Wanted(offset=done, size=size)
+        # A new sender's first piece may have waited for its round, so the second tells its rate.
+        if index not in self._totals and done <= LEAST_PIECE:
+            return None
         offset = asked[-1].wanted.offset + asked[-1].wanted.size
         most = AHEAD if done else AHEAD // 2
         has_room = len(asked) < most and offset + size - done <= MOST_PIECE
