@@ -181,8 +181,9 @@ async def test_a_crash_before_the_checkpoint_forgets_no_training(tmp_path, kind,
         await site.kill_before_checkpoint(300)
         assert newest_round(site.state) == t - 1
         site.start()
-        await world.until(lambda: site.round >= t)
-        (row,) = (own for own in read_metrics(site.state) if own.t == t)
+        await world.until(lambda: len(read_metrics(site.state)) >= t and site.round >= t)
+        row = read_metrics(site.state)[t - 1]
+        assert row.t == (t + 1 if kind == "sums" else t)  # the mean of round t is gone by now
         # A coordinator has the model already. Among peers the round trains a second one.
         assert row.metrics["train_counted"] == (t if kind == "fedavg" else t + 1)
 

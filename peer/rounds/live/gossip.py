@@ -311,7 +311,8 @@ class GossipRounds(LiveRounds):
                 case program.PullNewest(front, sources) if self.plan.by_sums:
                     await self._skip_to(front + 1)
                     found = await self.service.newest(sources, self._work.learner.manifest)
-                    answer = found, await self._reached()
+                    # Those that have begun the next round may need this peer for its mean.
+                    answer = found, [*map(self._front_by, await self._progress())]
                 case program.PullNewest(front, sources):
                     await self._skip_to(front + 1)
                     self.snapshots.is_catching_up = True
