@@ -12,6 +12,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
+from contextvars import ContextVar
 from functools import cache
 from typing import TYPE_CHECKING, Final, TypeVar
 
@@ -35,18 +36,46 @@ _VIEW = threading.Event()
 """Set while a live view draws the bars: two displays would erase each other."""
 
 
+_ON_TRAINING: ContextVar[Callable[[int], None] | None] = ContextVar("on training", default=None)
+
+
+@contextmanager
+def watching_trainings(count: Callable[[int], None]) -> Iterator[None]:
+    """Tell `count` the index of the site whenever a network has had a round in the block."""
+    token = _ON_TRAINING.set(count)
+    try:
+        yield
+    finally:
+        _ON_TRAINING.reset(token)
+
+
+def note_training(index: int) -> None:
+    """Say that a network of site `index` has had a round; see `watching_trainings`."""
+    if (count := _ON_TRAINING.get()) is not None:
+        count(index)
+
+
 @cache
 def bars() -> Progress:
-    """Return the bars of the passes that are running."""
+    """Return the bars of the passes that are running. A task with the field `amount` shows that
+    text in place of its count and its time."""
     from rich import progress
+    from rich.text import Text
 
     from peer.text.console import Console
+
+    count, remaining = progress.MofNCompleteColumn(), progress.TimeRemainingColumn()
+
+    class Amount(progress.ProgressColumn):
+        def render(self, task: progress.Task) -> Text:
+            if "amount" in task.fields:
+                return Text(task.fields["amount"])
+            return Text.assemble(count.render(task), " ", remaining.render(task))
 
     return progress.Progress(
         progress.TextColumn("{task.description}", markup=False),
         progress.BarColumn(),
-        progress.MofNCompleteColumn(),
-        progress.TimeRemainingColumn(),
+        Amount(),
         console=Console(stderr=True),
         transient=True,
         redirect_stdout=False,

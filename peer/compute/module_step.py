@@ -14,13 +14,15 @@ from peer.compute.steps import Step
 from peer.plan import Plan
 
 
-def module_step(module: Any, batches: Any, t: int, *, setting: Setting | None = None) -> None:
-    """Train a module in round t by its `training_step`: a LightningModule under its Trainer."""
+def module_step(
+    module: Any, batches: Any, t: int, *, setting: Setting | None = None
+) -> dict[str, Any]:
+    """Train a module in round t by its `training_step`: a LightningModule under its Trainer.
+    Return the round's losses as `loss`, and what the module has logged."""
     setting = setting or Setting()
     if library_of(module) is None and setting.trainer is None:
-        plain_step(module, batches, t)
-    else:
-        lightning_step(module, batches, t, setting=setting)
+        return plain_step(module, batches, t)
+    return lightning_step(module, batches, t, setting=setting)
 
 
 def setting_for(plan: Plan, train: Any, validation: Any = None, datamodule: Any = None) -> Setting:

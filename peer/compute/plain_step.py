@@ -30,8 +30,8 @@ class _StepCount:
         self.steps = state["steps"]
 
 
-def plain_step(module: Any, batches: Any, t: int) -> None:
-    """Train a module in round t."""
+def plain_step(module: Any, batches: Any, t: int) -> dict[str, Any]:
+    """Train a module in round t, and return the losses of its batches as `loss`."""
     if not hasattr(module, _KEPT):
         setattr(module, _KEPT, (*_configured(module), _StepCount()))
     optimisers, schedules, count = getattr(module, _KEPT)
@@ -51,6 +51,7 @@ def plain_step(module: Any, batches: Any, t: int) -> None:
     _hook(module, "on_train_epoch_end")
     if is_automatic:
         _advance(schedules, "epoch", t, losses)
+    return {"loss": losses}
 
 
 def _optimise(module: Any, optimisers: list[Any], batch: Any, number: int, t: int) -> Any:

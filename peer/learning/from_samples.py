@@ -27,6 +27,7 @@ from peer.learning.training import sklearn_learner
 from peer.learning.training.budget import Budget
 from peer.learning.training.recipe import SiteRecipe
 from peer.learning.training.tasks import output_count, task_for, task_of
+from peer.learning.training.validation_samples import with_held_out
 from peer.learning.trial import initial_vector, try_learner
 from peer.plan import Plan, TrainingPlan
 from peer.plan.catalog import CUSTOM, LANGUAGE_MODEL, model_of
@@ -91,6 +92,7 @@ def read_site(site: Site, sources: Sources) -> Reading:
     share = deal(
         dataset, plan, index, own=own, poison=site.poison, cluster=site.cluster, part=site.part
     )
+    share = with_held_out(share, plan, index)
     card = replace(card_of(plan, dataset, sources), site=dataset.site_table_of(index))
     make = partial(
         _learner,

@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import cached_property
 from types import MappingProxyType
-from typing import Any, NamedTuple, Protocol, Self, TypeVar, runtime_checkable
+from typing import Any, NamedTuple, Protocol, Self, TypeVar, cast, runtime_checkable
 
 import numpy as np
 import numpy.typing as npt
@@ -603,6 +603,19 @@ class Wrapper:
     def evaluate(self, model: Vector) -> Scores:
         """Return the scores of `model` [e] on the peer's own test set."""
         return self.whole.evaluate(model)
+
+    def evaluate_on(self, model: Vector, x: npt.NDArray[Any], y: npt.NDArray[Any]) -> Scores:
+        """See `WithOtherTests`, which `whole` must be."""
+        return cast(WithOtherTests, self.whole).evaluate_on(model, x, y)
+
+    @property
+    def measures_itself(self) -> bool:
+        """Whether the user's `evaluate` scores its models, and so gives `validation_scores`."""
+        return isinstance(self.whole, Wrapper) and self.whole.measures_itself
+
+    def validation_scores(self, model: Vector) -> Scores | None:
+        """Return the user's scores of `model` [e] on the validation loader; None without any."""
+        return self.whole.validation_scores(model) if isinstance(self.whole, Wrapper) else None
 
     def predict(self, model: Vector, inputs: npt.NDArray[Any]) -> npt.NDArray[Any]:
         """Return the prediction [m] of each input [m, ...]."""

@@ -210,6 +210,10 @@ class PartlyPersonal(Wrapper):
         """Return the scores of `model` [e] on the peer's own test set."""
         return self.whole.evaluate(self.joined(model))
 
+    def validation_scores(self, model: Vector) -> Scores | None:
+        """See `Wrapper`."""
+        return super().validation_scores(self.joined(model))
+
     def evaluate_on(self, model: Vector, x: npt.NDArray[Any], y: npt.NDArray[Any]) -> Scores:
         """Return the scores of `model` [e] on inputs [m, *shape] with labels [m, ...]."""
         return cast(WithOtherTests, self.whole).evaluate_on(self.joined(model), x, y)

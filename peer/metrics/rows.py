@@ -10,6 +10,7 @@ from typing import Annotated, Any, Literal
 from pydantic import BaseModel, ConfigDict, Field
 
 from peer.metrics.difference import Overall
+from peer.metrics.learning import Learning
 from peer.metrics.verdict import OMITTED_IF_NONE, Verdict
 from peer.plan import Plan
 from peer.plan.methods import traits_of
@@ -89,6 +90,9 @@ class MetricRow(_Row):
     scored_samples: Annotated[int | None, OMITTED_IF_NONE] = Field(
         default=None, description="the size of that test set, where it is known"
     )
+    learning: Annotated[Learning | None, OMITTED_IF_NONE] = Field(
+        default=None, description="the figures of its training and of its validation samples"
+    )
     bag_size: int | None = None
     """The number of peers in its bag."""
     payload_sent: int = 0
@@ -137,12 +141,14 @@ class MetricRow(_Row):
     def impersonal(self) -> MetricRow:
         """Return the row without what tells of the peer's samples, for those who may not know."""
         hidden = ("accuracy", "loss", "scored_samples", "verdict", "by_app", "on_common_test")
-        return self.model_copy(update={**dict.fromkeys(hidden), "metrics": {}})
+        return self.model_copy(update={**dict.fromkeys(hidden), "metrics": {}, "learning": None})
 
     def for_others(self, plan: Plan) -> MetricRow:
         """Return the row as it may leave the device under a plan. The time of a training tells the
         number of samples, which sums are to hide, too."""
-        row = self.model_copy(update={"scored_samples": None})  # nobody else needs it
+        learning = self.learning and self.learning.for_others()
+        # Nobody else needs the number of test samples.
+        row = self.model_copy(update={"scored_samples": None, "learning": learning})
         row = row.impersonal() if plan.hides_scores else row
         hidden = {"seconds": Seconds(), "diverged": False, "notes": {}}
         return row.model_copy(update=hidden) if plan.by_sums else row

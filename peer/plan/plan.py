@@ -76,6 +76,8 @@ class Plan(PlanMeaning):
             raise ValueError('epsilon is the noise of sums: it needs share = "sums"')
         if self.epsilon and self.privacy.enabled:
             raise ValueError("epsilon and privacy.noise both add noise: leave out one of them")
+        if self.training.hold_out and self.has_noise:
+            raise ValueError("epsilon does not cover training.hold_out: leave that out")
         if self.by_sums and self.method not in BY_SUMS and not self.traits.is_alone:
             raise ValueError(
                 f'{self.method} needs single models, which share = "sums" does not send: the '

@@ -77,7 +77,7 @@ _KEYS_BY_EFFECT: Final = {
         matching="loss_samples weighting proximal",
         defence="gate gate_samples gate_share gate_ratio gate_margin",
         training="optimiser epochs lr lr_decay momentum weight_decay statistics personal prior "
-        "fine_tune eps cosine",
+        "fine_tune eps cosine hold_out",
         final="blend sums single_network verdict",
     ),
 }

@@ -20,6 +20,7 @@ from peer.learning.training.budget import Budget, SharedBudget
 from peer.learning.trial import APP_HINT, SCALE_HINT
 from peer.metrics.difference import Overall
 from peer.metrics.headline import ACCURACY, headline_of
+from peer.metrics.learning import Learning
 from peer.metrics.rows import (
     MetricRow,
     Seconds,
@@ -278,6 +279,7 @@ class Recorder:
         t: int,
         *,
         scores: Scores,
+        learning: Learning | None,
         neighbours: Sequence[int],
         bag: frozenset[int],
         clock: Stopwatch,
@@ -296,6 +298,7 @@ class Recorder:
         row = MetricRow(
             **place,
             **columns_of(scores),
+            learning=learning,
             **precision_and_recall(self.plan.method, bag, neighbours, self.index, self.clusters),
             bag_size=len(bag),
             **self._byte_counts(),

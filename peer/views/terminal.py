@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Self, TextIO
 
 from peer.base.progress import bars, drawn_by_view, tell
 from peer.metrics import app_text
+from peer.metrics.curves import learning_texts
 from peer.metrics.formatting import (
     CLUSTER_COLOURS,
     columns_of,
@@ -157,6 +158,7 @@ def round_line(plan: Plan, row: MetricRow) -> str:
         parts.append(headline.text(headline.of(row)))
     if row.t >= plan.last and (balanced := balanced_beside(plan, row)) is not None:
         parts.append(BALANCED_ACCURACY.text(balanced))
+    parts += learning_texts(row, headline)
     if row.bag_size is not None:
         parts.append(f"partners {row.bag_size}")
     if row.precision is not None:
@@ -206,8 +208,9 @@ class Throttle:
 class RoundLog:
     """Logs some of the finished rounds of a process's peers, so that one sees that they train.
 
-    A peer's last round, every tenth of the plan's rounds (of the first T, where they are open), any
-    that ends `LINE_SECONDS` or more after the peer's previous line, and the last before a pause.
+    A peer's first and last round, every tenth of the plan's rounds (of the first T, where they are
+    open), any that ends `LINE_SECONDS` or more after its previous line, and the last before a
+    pause.
     Replicas go in step, so the lowest index speaks for all until the last of the plan's rounds.
     """
 
@@ -221,7 +224,7 @@ class RoundLog:
         self._speaker = min(self._speaker, row.index)
         if row.index != self._speaker and row.t != planned:
             return
-        due = row.t == planned or (row.t < planned and row.t % max(1, planned // LINES) == 0)
+        due = row.t in (1, planned) or (row.t < planned and row.t % max(1, planned // LINES) == 0)
         self._lines.after_round(row.index, lambda: log.info(round_line(plan, row)), due=due)
 
 
@@ -241,8 +244,9 @@ class PeerView(LiveView):
 
         # Nothing until then: what the peer waits for is in the log.
         line = round_line(*self._latest) if self._latest else ""
-        # A line with balanced accuracy or an app's metrics is long, and must show all of it.
-        is_long = BALANCED_ACCURACY.title in line or (self._latest and self._latest[1].by_app)
+        # A line with balanced accuracy or further figures is long, and must show all of it.
+        row = self._latest[1] if self._latest else None
+        is_long = BALANCED_ACCURACY.title in line or (row and (row.by_app or row.learning))
         return Text(line, no_wrap=not is_long, overflow="ellipsis")
 
 

@@ -174,6 +174,9 @@ def report(
         print(file)
 
 
+_LISTED_RUNS = 20
+
+
 class ExportKind(StrEnum):
     """What a run is exported to."""
 
@@ -186,7 +189,7 @@ class ExportKind(StrEnum):
 
 @app.command()
 def export(
-    run: Annotated[Path, typer.Argument(help="Run directory, or the folder of simulate sites.")],
+    run: Annotated[Path, typer.Argument(help="A run directory, or a folder with several.")],
     *,
     to: Annotated[ExportKind, typer.Option(help="A table, or a tracker.")],
     out: Annotated[
@@ -194,33 +197,30 @@ def export(
         typer.Option(help="File of a table; folder, URI or project of a tracker.", metavar="PLACE"),
     ] = None,
 ) -> None:
-    """Write a run's metrics for other tools: a table, or a run of a tracker."""
-    from peer.storage.run_directory import METRICS
+    """Write the metrics of a folder's runs for other tools: a table, or runs of a tracker."""
     from peer.views.tracking.exports import TABLES, track_run, write_table
-    from simulations.experiments.sites.folder import first_run_of_sites
+    from simulations.running.folders import runs_within
 
-    given = run
-    if not (run / METRICS).exists():
-        if (first := first_run_of_sites(given)) is None:
-            hint = "give the --out of simulate run or simulate sites"
-            raise UserError(f"{given} is no run directory", hint)
-        run = first
-        print(f"of the runs in {given}, this is that of the first method and seed: {run}")
+    runs = runs_within(run)
     if to.value in TABLES:
-        file = Path(out) if out else given / f"metrics.{to.value}"
-        print(f"wrote {write_table(run, file, to.value)} rows to {file}")
+        file = Path(out) if out else run / f"metrics.{to.value}"
+        print(f"wrote {write_table(runs, file, to.value)} rows to {file}")
         return
     if out is None:
         raise UserError(f"where is the tracker, {to.value}?", "give --out: folder, URI or project")
     target = Target.parse(f"{to.value}:{out}")  # as a text, it has no password
-    if track_run(run, [target]):
-        raise FederationError(f"{target} has not received the whole run")
-    print(f"put {run} into {target}")
+    for folder in runs:
+        if track_run(folder, [target]):
+            raise FederationError(f"{target} has not received the whole run")
+        print(f"put {folder} into {target}")
 
 
 @app.command()
 def view(
-    runs: Annotated[list[Path], typer.Argument(help="Run directories: one, or two side by side.")],
+    runs: Annotated[
+        list[Path],
+        typer.Argument(help="Run directories: one, or two side by side. Or a folder with several."),
+    ],
     web: Annotated[
         str, typer.Option(help="Address of the page.", metavar="HOST:PORT")
     ] = "127.0.0.1:7780",
@@ -231,12 +231,15 @@ def view(
     from peer.cli.observe import show_page
     from peer.cli.process import end_on_signal
     from peer.observing.directories import Directories
-    from peer.storage.run_directory import find_runs
+    from simulations.running.folders import runs_within
 
-    found = [run for given in runs for run in (find_runs(given) or [given])]
-    if len(found) > 2:
-        names = ", ".join(str(run) for run in found[:6])
-        raise UserError(f"{len(found)} runs, and a page shows two", f"name two of {names}")
+    if len(runs) > 2:
+        raise UserError(f"{len(runs)} runs, and a page shows two", "name one or two")
+    within = [*map(runs_within, runs)]
+    found = within[0][:2] if len(runs) == 1 else [of_folder[0] for of_folder in within]
+    if others := [str(run) for of_folder in within for run in of_folder if run not in found]:
+        print(f"showing {' and '.join(map(str, found))}; to see others, name one or two of them:")
+        print("\n".join(f"  {run}" for run in others[:_LISTED_RUNS]), flush=True)
     configure_logging("text")
     end_on_signal(show_page([Directories([run]) for run in found], web, web_token))
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Mapping, Sequence
+from contextlib import ExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -28,12 +29,10 @@ from simulations.cli.options import (
     app,
     import_methods,
 )
-from simulations.experiments.sites import DEFAULT_METHODS
+from simulations.experiments.sites import DEFAULT_METHODS, PREPARING
 
 if TYPE_CHECKING:
-    from simulations.experiments.sites.experiment import Experiment
-    from simulations.experiments.sites.folder import SitesFolder
-    from simulations.running.workers import Workers
+    from simulations.experiments.sites.findings import Findings
 
 _METHODS = ",".join(DEFAULT_METHODS)
 
@@ -81,7 +80,11 @@ def sites(
     direction: Direction = None,
     split: table.SplitFlags,
     methods: Annotated[
-        str, typer.Option(help="Methods, separated by commas; the written plan has the first.")
+        str,
+        typer.Option(
+            help="Methods, separated by commas; the written plan has the first. Or a TOML file "
+            "with a table of keys for each name, to compare settings."
+        ),
     ] = _METHODS,
     share: table.Share = None,
     epsilon: table.Epsilon = None,
@@ -93,23 +96,23 @@ def sites(
     dialect: table.DialectFlags,
 ) -> None:
     """Run one peer per site of your data, and compare with training alone and with pooling."""
+    from peer.runtime.python.progress import call_progress
     from simulations.running.workers import Workers
 
     import_methods(modules)
     # The workers come first, so that they load their libraries while this process loads its own.
-    with Workers(modules or ()) as workers:
+    with Workers(modules or ()) as workers, ExitStack() as showing:
+        progress = showing.enter_context(call_progress(PREPARING))
         from peer.data.dataset.dialect import Dialect
         from peer.data.pretrained.base import planned_model
         from peer.runtime.python.objects import sources_of
-        from simulations.experiments.grid import parse_list, parse_seeds, parse_single
+        from simulations.experiments.grid import parse_seeds, parse_single
         from simulations.experiments.sites import planning
         from simulations.experiments.sites.folder import SitesFolder, check_out, kept_in
         from simulations.running.jobs import on_ctrl_c
         from simulations.running.maker import ComputeOptions
-        from simulations.running.study import check_methods
 
-        names = parse_list(methods)
-        check_methods(names)
+        names = _methods_of(methods)
         numbers = parse_seeds(seeds)
         changes: dict[str, Any] = {"rounds": rounds, "task.metric": metric}
         changes["model"] = planned_model(model)
@@ -137,7 +140,7 @@ def sites(
         sources = sources_of(data, options, model=model, task=task, step=train, evaluate=evaluate)
         with on_ctrl_c(lambda: kept_in(out)), table.in_terms_of_flags() as notes:
             from peer.learning.kinds.decision import with_measure
-            from simulations.experiments.sites.experiment import Experiment
+            from simulations.experiments.sites.experiment import Audience, Experiment
 
             sources = with_measure(
                 sources, metric=changes["task.metric"], device=device.resolved, names_metric=True
@@ -152,32 +155,43 @@ def sites(
             )
             compute = ComputeOptions(sources=sources, device=device.resolved)
             folder = SitesFolder(out, compute, overwrite=overwrite)
-            _run_and_print(experiment, folder, workers, notes)
+            audience = Audience(notes, progress=progress, introduce=_introduce)
+            findings = experiment.run(out, lambda _work: workers, audience, folder)
+            showing.close()
+            _print_result(findings, out, notes)
 
 
-def _run_and_print(
-    experiment: Experiment, folder: SitesFolder, workers: Workers, notes: Sequence[str]
-) -> None:
-    from simulations.experiments.sites.experiment import Audience, run_summaries
+def _methods_of(given: str) -> list[str] | dict[str, Any]:
+    """Return the names in --methods, or the keys by name in its file. Raises UserError."""
+    from peer.base.files.user_files import parse_toml, text_of
+    from simulations.experiments.grid import parse_list
+    from simulations.running.study import check_methods
+
+    if not given.lower().endswith(".toml"):
+        check_methods(names := parse_list(given))
+        return names
+    try:
+        return parse_toml(text_of(Path(given), "the methods"))
+    except ValueError as error:
+        raise UserError(f"{given} is not valid TOML: {error}") from None
+
+
+def _introduce(lines: Sequence[str]) -> None:
+    from peer.runtime.python.progress import without_bars
+    from simulations.reports.tables import make_console
+
+    with without_bars():
+        make_console().out(*lines, sep="\n")
+
+
+def _print_result(findings: Findings, out: Path, notes: Sequence[str]) -> None:
+    from simulations.experiments.sites.experiment import run_summaries
     from simulations.experiments.sites.folder import written_line
     from simulations.experiments.sites.terminal import print_findings
     from simulations.reports.tables import make_console
     from simulations.running.divergence import tell_divergence
-    from simulations.running.jobs import progress_bar
 
-    out = folder.out
-    console = make_console()
-    with progress_bar(console, None, "steps", what="training", transient=True) as update:
-
-        def count_steps(done: float, total: float) -> None:
-            if done == int(done):  # the rounds within a step are not counted
-                update(completed=int(done), total=total)
-
-        audience = Audience(
-            notes, progress=count_steps, introduce=lambda lines: console.out(*lines, sep="\n")
-        )
-        findings = experiment.run(out, lambda _work: workers, audience, folder)
-    print_findings(findings, notes, console)
+    print_findings(findings, notes, make_console())
     print(f"\n{written_line(out)}")
     tell_divergence(run_summaries(out))
 

@@ -28,6 +28,7 @@ from peer.learning.learner import (
     restore,
 )
 from peer.learning.training.budget import spent_by
+from peer.learning.watching import learning_of
 from peer.metrics.rows import TrueClusters, precision_and_recall_of_counts
 from peer.network.wire.fields import Task, Work
 from peer.network.wire.vectors import WIDTH
@@ -306,6 +307,7 @@ class CentralPopulation(Population):
             "index": i,
             "cluster": self.plan.true_cluster(i),
             **columns_of(scores),
+            "learning": learning_of(self.plan, self.clients.learners[i], self.exported[i], self.t),
             "bag": sorted(bag),
             "bag_size": members.total() - 1,
             "neighbours": neighbours,

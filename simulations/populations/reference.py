@@ -18,10 +18,12 @@ from peer.learning.idle import tensors_for_file
 from peer.learning.kinds.kind import kind_of
 from peer.learning.learner import Learner, LocalState, Scores, Vector, enter_round
 from peer.learning.training.budget import spent_by
+from peer.learning.watching import learning_of
 from peer.matching.abilities import runs_algorithm
 from peer.matching.accounts import Account
 from peer.matching.base import PulledModels
 from peer.matching.graphs import RoundGraphs
+from peer.metrics.learning import Learning
 from peer.network.wire.changes import Packed
 from peer.network.wire.named_arrays import Arrays, size_of
 from peer.network.wire.quantisation import Rounded
@@ -152,11 +154,15 @@ class ReferencePopulation(Lockstep):
         hold_race(self.plan, among(self.learners), present)
         renew_sums(self.plan, self.t + 1, among(self.learners), self.threat)
         rows = super().step(evaluate=evaluate)
-        for row in rows:
+        for row, peer in zip(rows, self.present, strict=True):
+            row["learning"] = self._learning_of(peer)
             row["notes"] |= notes_of_recipe(self.plan, self.t, among(self.learners), row["index"])
             if self._is_on_graphs:
                 row["weights"] = self.peers[row["index"]].applied
         return rows
+
+    def _learning_of(self, peer: LocalWork, /) -> Learning | None:
+        return learning_of(self.plan, peer.learner, peer.state.exported, self.t)
 
     def _advance(self, programs: Sequence[Program], answers: Sequence[object]) -> list[Any]:
         return [*map(LocalWork.advance, self.present, programs, answers)]

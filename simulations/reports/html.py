@@ -78,6 +78,10 @@ class Page:
     """Whether these groups come from bags, and not from sums."""
     groups_answer: str = ""
     """What the top of the page says of them: many sites' verdicts push that section far down."""
+    curves: str = ""
+    """The HTML of `curves_figure`."""
+    on_rounds: Sequence[str] = ()
+    """Sentences on whether the rounds were too few or too many."""
     by_size: str = ""
     """The HTML of `scores_by_size`."""
     by_size_caption: str = ""

@@ -17,6 +17,7 @@ from peer.base.files.atomic import write_atomically
 from peer.errors import UserError
 from peer.metrics import app_text, group_text
 from peer.metrics.bag_groups import shows_bag_groups
+from peer.metrics.curves import Line, curves_of, rounds_sentence
 from peer.metrics.formatting import human_bytes
 from peer.metrics.found_groups import has_planted_groups
 from peer.metrics.headline import Headline, headline_in, headline_of, scores_in
@@ -37,6 +38,7 @@ from peer.storage.run_directory import (
 from peer.storage.runs.merging import merge
 from peer.storage.runs.rows import read_metrics, read_topology
 from peer.storage.runs.summary import summarise
+from peer.views.curves import curves_figure
 from simulations.reports.collection import is_collection, read_collection, setting_name
 from simulations.reports.curves import Measure, over_rounds
 from simulations.reports.devices import as_run, is_open, notes_of
@@ -136,7 +138,10 @@ def _report_run(run: Path, animate: bool) -> list[Path]:
     found = groups_among([run])
     formed = bag_groups_of(run) if found is None and shows_bag_groups(stated) else None
     verdicts = verdict_table(stated, rows, topology)
+    line = Line(plan.method, curves_of(rows), plan)
     page = Page(
+        curves=curves_figure([line], headline_of(plan), plan.name_of),
+        on_rounds=[*filter(None, [rounds_sentence(line, headline_of(plan))])],
         title=f"{plan.name}: {plan.method}",
         opening=replace(result_in(run), is_finished=is_finished).sentence,
         lead=_lead(plan),

@@ -231,8 +231,10 @@ class PopulationMaker:
         threat = self.compute.threat_to(plan)
         if self.compute.reference or self.compute.needs_learners or is_algorithm(plan.method):
             return self._of_learners(plan, threat)
-        if plan.tailors_rounds:  # the engine averages whole models only
-            warn_once("a tailored plan of auto trains one peer at a time, in this process")
+        # The engine averages whole models only, and scores no validation samples.
+        if plan.tailors_rounds or plan.training.hold_out:
+            cause = "a tailored plan of auto" if plan.tailors_rounds else "training.hold_out"
+            warn_once(f"{cause} trains one peer at a time, in this process")
             return self._of_learners(plan, threat)
         from simulations.engine.estimate import check_memory
         from simulations.populations.stacked import StackedPopulation

@@ -19,7 +19,7 @@ from simulations.running.runner import run_jobs
 
 def needs_one_node(plan: Plan, compute: ComputeOptions) -> bool:
     """Tell whether peers train without the engine, of which shards are parts. Raises UserError."""
-    if compute.needs_learners or plan.groups_by_gain:
+    if compute.needs_learners or plan.groups_by_gain or plan.training.hold_out:
         return True
     compute.check(plan)
     rows = unread(load_data(plan, compute.sources, shared=True).train_x)

@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import FIRST_COMPLETED, BrokenExecutor, Future, ProcessPoolExecutor, wait
 from contextlib import contextmanager
 from functools import cache, partial
+from itertools import chain
 from multiprocessing import forkserver
 from types import ModuleType
 from typing import Any, NamedTuple, Self
@@ -40,6 +41,7 @@ _COPIES_IN_A_WORKER = 3
 _KEEP_FREED_MEMORY = {"MALLOC_MMAP_THRESHOLD_": str(2**25), "MALLOC_TRIM_THRESHOLD_": str(2**27)}
 """For glibc. New pages for each temporary array cost more than the arithmetic on it."""
 _POLL_SECONDS = 0.5
+_NO_JOB = ""
 _LIBRARIES = "simulations.running.libraries"
 _FOR_TABLES = ("sklearn.ensemble",)
 _SERVER: Any = forkserver._forkserver
@@ -108,6 +110,11 @@ class Workers:
         start_method = multiprocessing.get_start_method(allow_none=True)
         return ProcessPoolExecutor(self._count, context, _start, (self._modules, start_method))
 
+    @property
+    def count(self) -> int:
+        """How many jobs run at the same time."""
+        return 1 if self.in_process else self._count
+
     def __enter__(self) -> Self:
         return self
 
@@ -145,6 +152,14 @@ class Workers:
         """Do as `run` does, and warn of each job's notes before its result is yielded."""
         noting = {name: partial(with_notes, job) for name, job in jobs.items()}
         return _after_notes(self.run(noting))
+
+    def begun(self, jobs: Mapping[str, Callable[[], Any]]) -> Iterator[tuple[str, Any]]:
+        """Do as `results_of` does, but let the workers begin at once. Jobs that run in this process
+        wait until their results are asked for."""
+        results = self.results_of({_NO_JOB: int, **jobs})
+        # Whoever asks for the first result sends all jobs.
+        first = [] if self.in_process else [next(results)]
+        return (outcome for outcome in chain(first, results) if outcome[0] != _NO_JOB)
 
     def map_elsewhere(
         self, function: Callable[[Any], Any], items: Mapping[str, Any], waiting: Callable[[], None]

@@ -137,7 +137,7 @@ def _learning(
 ) -> AbstractContextManager[DeferredTraining]:
     from simulations.scenarios.virtual.deferred_training import EngineLearning
 
-    if compute.needs_learners:
+    if compute.needs_learners or scenario.plan.training.hold_out:
         return nullcontext(SerialLearning(scenario, compute))
     return EngineLearning(scenario, compute, workers=workers)
 

@@ -102,7 +102,7 @@ def test_the_metrics_of_an_exported_run(tmp_path):
     with RunWriter(tmp_path / "run", site_plan()) as writer:
         row = MetricRow(t=1, index=0, metrics={FORMULA: -1.5, HOSTILE: 2.0})
         writer.append(row, TopologyRow(t=1, index=0, neighbours=[], bag=[]))
-    write_table(tmp_path / "run", tmp_path / "table.csv", "csv")
+    write_table([tmp_path / "run"], tmp_path / "table.csv", "csv")
     assert check_outputs(tmp_path) == {".csv"}
     assert "-1.5" in rows_of(tmp_path / "table.csv")[1]
 

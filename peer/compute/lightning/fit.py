@@ -29,12 +29,13 @@ KEPT: Final = "_fit"
 """The attribute under which a module has its `Fit`."""
 
 
-def lightning_step(module: Any, batches: Any, t: int, *, setting: Setting) -> None:
-    """Train a LightningModule for one epoch, that of round t. Raises whatever its Trainer does."""
+def lightning_step(module: Any, batches: Any, t: int, *, setting: Setting) -> dict[str, Any]:
+    """Train a LightningModule for one epoch, that of round t. Return the losses of its batches as
+    `loss`, and what it has logged. Raises whatever its Trainer does."""
     if vars(module).get(KEPT) is None:
         vars(module)[KEPT] = Fit(module, batches, setting)
-    if not ONLY_MAKES.get():
-        vars(module)[KEPT].train(batches, t)
+    fit: Fit = vars(module)[KEPT]
+    return {} if ONLY_MAKES.get() else fit.train(batches, t)
 
 
 def _is_users_checkpoint(callback: Any, kinds: Any) -> bool:
@@ -103,6 +104,8 @@ class Fit:
             )
             if any(_is_users_checkpoint(own, library_of(module).callbacks) for own in callbacks):
                 warn_once("Lightning's ModelCheckpoint is left out; panmesh stores the models")
+            noting = library_of(module).callbacks.LambdaCallback(on_train_batch_end=self._note_loss)
+            trainer.callbacks.append(noting)
             if validation is None:
                 self._do_without_validation()
             module.zero_grad()
@@ -123,8 +126,9 @@ class Fit:
         reloads = self._datamodule is not None and self._trainer.reload_dataloaders_every_n_epochs
         return self._datamodule if reloads else as_one_loader(batches)
 
-    def train(self, batches: Any, t: int) -> None:
-        """Run the epoch of round t. One after `max_epochs` runs even if a callback has stopped."""
+    def train(self, batches: Any, t: int) -> dict[str, Any]:
+        """Run the epoch of round t, and return what `lightning_step` does. An epoch after
+        `max_epochs` runs even if a callback has stopped."""
         trainer, module = self._trainer, self._module
         loop = trainer.fit_loop
         for counts in (loop.epoch_progress.total, loop.epoch_progress.current):
@@ -139,14 +143,17 @@ class Fit:
                     "Lightning's Trainer has stopped, as by EarlyStopping or max_steps, so a "
                     "network is only averaged in the remaining rounds"
                 )
-                return
+                return {}
             self._run_epoch(batches, t)
+            returned = {**trainer.callback_metrics}
+            returned |= {"loss": [*self._losses]} if self._losses else {}
             # A callback may add epochs, as weight averaging does for BatchNorm's statistics.
             while t == self._rounds and not loop.done:
                 self._run_epoch(batches, loop.epoch_progress.current.processed + 1)
             if is_planned and loop.done:
                 self._end()
         self._modes = [part.training for part in module.modules()]
+        return returned
 
     def _run_epoch(self, batches: Any, t: int) -> None:
         trainer = self._trainer
@@ -198,8 +205,6 @@ class Fit:
                 "without a validation loader, EarlyStopping sees only what training_step logs"
             )
         if any(config.reduce_on_plateau for config in trainer.lr_scheduler_configs):
-            callbacks = library_of(self._module).callbacks
-            trainer.callbacks.append(callbacks.LambdaCallback(on_train_batch_end=self._note_loss))
             trainer.fit_loop.epoch_loop._get_monitor_value = self._monitored
 
     def _note_loss(self, _trainer: Any, _module: Any, outputs: Any, *_: Any) -> None:

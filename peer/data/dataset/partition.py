@@ -40,6 +40,13 @@ class Ties(NamedTuple):
 UNTIED = Ties()
 
 
+class LabelledSamples(NamedTuple):
+    """Inputs [m, *shape] with their labels [m, ...]."""
+
+    x: Array
+    y: Array
+
+
 @dataclass(frozen=True)
 class PeerData:
     """One peer's data: inputs [m, *shape], scaled float32 or token ids int32; labels as
@@ -82,6 +89,8 @@ class PeerData:
     """The samples of the user's validation loader, in a random order. They are the last ones of
     `train_x`, and are never trained on. Empty where a step gets a loader of which nothing can be
     taken out; None where the plan draws validation samples from the others."""
+    held: LabelledSamples | None = None
+    """What `training.hold_out` has taken from the training samples."""
 
     @property
     def ties(self) -> Ties:
@@ -92,6 +101,11 @@ class PeerData:
     def can_validate(self) -> bool:
         """Whether a blend can have validation samples."""
         return self.validation is None or len(self.validation) > 0
+
+    @property
+    def has_validation_loader(self) -> bool:
+        """Whether the user has given the site's `validation` samples."""
+        return self.validation is not None and len(self.validation) > 0
 
     def without_validation(self) -> PeerData:
         """Return the data without the samples of a validation loader. `ties` stay as they are."""

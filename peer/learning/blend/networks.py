@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from functools import cached_property
+from operator import attrgetter
 from typing import TYPE_CHECKING, TypeVar, cast
 
 from peer.data.dataset.dataset import Array
@@ -18,6 +19,7 @@ from peer.learning.ending.network import (
     without_momentum,
     without_step,
 )
+from peer.learning.ending.recent import RecentAnswers
 from peer.learning.learner import LocalState, Vector, local_state, restore
 from peer.plan import Plan
 from peer.plan.catalog import HEAD
@@ -36,6 +38,7 @@ class Networks:
 
     def __init__(self, learner: TorchLearner | EstimatorLearner) -> None:
         self.learner = learner
+        self._recent: RecentAnswers[Array] = RecentAnswers(attrgetter("nbytes"))
         self._initial_integers = without_attributes(self._of_model())
 
     def initial(self) -> Network:
@@ -97,8 +100,17 @@ class Networks:
 
     def outputs(self, network: Network, x: Array) -> Array:
         """Return a network's raw outputs [m, k] of inputs x [m, ...]."""
-        with self._as(network):
-            return self.learner.outputs(network.vector, x)
+
+        def computed() -> Array:
+            with self._as(network):
+                return self.learner.outputs(network.vector, x)
+
+        state = without_step(local_state(self.learner)) | network.finished().local
+        return self._recent.of(Network(network.vector, state), x, computed).copy()
+
+    def forget_outputs(self) -> None:
+        """Free the outputs that it keeps so as not to compute them twice."""
+        self._recent.forget()
 
     def with_module_of(self, network: Network, use: Callable[[nn.Module], Item]) -> Item:
         """Return what a function makes of a torch learner's module, while that is a network."""

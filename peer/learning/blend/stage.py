@@ -150,6 +150,7 @@ class BlendStage(FinalStage[_Choice]):
     def fit(self, model: Vector, t: int) -> Vector:
         """Return `model` [e] after the training of round t, and keep up what goes beside it."""
         self._turns.give_back()
+        self._networks.forget_outputs()
         if self._plan.tailors_blend and self.validates and t == early_round(self._plan) + 1:
             self.progress.early = self._federated(kept(model)).finished().set_aside()
         if self.progress.must_weigh(self._plan, t) and not self._is_uncertain:

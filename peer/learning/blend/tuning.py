@@ -46,13 +46,18 @@ def tuned_heavily(networks: Networks, network: Network, plan: Plan) -> Network:
     plan = networks.plan_in_use(plan)
     samples = samples_per_round(plan, networks.learner.samples)
     steps = plan.training.steps or math.ceil(samples / plan.training.batch)
-    rounds = min(max(HEAVY_STEPS // steps, HEAVY_ROUNDS[0]), HEAVY_ROUNDS[-1])
-    # A short run stays short, and these rounds end before those that train on validation samples.
-    rounds = min(rounds, math.ceil(plan.rounds / 3))
+    rounds = heavy_rounds(plan, steps)
     for done in range(rounds):
         slowed = _at_rate(plan, HEAVY_RATE * (1 - done / rounds))
         network = networks.trained(network, slowed, range(done + 1, done + 2))
     return network
+
+
+def heavy_rounds(plan: Plan, steps: int) -> int:
+    """Return the rounds of `tuned_heavily`, each of which has so many `steps`."""
+    rounds = min(max(HEAVY_STEPS // steps, HEAVY_ROUNDS[0]), HEAVY_ROUNDS[-1])
+    # A short run stays short, and these rounds end before those that train on validation samples.
+    return min(rounds, math.ceil(plan.rounds / 3))
 
 
 def with_own_statistics(networks: Networks, network: Network, plan: Plan, index: int) -> Network:

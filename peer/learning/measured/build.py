@@ -38,6 +38,7 @@ from peer.learning.personal import with_personal
 from peer.learning.selection.stage import SelectionStage
 from peer.learning.training.own_step.step import check_plan_for_step
 from peer.learning.training.torch_learner import TorchLearner
+from peer.learning.training.validation_samples import held_count
 from peer.learning.trial import initial_vector
 from peer.plan import Plan
 from peer.wording import flag
@@ -51,7 +52,7 @@ def opaque_learner(site: Site, sources: Sources) -> tuple[Learner, ModelCard]:
     plan, index = site.plan, site.index
     check_plan_for_step(plan)
     torch.set_num_threads(site.threads)
-    loaders = site_loaders(sources, plan, index)
+    loaders = _with_held_out(site_loaders(sources, plan, index), plan, index)
     card = opaque_card(plan, sources)
     make_module = partial(opaque_module, card)
     place = find_device(site.device)
@@ -78,6 +79,20 @@ def opaque_learner(site: Site, sources: Sources) -> tuple[Learner, ModelCard]:
     return measured_learner(
         plan, sources, loaders, make, partial(Judge, make_module, device=place), held_out=held_out
     ), card
+
+
+def _with_held_out(loaders: Loaders, plan: Plan, index: int) -> Loaders:
+    """Return the loaders with some training samples as a validation loader, if the plan asks for
+    that and the site has none."""
+    if not plan.training.hold_out or loaders.validation is not None:
+        return loaders
+    rng = generator(plan.seed, Purpose.VALIDATION, index=index)
+    if (parts := divided_for_trial(loaders.train, rng, held_count)) is None:
+        warn_once(
+            "training.hold_out cannot divide a site's training data; give (train, validation, test)"
+        )
+        return loaders
+    return Loaders(*parts, loaders.test)
 
 
 def _size_of(module: nn.Module) -> int:

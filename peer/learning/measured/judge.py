@@ -22,6 +22,7 @@ from peer.data.dataset.dataset import Array
 from peer.errors import UserError
 from peer.learning.ending.lead import Lead, Spread
 from peer.learning.ending.network import Network
+from peer.learning.ending.recent import RecentAnswers
 from peer.learning.learner import ATTRIBUTES, LocalState, Manifest
 from peer.learning.measured.measure import Measure, Result
 from peer.learning.measured.parts import jackknives
@@ -55,7 +56,17 @@ class Judge:
         self._make = make
         self._manifest = manifest
         self._device = device
+        self._lasting_loaders: Sequence[Any] = ()
+        self._recent = RecentAnswers(_bytes_of)
         self._renew()
+
+    def remember_results_on(self, *loaders: Any) -> None:
+        """Measure no network twice on one of these loaders, until `forget_results`."""
+        self._lasting_loaders = loaders
+
+    def forget_results(self) -> None:
+        """Measure all networks anew."""
+        self._recent.forget()
 
     def _renew(self) -> None:
         self._module = placed(self._make(), self._device)
@@ -75,7 +86,12 @@ class Judge:
 
     def result(self, network: Network, loader: Any) -> Result:
         """Return what `evaluate` makes of a network on a loader. Raises UserError."""
-        return self.measure.of(self.module_of(network), loader)
+
+        def measured() -> Result:
+            return self.measure.of(self.module_of(network), loader)
+
+        is_lasting = any(loader is lasting for lasting in self._lasting_loaders)
+        return self._recent.of(network, loader, measured) if is_lasting else measured()
 
     def watched_result(
         self, network: Network, loader: Any, names: Collection[str], *, notes_calls: bool
@@ -137,6 +153,10 @@ class Judge:
             if np.isfinite(parts).all() and (parts != whole[:, None]).any():
                 return _jackknife(_first_minus_second(parts) * _stretch(whole, parts))
         return None
+
+
+def _bytes_of(result: Result) -> int:
+    return 0 if result.of_samples is None else result.of_samples.nbytes
 
 
 def _first_minus_second(rows: Array) -> Array:

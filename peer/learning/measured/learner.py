@@ -108,7 +108,9 @@ class Measured(Scored):
     def judge(self) -> Judge:
         """It is made late, since the layout may change until the learner is used."""
         assert self.measure is not None
-        return self._make_judge(self.manifest, self.measure)
+        judge = self._make_judge(self.manifest, self.measure)
+        judge.remember_results_on(self.loaders.validation, self.loaders.test)
+        return judge
 
     @cached_property
     def for_choices(self) -> Any:
@@ -128,6 +130,8 @@ class Measured(Scored):
         """Return `model` [e] after the training of round t. Raises UserError, also if the module
         needs something for its scores that no export can hold."""
         self.rest()
+        if "judge" in vars(self):  # a loader may give other samples in the next round
+            self.judge.forget_results()
         trained = self.whole.fit(model, t)
         self._has_diverged = not np.isfinite(trained).all()
         whole = self.whole
@@ -149,7 +153,8 @@ class Measured(Scored):
             return
         wanted = whole.with_trained_module(lambda module: measure.of(module, loader).merit)
         try:
-            found, again = (self.judge.result(self.network(trained), loader).merit for _ in "12")
+            modules = (self.judge.module_of(self.network(trained)) for _ in range(2))
+            found, again = (measure.of(module, loader).merit for module in modules)
         except EvaluationError:
             found = again = math.inf
         is_repeatable = found == again and math.isfinite(wanted)
@@ -178,6 +183,20 @@ class Measured(Scored):
         self._check_module(result, network, loader)
         scores = self.measure.scores(result)
         scores.samples = self._test_samples
+        return scores
+
+    def scores_on_validation(self, network: Network, /) -> Scores | None:
+        """See `Scored`. Between the rounds of `local`, which must equal the user's own loop,
+        nothing may touch what the loaders share."""
+        loader = self.loaders.validation
+        if self.measure is None or loader is None or self._plan.traits.is_alone:
+            return None
+        try:
+            scores = self.measure.scores(self.judge.result(network, loader))
+        except EvaluationError as error:  # it ends the run only where a choice needs it
+            warn_once(f"there is no validation score, since {error.message}")
+            return None
+        scores.samples = samples_given(loader)
         return scores
 
     def _result_noting_reads(self, network: Network, loader: Any) -> Result:

@@ -6,7 +6,7 @@ They leave out whole batches, or else whole samples of a plain DataLoader. None 
 from __future__ import annotations
 
 import copy
-from collections.abc import Container, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 from itertools import islice
 from typing import Any, Final
 
@@ -85,13 +85,16 @@ def half_of(loader: Any) -> Any:
     return SomeBatches(loader, count // 2)
 
 
-def divided_for_trial(loader: Any, rng: np.random.Generator) -> tuple[Any, Any] | None:
-    """Return a training loader without `HELD_SHARE` of its samples, and a loader of these; None if
-    it cannot be divided. Of any other iterable, nobody knows which samples a batch has."""
+def divided_for_trial(
+    loader: Any, rng: np.random.Generator, count_of: Callable[[int], int] | None = None
+) -> tuple[Any, Any] | None:
+    """Return a training loader without some of its samples, and a loader of these; None if it
+    cannot be divided. Of any other iterable, nobody knows which samples a batch has. `count_of`
+    says how many of so many samples are taken, by default their `HELD_SHARE`."""
     is_plain = _batches_single_samples(loader)
     is_list = isinstance(loader, list) and not any(map(_batches_single_samples, loader))
     count = length_of(loader.dataset if is_plain else loader) or 0
-    held_count = round(HELD_SHARE * count)
+    held_count = round(HELD_SHARE * count) if count_of is None else count_of(count)
     if not held_count or not (is_plain or is_list or is_dataset(loader) or is_array(loader)):
         return None
     order = np.arange(count)[::-1] if is_array(loader) else rng.permutation(count)

@@ -34,13 +34,16 @@ def divided(
     loaders. Otherwise the samples are held out for good by which the plan compares networks.
     """
     train = np.arange(len(data.without_validation().train_y))
+    loader = partial(_loader, data, size=plan.training.batch, device=device)
+    if data.held is not None:
+        sides = (data.train_x, data.train_y), data.held, (data.test_x, data.test_y)
+        return train, Loaders(*(loader(x, y) for x, y in sides))
     if is_as_given and (given := _given_loaders(data, device)):
         return train, given
     held = validation(plan, index, len(train), data.ties)
     if not len(held):
         held = held_out(plan, index, len(train), data.ties)
     train = np.setdiff1d(train, held)
-    loader = partial(_loader, data, size=plan.training.batch, device=device)
     return train, Loaders(
         loader(data.train_x[train], data.train_y[train]),
         loader(data.train_x[np.sort(held)], data.train_y[np.sort(held)]),

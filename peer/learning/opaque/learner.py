@@ -10,6 +10,7 @@ import torch
 from torch import nn
 
 from peer.base.files.shelf import set_aside
+from peer.base.progress import note_training
 from peer.base.rng import Purpose, integer_seed
 from peer.compute.device import CPU
 from peer.compute.frozen_base import placed
@@ -25,6 +26,7 @@ from peer.learning.opaque.counting import counting, samples_given, stream_in
 from peer.learning.opaque.loaders import length_of
 from peer.learning.training.own_step.attributes import Attributes
 from peer.learning.training.own_step.step import OwnStep
+from peer.learning.watching import LastTraining
 from peer.plan import Plan
 
 _MODES: Final = f"{STEP}modes"
@@ -41,6 +43,7 @@ class OpaqueLearner:
     """
 
     has_own_step = True
+    last_training = LastTraining()
 
     def __init__(
         self,
@@ -58,6 +61,7 @@ class OpaqueLearner:
         self._module = placed(make(), device)
         self._loader = loader
         self._seed = plan.seed
+        self._last_round = plan.last
         self._index = index
         self._parts = [*self._module.modules()]
         self._first_modes = self._modes()
@@ -108,6 +112,9 @@ class OpaqueLearner:
         seed = integer_seed(self._seed, Purpose.DROPOUT, index=self._index, t=t)
         with seeded(seed), self._weights.watching_frozen(), counting(self._stream) as passes:
             has_trained = self._step.run(lambda: self._loader, t, load_weights)
+        note_training(self._index)
+        if t <= self._last_round:  # later rounds only tune
+            self.last_training = LastTraining(t, returned=self._step.returned)
         if any(passes):
             self.samples, self._stream = max(passes), None
         local = self._weights.local_state()

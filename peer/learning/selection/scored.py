@@ -87,6 +87,19 @@ class Scored(Wrapper, ABC):
         """Hear whether the model alone could be trained in round t. Raises the `failure` unless the
         rounds are to go on without that model."""
 
+    @property
+    def measures_itself(self) -> bool:
+        """See `Wrapper`."""
+        return True
+
+    def validation_scores(self, model: Vector) -> Scores | None:
+        """See `Wrapper`."""
+        return self.scores_on_validation(self.network(model))
+
+    def scores_on_validation(self, _network: Network, /) -> Scores | None:
+        """Return all numbers of a network on the validation samples; None without these."""
+        return None
+
     def held_out(self) -> HeldOut | None:
         """Return how to hold out training samples; None if that cannot be done."""
         return None

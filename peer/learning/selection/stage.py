@@ -23,7 +23,7 @@ from peer.learning.ending.model_alone import ModelAlone
 from peer.learning.ending.network import Network
 from peer.learning.ending.renewals import Standing
 from peer.learning.ending.stage import FinalStage
-from peer.learning.ending.training import OWN, tensors_of, trainings_in
+from peer.learning.ending.training import OWN, Training, tensors_of, trainings_in
 from peer.learning.learner import (
     FEDERATED_PART,
     MAKING,
@@ -92,6 +92,11 @@ class SelectionStage(FinalStage[_Choice]):
         self._has_chosen = False  # whether scores have decided which network is exported
         self._exported: LocalState | None = None  # its `model_part`, unless it is the federated one
         self._verdict: Verdict | None = None
+        self._trained_elsewhere: Callable[[], dict[str, Training]] | None = None
+
+    def take_alone_from(self, trainings: Callable[[], dict[str, Training]]) -> None:
+        """Train no model alone beside the rounds, and ask for its `trainings` when they end."""
+        self._trained_elsewhere = trainings
 
     def _prepared(self, learner: Any) -> Learner:
         if self._shares_frozen:
@@ -113,7 +118,7 @@ class SelectionStage(FinalStage[_Choice]):
     def train_alone(self, t: int) -> None:
         """See `FinalStage`."""
         is_rolling = self._plan.rolls and t > self._plan.rounds
-        if self.whole.is_ready_for_alone and not is_rolling:
+        if self.whole.is_ready_for_alone and not (is_rolling or self._trained_elsewhere):
             self._train_alone(t)
 
     def _train_alone(self, t: int) -> bool:
@@ -121,6 +126,8 @@ class SelectionStage(FinalStage[_Choice]):
         if not self.whole.can_train_alone:
             return False
         try:
+            if self._trained_elsewhere is not None:
+                self.alone.trainings |= self._trained_elsewhere()
             self.alone.train(t)
         except UserError as failure:
             self.whole.note_alone(failure, t)
@@ -232,6 +239,12 @@ class SelectionStage(FinalStage[_Choice]):
         if scores.by_app is not None:  # an app has only one kind of samples to choose and to test
             with_verdict.by_app = "optimistic" if self._has_chosen else scores.by_app
         return with_verdict
+
+    def validation_scores(self, model: Vector) -> Scores | None:
+        """See `Wrapper`."""
+        if self._exported is None:
+            return self.whole.validation_scores(model)
+        return self.whole.scores_on_validation(Network(model, self._exported))
 
     def frozen_tensors(self) -> LocalState:
         """Return the values of the exported network's frozen tensors."""

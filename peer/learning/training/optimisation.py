@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Literal, Protocol
@@ -79,6 +80,24 @@ class Loss:
         return each * (self.weights[labels] if labels.ndim == 1 else labels @ self.weights)
 
 
+class LastLosses:
+    """The losses of the last batches of a round. They stay tensors, or a GPU would have to finish
+    each step before it gets the next."""
+
+    def __init__(self) -> None:
+        self._losses: deque[Tensor] = deque(maxlen=STEPS[-1])
+
+    def add(self, loss: Tensor | None) -> None:
+        """Take the mean loss of a batch, if that is known."""
+        if loss is not None:
+            self._losses.append(loss.reshape(()))
+
+    @property
+    def mean(self) -> float | None:
+        """Their mean; None without any."""
+        return float(torch.stack([*self._losses]).float().mean()) if self._losses else None
+
+
 class MlpGradient:
     """The gradient of the built-in mlp and a built-in task, written out.
 
@@ -92,6 +111,15 @@ class MlpGradient:
         first, first_bias, last, last_bias = (p.detach() for p in module.parameters())
         self._parameters = first.T, first_bias, last, last_bias
         self._gradients = [p.grad for p in module.parameters() if p.grad is not None]
+        self._last_batches: deque[tuple[Tensor, Tensor]] = deque(maxlen=STEPS[-1])
+
+    @property
+    def mean_loss(self) -> float | None:
+        """The loss of the last batches, which costs far less at once than in each step."""
+        if not self._last_batches:
+            return None
+        outputs, labels = map(torch.cat, zip(*self._last_batches, strict=True))
+        return float(self._loss(outputs, labels[:, 0]))
 
     @staticmethod
     def applies(module: nn.Module, loss: Loss, plan: Plan) -> bool:
@@ -113,8 +141,9 @@ class MlpGradient:
         outputs = nn.functional.linear(hidden, last, last_bias)
         if self._prior is not None:
             outputs.add_(self._prior)
+        self._last_batches.append((outputs, y))
         if self._loss.task is REGRESSION:
-            error = outputs.sub_(y).clamp_(-HUBER, HUBER)
+            error = outputs.sub(y).clamp_(-HUBER, HUBER)
         else:
             error = outputs.softmax(dim=1).scatter_(1, y, -1.0, reduce="add")
             if self._loss.weights is not None:

@@ -173,7 +173,11 @@ def validation(plan: Plan, index: int, samples: int, ties: Ties = UNTIED) -> Ind
     """
     if ties.validation is not None:
         return ties.validation
-    count = plan.validation(samples)
+    return draw_for_validation(plan, index, samples, ties, plan.validation(samples))
+
+
+def draw_for_validation(plan: Plan, index: int, samples: int, ties: Ties, count: int) -> Indices:
+    """Return about `count` training samples of peer `index`, by the rules of `validation`."""
     if count and (units := units_of(plan, Purpose.VALIDATION, ties)):
         return _last_units(*units, count)
     if ties.in_time or plan.table.split_by_time:

@@ -12,9 +12,10 @@ from typing import Any, Self
 import numpy as np
 import numpy.typing as npt
 
+from peer.base.progress import note_training
 from peer.base.rng import Purpose, generator
 from peer.base.user_code import user_code_errors
-from peer.data.dataset.partition import PeerData
+from peer.data.dataset.partition import LabelledSamples, PeerData
 from peer.errors import UserError
 from peer.learning.learner import UNTESTED, Entry, Manifest, Scores, Vector
 from peer.learning.training.schedule import (
@@ -32,6 +33,7 @@ from peer.learning.training.schedule import (
 )
 from peer.learning.training.scoring import Scorer, class_weights
 from peer.learning.training.tasks import HUBER, REGRESSION, Task, task_for
+from peer.learning.training.validation_samples import validation_samples
 from peer.learning.trial import SCALE_HINT
 from peer.plan import Plan
 from peer.plan.catalog import ESTIMATORS, HEAD
@@ -85,6 +87,11 @@ class EstimatorLearner:
         """Number of training samples."""
         return len(self._data.train_y)
 
+    def validation_samples(self, t: int) -> LabelledSamples | None:
+        """See `peer.learning.training.validation_samples`."""
+        samples = validation_samples(self._data, self._plan, self._index, t)
+        return samples and samples._replace(x=np.asarray(samples.x))
+
     def groups(self) -> dict[str, list[str]]:
         """Return the tensors that each word of training.personal stands for."""
         return {HEAD: [entry.name for entry in self.manifest.entries[-2:]]}
@@ -111,6 +118,7 @@ class EstimatorLearner:
 
         NaN where training diverges, which scikit-learn takes for a mistake: it raises ValueError.
         """
+        note_training(self._index)
         estimator = self._estimator(model, t)
         try:
             with np.errstate(all="ignore"):

@@ -24,6 +24,7 @@ from peer.base.contrast import Contrast
 from peer.base.files.shelf import set_aside
 from peer.base.logs import warn_once
 from peer.base.profile import Profile, profile_of
+from peer.base.progress import note_training
 from peer.base.recipe import DAMPED
 from peer.base.rng import GLOBAL_RNG, Purpose, generator, integer_seed
 from peer.base.user_code import user_code_errors
@@ -33,7 +34,7 @@ from peer.compute.steps import has_training_step
 from peer.data.dataset.calling import Calling, is_uncertain
 from peer.data.dataset.dataset import is_text
 from peer.data.dataset.lazy_rows import unread
-from peer.data.dataset.partition import PeerData
+from peer.data.dataset.partition import LabelledSamples, PeerData
 from peer.data.sources.own_module.batches import has_forward
 from peer.learning.learner import UNTESTED, LocalState, Manifest, Scores, Vector
 from peer.learning.modules.buffers import tell_of_buffers
@@ -57,7 +58,14 @@ from peer.learning.training.model_checks import (
     fewest_in_batch,
 )
 from peer.learning.training.muon import Muon, hidden_matrices, is_cheap
-from peer.learning.training.optimisation import AdamW, Loss, MlpGradient, Sgd, optimiser_for
+from peer.learning.training.optimisation import (
+    AdamW,
+    LastLosses,
+    Loss,
+    MlpGradient,
+    Sgd,
+    optimiser_for,
+)
 from peer.learning.training.own_module import caller_for, own_step_for, warn_of_privacy
 from peer.learning.training.own_step.beside_vector import BesideVector
 from peer.learning.training.own_step.step import OwnStep
@@ -93,6 +101,8 @@ from peer.learning.training.tasks import (
     output_count,
     task_for,
 )
+from peer.learning.training.validation_samples import validation_samples
+from peer.learning.watching import LastTraining
 from peer.plan import Plan
 from peer.plan.adjustment import with_values
 from peer.plan.catalog import CUSTOM, HEAD
@@ -103,6 +113,11 @@ _CHUNK, _CHUNK_VALUES = 200, 1 << 22
 activations."""
 
 
+def _after_backward(loss: torch.Tensor) -> torch.Tensor:
+    loss.backward()  # type: ignore[no-untyped-call]
+    return loss.detach()
+
+
 class TorchLearner:
     """A `peer.learning.learner.Learner` of any `nn.Module` that maps [m, *shape] to [m, k].
 
@@ -110,6 +125,8 @@ class TorchLearner:
     says. Takes the module over: it is moved to `device`, and its weights are those of whatever
     vector was used last.
     """
+
+    last_training = LastTraining()
 
     def __init__(
         self,
@@ -130,7 +147,8 @@ class TorchLearner:
         Raises UserError when `device` is not there or the module does not fit the data or the
         plan's privacy.
         """
-        given, data = data, data.without_validation()
+        self._data = data
+        data = data.without_validation()
         self._device = find_device(device)
         self.was_double = any(own.dtype == torch.float64 for own in module.parameters())
         self._module = to_device(module, self._device, data.calling)
@@ -152,13 +170,7 @@ class TorchLearner:
         self._loss = Loss(
             task, None if weights is None else torch.tensor(weights, device=self._device)
         )
-        self._prior: torch.Tensor | None = None
-        # A method's own prior acts inside our loss, and so only where that is what trains.
-        has_own_loss = has_step or (calling.returns_loss and not plan.training.prior)
-        may_shift = not (has_own_loss or calling.is_tallied)
-        if may_shift and needs_prior(plan, data.train_y, data.classes):
-            shift = log_prior(data.train_y, data.classes, weights)
-            self._prior = torch.from_numpy(shift).to(self._device)
+        self._prior = self._prior_for(plan, data, has_step=has_step)
         self._train = self._tensors(data.train_x, data.train_y)
         self._blank = self._two_inputs(data.shape)
         self._alters_inputs = self._alters_state = True
@@ -176,7 +188,9 @@ class TorchLearner:
         self._sizes = Sizes(self.samples, data.batch_size, has_step)
         self._given_plan, self._plan = plan, self._tailored(plan)
         warn_of_idle_adjustments(plan, self._sizes)
-        self._feed = Feed(self._train, given, index, fewest=self._fewest, at_once=self._at_once)
+        self._feed = Feed(
+            self._train, self._data, index, fewest=self._fewest, at_once=self._at_once
+        )
         self._step = own_step_for(plan, self._module, step, self._resting) if has_step else None
         self._beside = BesideVector(self._module, self._step)
         # The round of the last `fit`, and the local state that it began with.
@@ -188,6 +202,15 @@ class TorchLearner:
             self._private = PrivateSgd(
                 self._module, plan, index, self.samples, self._loss, caller=self.caller
             )
+
+    def _prior_for(self, plan: Plan, data: PeerData, *, has_step: bool) -> torch.Tensor | None:
+        """A method's own prior acts inside our loss, and so only where that is what trains."""
+        calling = data.calling or Calling()
+        has_own_loss = has_step or (calling.returns_loss and not plan.training.prior)
+        if has_own_loss or calling.is_tallied or not needs_prior(plan, data.train_y, data.classes):
+            return None
+        shift = log_prior(data.train_y, data.classes, class_weights(plan, data))
+        return torch.from_numpy(shift).to(self._device)
 
     def _two_inputs(self, shape: tuple[int, ...]) -> Given:
         """Return inputs to try the module on: real ones for a user's module, and else zeros."""
@@ -356,11 +379,14 @@ class TorchLearner:
         self._begin(t)
         if self._step is not None:
             with self.watching_base():
-                return self._fit_by_step(self._step, model, t)
+                trained = self._fit_by_step(self._step, model, t)
+            self._note(LastTraining(t, returned=self._step.returned))
+            return trained
         plan = self.recipe.applied_to(self._plan)
         matrices = self._hidden_matrices() if plan.training.optimiser == "muon" else []
         self._flat.load(model)
         in_training(self._module, self._resting)
+        losses = LastLosses()
         with self._seeded(t), self._flat.momentum():
             optimiser = self._optimiser(plan, t, matrices)
             written_out = self._written_out and MlpGradient(self._module, self._loss, self._prior)
@@ -370,13 +396,24 @@ class TorchLearner:
                 if written_out:
                     written_out(first_tensor(parts[0][0]), parts[0][1])
                 else:
-                    self._add_gradient(parts)
+                    losses.add(self._add_gradient(parts))
                 optimiser.step(anchor)
+            if anchor is None:  # the other one is a personal model
+                self._note(LastTraining(t, written_out.mean_loss if written_out else losses.mean))
         # After round T, a resting device would have to write it in every round, for years.
         self._beside.optimiser = optimiser.kept() if t < self._plan.rounds else {}
         del optimiser  # its memory is needed for the vector
         self._flat.check_frozen()
         return self._flat.vector()
+
+    def _note(self, training: LastTraining) -> None:
+        note_training(self.index)
+        if training.t <= self._plan.last:  # later rounds only tune
+            self.last_training = training
+
+    def validation_samples(self, t: int) -> LabelledSamples | None:
+        """See `peer.learning.training.validation_samples`."""
+        return validation_samples(self._data, self._plan, self.index, t)
 
     def _optimiser(self, plan: Plan, t: int, matrices: list[str]) -> Sgd | AdamW:
         lr = learning_rate(plan, t) * self._damping
@@ -617,18 +654,21 @@ class TorchLearner:
         self._flat.part()
         return self._module.eval()
 
-    def _add_gradient(self, parts: list[tuple[Given, torch.Tensor]]) -> None:
-        """Add the gradient of a batch, which comes in parts, to the velocity."""
+    def _add_gradient(self, parts: list[tuple[Given, torch.Tensor]]) -> torch.Tensor | None:
+        """Add the gradient of a batch, which comes in parts, to the velocity. Return its mean loss,
+        unless the step is private."""
+        loss = None
         with user_code_errors("the model failed in training"):
             if self._private is not None:
                 self._flat.velocity.add_(self._private.gradient_of(parts))
             elif len(parts) == 1 and self._at_once is None:
-                self._loss_of(*parts[0], "mean").backward()  # type: ignore[no-untyped-call]
+                loss = _after_backward(self._loss_of(*parts[0], "mean"))
             else:
                 units = sum(loss_units(self._loss.task, y) for _, y in parts)
-                for x, y in parts:
-                    (self._loss_of(x, y, "sum") / units).backward()  # type: ignore[no-untyped-call]
+                shares = [_after_backward(self._loss_of(x, y, "sum") / units) for x, y in parts]
+                loss = torch.stack(shares).sum()
         self._flat.gather()
+        return loss
 
     def _loss_of(
         self, x: Given, y: torch.Tensor, reduction: Literal["mean", "sum"]

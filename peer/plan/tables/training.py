@@ -97,6 +97,11 @@ class TrainingPlan(PlanTable):
         description="correct each peer's classifier for its own class shares, in training and "
         'prediction; the method decides if not given; "auto": only where the classes are uneven',
     )
+    hold_out: bool = Field(
+        default=False,
+        description="let a site without a validation loader keep a fifth of its training samples, "
+        "at most 500, from all training, and score every round on them",
+    )
     fine_tune: int = Field(
         default=0,
         ge=0,

@@ -30,6 +30,7 @@ from peer.errors import (
 )
 from peer.learning.fading import model_to_train
 from peer.learning.learner import Scores, Vector, enter_round, local_state, restore
+from peer.learning.watching import learning_of
 from peer.network.security.limits import Allowance
 from peer.network.wire.address import HostPort, key_of, parse_address, shown_address, with_key
 from peer.network.wire.counters import Fault
@@ -419,11 +420,13 @@ class Coordinated(LiveRounds):
         self._clock.lap("match")
         enter_round(self.learner, t)
         self._scores = await self._in_worker(self.learner.evaluate, self._model)
+        learning = await self._in_worker(learning_of, self.plan, self.learner, self._model, t)
         self._clock.lap("evaluate")
         assignment, method = self._assignment, self.plan.method
         self._recorder.record(
             t,
             scores=self._scores,
+            learning=learning,
             neighbours=assignment.neighbours(self.index, method),
             bag=assignment.bag(self.index),
             clock=self._clock,

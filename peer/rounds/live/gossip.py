@@ -20,6 +20,7 @@ from peer.base.quorum import Quorum
 from peer.base.tasks import background
 from peer.errors import AloneError, StateError, UserError
 from peer.learning.learner import Vector, enter_round
+from peer.learning.watching import learning_of
 from peer.matching.abilities import Arrays, runs_algorithm, seeks_groups
 from peer.matching.base import Evidence, MatcherSettings, PulledModels
 from peer.matching.graphs import Neighbourhood
@@ -516,11 +517,15 @@ class GossipRounds(LiveRounds):
         """Evaluate, write the row and the checkpoint, and tell the others."""
         enter_round(self.learner, end.t)
         self._scores = await self._in_worker(self.learner.evaluate, self._exported)
+        learning = await self._in_worker(
+            learning_of, self.plan, self.learner, self._exported, end.t
+        )
         clock.lap("evaluate")
         # The row first: a round whose row was not written is run again after a crash.
         self._recorder.record(
             end.t,
             scores=self._scores,
+            learning=learning,
             neighbours=end.neighbours,
             bag=self._bag_in(end.t),
             clock=clock,

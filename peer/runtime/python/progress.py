@@ -4,11 +4,16 @@ from __future__ import annotations
 
 import logging
 import sys
+import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager
+from contextvars import copy_context
+from datetime import timedelta
+from typing import Final, NamedTuple
 
 from peer.base.progress import LINE_EVERY, bars, tell
+from peer.metrics.curves import learning_texts
 from peer.metrics.headline import headline_of
 from peer.metrics.remedy import remedy_lines
 from peer.metrics.rows import MetricRow
@@ -19,67 +24,144 @@ from peer.text.characters import harmless
 from peer.text.markup import escape
 from peer.text.terminal import LogFormatter
 
-Update = Callable[[float, float], None]
-"""Is told how much is done, and how much there is in all."""
-_REDRAW = 0.2
-"""[choice] Seconds between two messages to a notebook's page."""
+SecondsLeft = Callable[[], float | None]
+"""Returns the time that some work still needs; None if that is not known."""
+FIRST_LINE: Final = 3.0
+"""[choice] Seconds after which a log gets the first line. A shorter call writes none."""
+_REDRAW: Final = 0.5
+"""[choice] Seconds between two looks at the progress."""
 log = logging.getLogger(__name__)
 
 
-def call_progress(what: str) -> AbstractContextManager[Update]:
-    """Return a context that shows the progress of `what`, and leaves no bar behind."""
-    ipython = sys.modules.get("IPython")
-    if hasattr(ipython and ipython.get_ipython(), "kernel"):
-        return _in_notebook(what)
-    return _on_terminal(what) if sys.stderr.isatty() else _in_lines(what)
+class _Report(NamedTuple):
+    """What is being done, the `share` of all time that has passed, and that `amount` in words."""
+
+    what: str
+    share: float | None
+    amount: str
+
+    def __str__(self) -> str:
+        return f"{self.what}: {self.amount}"
+
+
+class CallProgress:
+    """How far a call is, which is doing `what`. Another thread asks for its `report`."""
+
+    def __init__(self, what: str) -> None:
+        self._began = time.monotonic()
+        self._stage: tuple[str, SecondsLeft | None] = what, None
+        self._share = 0.0
+
+    def begin(self, what: str, seconds_left: SecondsLeft | None = None) -> None:
+        """Go on with another part of the work. `seconds_left` is of all parts that remain."""
+        self._stage = what, seconds_left
+
+    def count(self, done: float, total: float) -> None:
+        """Note how much of some even work is done."""
+        now = time.monotonic()
+        end = now + (now - self._began) * (total - done) / done if done else None
+        self.begin(self._stage[0], lambda: end and max(0.0, end - time.monotonic()))
+
+    def report(self) -> _Report:
+        """Return how it stands now."""
+        what, seconds_left = self._stage
+        passed = time.monotonic() - self._began
+        if seconds_left is None or (left := seconds_left()) is None:
+            return _Report(what, None, f"{_clock(passed)} so far")
+        self._share = min(max(self._share, passed / (passed + left)), 0.99)
+        return _Report(what, self._share, f"{100 * self._share:.0f} %, about {_clock(left)} left")
+
+
+def _clock(seconds: float) -> str:
+    return str(timedelta(seconds=max(1, round(seconds)))).removeprefix("0:").removeprefix("0")
 
 
 @contextmanager
-def _in_notebook(what: str) -> Iterator[Update]:
+def call_progress(what: str) -> Iterator[CallProgress]:
+    """Show the progress of a block that begins with `what`, and leave no bar behind.
+
+    A thread does that, since the user's code may take minutes without telling anybody.
+    """
+    progress, ended = CallProgress(what), threading.Event()
+    ipython = sys.modules.get("IPython")
+    if hasattr(ipython and ipython.get_ipython(), "kernel"):
+        place = _in_notebook(progress.report())
+    else:
+        place = _on_terminal(progress.report()) if sys.stderr.isatty() else _in_lines()
+    with place as show:
+
+        def keep_showing() -> None:
+            while not ended.wait(_REDRAW):
+                show(progress.report())
+
+        # A notebook knows by the context to which cell an output belongs.
+        thread = threading.Thread(target=copy_context().run, args=[keep_showing], daemon=True)
+        thread.start()
+        try:
+            yield progress
+        finally:
+            ended.set()
+            thread.join()
+
+
+_Show = Callable[[_Report], None]
+
+
+@contextmanager
+def _in_notebook(first: _Report) -> Iterator[_Show]:
     """The bars of rich would need ipywidgets here."""
     from IPython.display import display
 
-    def bar(share: float) -> dict[str, str]:
-        text = _line(what, share)
-        markup = f'<progress value="{share:.3f}"></progress> {escape(text)}'
-        return {"text/plain": harmless(text), "text/html": markup}
+    def bar(report: _Report) -> dict[str, str]:
+        value = "" if report.share is None else f' value="{report.share:.3f}"'
+        markup = f"<progress{value}></progress> {escape(str(report))}"
+        return {"text/plain": harmless(str(report)), "text/html": markup}
 
-    handle = display(bar(0), raw=True, display_id=True)
+    handle = display(bar(first), raw=True, display_id=True)
     try:
-        yield _at_most_every(_REDRAW, lambda share: handle.update(bar(share), raw=True))
+        yield lambda report: handle.update(bar(report), raw=True)
     finally:
         handle.update({"text/plain": "", "text/html": ""}, raw=True)
 
 
 @contextmanager
-def _on_terminal(what: str) -> Iterator[Update]:
+def _on_terminal(first: _Report) -> Iterator[_Show]:
+    def show(report: _Report) -> None:
+        known = {} if report.share is None else {"total": 1.0, "completed": report.share}
+        bars().update(task, description=report.what, amount=report.amount, **known)  # type: ignore[arg-type]
+
     with ExitStack() as stack:
         if not bars().tasks:
             stack.enter_context(bars())
-        task = bars().add_task(what, total=100)
+        task = bars().add_task(first.what, total=None, amount=first.amount)
         stack.callback(bars().remove_task, task)
-        yield lambda done, total: bars().update(task, completed=100 * done / total)
+        yield show
 
 
 @contextmanager
-def _in_lines(what: str) -> Iterator[Update]:
-    yield _at_most_every(LINE_EVERY, lambda share: tell(_line(what, share)))
+def _in_lines() -> Iterator[_Show]:
+    due = time.monotonic() + FIRST_LINE
 
-
-def _line(what: str, share: float) -> str:
-    return f"{what}: {100 * share:.0f} %"
-
-
-def _at_most_every(seconds: float, show: Callable[[float], None]) -> Update:
-    due = time.monotonic() + seconds
-
-    def update(done: float, total: float) -> None:
+    def show(report: _Report) -> None:
         nonlocal due
         if time.monotonic() >= due:
-            due = time.monotonic() + seconds
-            show(done / total)
+            due = time.monotonic() + LINE_EVERY
+            tell(str(report))
 
-    return update
+    yield show
+
+
+@contextmanager
+def without_bars() -> Iterator[None]:
+    """Take the bars off the terminal while a block prints."""
+    is_shown = bars().live.is_started
+    if is_shown:
+        bars().stop()
+    try:
+        yield
+    finally:
+        if is_shown:
+            bars().start()
 
 
 @contextmanager
@@ -97,7 +179,8 @@ def device_news() -> Iterator[Callable[[Plan, MetricRow], None]]:
         elif time.monotonic() >= due:
             due = time.monotonic() + LINE_EVERY
             headline = headline_of(plan)
-            log.info("round %d: %s", row.t, headline.text(headline.of(row)))
+            parts = [headline.text(headline.of(row)), *learning_texts(row, headline)]
+            log.info("round %d: %s", row.t, ", ".join(parts))
 
     logger = logging.getLogger("peer")
     if logger.hasHandlers() or logger.level:

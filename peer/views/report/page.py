@@ -26,6 +26,7 @@ from peer.export.answers.printing import class_labels
 from peer.export.held_out import HeldOut, find_held_out
 from peer.export.model import LearnedModel, load_model
 from peer.learning.training.tasks import unscaled
+from peer.metrics.curves import Line, curves_of, rounds_sentence
 from peer.metrics.formatting import human_bytes, percent
 from peer.observing.directories import Directories
 from peer.observing.federation_log import FederationLog
@@ -36,6 +37,7 @@ from peer.storage.generations import directory_in_use, stored_plan
 from peer.storage.kept_models import KEPT
 from peer.storage.state import NOTES, stored_card
 from peer.text.templates import Environment
+from peer.views.curves import curves_figure
 from peer.views.report import quality, records
 from peer.views.report.digits import number, odds, points
 from peer.views.report.sections import Sections
@@ -92,7 +94,11 @@ def site_report(
                 raise
             page["why_not"] = "; ".join(filter(None, (error.message, error.hint)))
             log.warning("the report does not examine the model: %s", page["why_not"])
+    rows = [row for index in seen.peers for row in seen.rows_of(index)]
+    line = Line(plan.method, curves_of(rows), plan)
     return _template().render(
+        curves=curves_figure([line], seen.headline, plan.name_of),
+        on_rounds=rounds_sentence(line, seen.headline),
         plan=plan, seen=seen, name=records.name_of(state),
         opening=replace(result_of(seen), who="this site").sentence,
         gain=records.gain(seen, federation), measured=records.measured(seen, folder, card),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+from collections.abc import Sequence
 from pathlib import Path
 
 from peer.base.files.spreadsheet import csv_text
@@ -29,12 +30,19 @@ def track_run(run: Path, targets: list[Target]) -> int:
     return trackers.failures
 
 
-def write_table(run: Path, out: Path, form: str) -> int:
-    """Write a run's metrics as a table, a row a peer and round, and return how many rows it has.
+def write_table(runs: Sequence[Path], out: Path, form: str) -> int:
+    """Write the metrics of some runs as a table, a row a peer and round, and return how many rows
+    it has. Of several runs, each row names its run, method and seed.
 
-    Raises UserError when it holds no run.
+    Raises UserError when a directory holds no run.
     """
-    rows = [_flat(row) for row in read_metrics(run)]
+    rows = []
+    for run in runs:
+        labels: dict[str, object] = {}
+        if len(runs) > 1:
+            plan = read_plan(run)
+            labels = {"run": run.name, "method": plan.method, "seed": plan.seed}
+        rows += [labels | _flat(row) for row in read_metrics(run)]
     names = list(dict.fromkeys(name for row in rows for name in row))
     if form == "csv":
         write_output(out, csv_text([names, *(map(row.get, names) for row in rows)]))

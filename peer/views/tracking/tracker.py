@@ -42,13 +42,14 @@ _FIGURES = (
 def figures_of(row: MetricRow) -> dict[str, float]:
     """Return the figures of a peer's row, by the names that trackers get."""
     found = {name: getattr(row, name) for name in _FIGURES} | row.metrics
+    found |= {} if row.learning is None else row.learning.figures
     found["seconds"] = row.seconds.round or None
     return {name: float(value) for name, value in found.items() if value is not None}
 
 
 def figures_of_round(rows: Sequence[MetricRow], headline: Headline = ACCURACY) -> dict[str, float]:
     """Return the figures of a round of a federation: means, the worst score of the headline metric,
-    and each peer's score where they are few. Attackers do not count."""
+    and each peer's score and learning where they are few. Attackers do not count."""
     honest = [row for row in rows if not row.attacker]
     by_name: dict[str, list[float]] = {}
     for row in honest:
@@ -58,6 +59,9 @@ def figures_of_round(rows: Sequence[MetricRow], headline: Headline = ACCURACY) -
     scores = {"worst": headline.worst(map(headline.of, honest))}
     if len(rows) <= EACH:
         scores |= {f"peer-{row.index:03}": headline.of(row) for row in rows}
+    for row in honest if len(rows) <= EACH else ():
+        of_row = {} if row.learning is None else row.learning.figures
+        found |= {f"{name}/peer-{row.index:03}": value for name, value in of_row.items()}
     return found | {
         f"{headline.name}/{of}": value for of, value in scores.items() if value is not None
     }
@@ -186,6 +190,8 @@ class PeerTrackers:
                 Tracker(target, run, plan, key=key) for target in self._targets
             ]
         shown = row.for_others(plan)
+        if not plan.hides_scores:  # the owner has chosen these trackers, and no member reads them
+            shown = shown.model_copy(update={"learning": row.learning})
         for tracker in self._trackers[row.index]:
             tracker.log(row.t, figures_of(shown))
 

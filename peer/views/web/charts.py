@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from statistics import fmean
 from typing import Any, TypeGuard, TypeVar
 
+from peer.metrics.curves import Line, curves_of, figures_in, mean_curve, metric_of, title_of
 from peer.metrics.formatting import CLUSTER_COLOURS, peer_title, site_name
 from peer.metrics.found_groups import has_planted_groups
 from peer.metrics.headline import Headline
@@ -26,6 +27,8 @@ EACH = 60
 """Peers up to which each has a line of its own."""
 MOST_EDGES = 3000
 """Edges drawn at most: a browser without a GPU stays fluent."""
+MOST_FIGURES = 12
+"""Figures of training and validation that get a chart."""
 MOST_POINTS = 600
 """Rounds of a curve at most: the page sends all its curves anew every second."""
 _ABSENT = (Presence.WAITED, Presence.UNKNOWN)
@@ -251,6 +254,35 @@ def accuracy_options(log: FederationLog) -> Options:
         legend.append("alone")
     title = f"{log.headline.capitalised} of the networks on test rows"
     return _curves(log, title, series, legend, log.headline)
+
+
+def learning_options(log: FederationLog, peers: Sequence[int]) -> list[Options]:
+    """Return a chart for each figure of training and validation that some peers have, over rounds:
+    the mean, and each peer's where they are few."""
+    rows = (row for index in peers for row in _some(log.rows_of(index)))
+    line = Line(log.plan.method, curves_of(rows), log.plan)
+    charts = []
+    for figure in figures_in([line], log.headline)[:MOST_FIGURES]:
+        by_site = line.of_networks(figure)
+        thin = {"width": 0.7, "color": "#1976d2", "opacity": 0.4}
+        series = [
+            _line(peer_title(log.plan, index), [*curve.items()], thin)
+            for index, curve in (by_site.items() if 1 < len(by_site) <= EACH else ())
+        ]
+        names = ["mean" if len(peers) > 1 else "network"]
+        mean = _line(names[0], [*mean_curve(by_site).items()], {"width": 3, "color": "#1976d2"})
+        series.append(mean | {"showSymbol": len(mean["data"]) == 1})
+        if finals := mean_curve(line.of_final_models(figure)):
+            names.append("final model")
+            final = _line(names[1], [*finals.items()], {"width": 0, "color": "#009E73"})
+            series.append(final | {"showSymbol": True, "symbol": "diamond", "symbolSize": 12})
+        metric = metric_of(figure, log.headline)
+        # ECharts reads braces in a title as a template.
+        title = title_of(figure, metric).removesuffix(", %").replace("{", "(").replace("}", ")")
+        options = _curves(log, title, series, names, metric)
+        options["yAxis"].pop("max", None)  # its changes are what matters
+        charts.append(options)
+    return charts
 
 
 def bags_options(log: FederationLog) -> Options:

@@ -13,7 +13,7 @@ from peer.metrics.found_groups import has_planted_groups
 from peer.observing import overview
 from peer.observing.federation_log import FederationLog
 from peer.views.web import charts, groups, intervals
-from peer.views.web.parts import Lines, heading, show_chart
+from peer.views.web.parts import Charts, Lines, heading, show_chart
 from peer.views.web.peer_page import PeerPage
 from peer.views.web.status import Groups, Health, Peers, Verdicts
 
@@ -90,6 +90,7 @@ class _Panel:
                     self._topology = _Topology(log)
                 with ui.element("div").classes("min-w-0"):
                     heading("Over the rounds")
+                    self._learning = Charts("sm:grid-cols-2")
                     self._accuracy = _chart(f"{log.headline.title} over rounds")
                     with ui.element("div").classes("grid grid-cols-1 sm:grid-cols-2 gap-2"):
                         self._bags = _chart("precision and recall")
@@ -109,8 +110,11 @@ class _Panel:
         self._partners.show([*overview.partner_lines(log), *overview.past_member_lines(log)])
         self._topology.draw()
         # With a blend, nobody uses the network of a round by itself.
-        self._accuracy.visible = not (log.plan.blends and log.plan.has_verdict)
+        is_used = not (log.plan.blends and log.plan.has_verdict)
+        is_only_final = [*log.curve("score")] == [log.plan.last] and len(log.rounds) > 1
+        self._accuracy.visible = is_used and not is_only_final
         show_chart(self._accuracy, charts.accuracy_options(log))
+        self._learning.show(charts.learning_options(log, log.peers))
         bags = charts.bags_options(log)
         self._bags.visible = any(series["data"] for series in bags["series"])
         self._traffic.classes(**{"remove" if self._bags.visible else "add": "sm:col-span-2"})

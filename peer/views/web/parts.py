@@ -52,6 +52,27 @@ class Lines:
                 ui.label(line)
 
 
+class Charts:
+    """Any number of small charts side by side, hidden while there are none."""
+
+    def __init__(self, classes: str) -> None:
+        self._box = ui.element("div").classes(f"w-full grid grid-cols-1 gap-2 {classes}")
+        self._box.visible = False
+        self._charts: list[ui.echart] = []
+
+    def show(self, charts: Sequence[Mapping[str, Any]]) -> None:
+        """Replace the charts by those of some options."""
+        self._box.visible = bool(charts)
+        while len(self._charts) > len(charts):
+            self._box.remove(self._charts.pop())
+        with self._box:
+            while len(self._charts) < len(charts):
+                chart = ui.echart({}).classes("w-full h-60")
+                self._charts.append(chart.props('role=img aria-label="learning over rounds"'))
+        for chart, options in zip(self._charts, charts, strict=True):
+            show_chart(chart, options)
+
+
 class PeerTable:
     """A table whose column "peer" links to the peers' pages; a phone shows only `on_phones`.
 

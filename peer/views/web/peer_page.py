@@ -14,7 +14,7 @@ from peer.metrics.verdict_figures import PeerVerdict
 from peer.observing import overview
 from peer.observing.federation_log import FederationLog
 from peer.views.web import charts
-from peer.views.web.parts import Lines, show_chart
+from peer.views.web.parts import Charts, Lines, show_chart
 from peer.views.web.status import Groups
 
 SHOWN_ROUNDS = 500
@@ -46,6 +46,7 @@ class PeerPage:
             self._curves.props('role=img aria-label="figures over rounds"')
             self._similarities = ui.echart({}).classes("w-full h-72")
             self._similarities.props('role=img aria-label="similarities"')
+            self._learning = Charts("sm:grid-cols-2 lg:grid-cols-3 lg:col-span-2")
             self._rows = ui.table(columns=columns, rows=[], row_key="round")
             self._rows.classes("w-full lg:col-span-2 h-96").props(
                 "dense virtual-scroll flat wrap-cells :rows-per-page-options=[0] hide-bottom"
@@ -71,6 +72,7 @@ class PeerPage:
         curves = charts.peer_options(log, index)
         self._curves.visible = bool(curves["series"][0]["data"])
         show_chart(self._curves, curves)
+        self._learning.show(charts.learning_options(log, [index]))
         similarities = charts.similarity_options(log, index)
         self._similarities.visible = similarities is not None
         if similarities is not None:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from functools import partial
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any
 
 import tomli_w
@@ -19,30 +19,42 @@ from peer.base.sources import UNMEASURED, Sources, is_object
 from peer.base.user_code import HELD
 from peer.data.pretrained.base import uses_base
 from peer.data.sources.objects import has_folders
+from peer.errors import UserError
 from peer.learning.blend.registry import tell_of_limits
 from peer.learning.kinds.kind import kind_of
+from peer.plan import Plan
 from peer.plan.catalog import CUSTOM, ESTIMATORS
 from peer.plan.methods import ALONE, traits_of
 from peer.plan.tables.data import TablePlan
+from peer.runtime.python.progress import CallProgress
 from peer.storage.run_directory import PLAN, SUMMARY, read_json, write_json
+from simulations.experiments.named_lines import lines_of
 from simulations.experiments.sites import DEFAULT_METHODS
 from simulations.experiments.sites.findings import Findings
-from simulations.experiments.sites.folder import GROUPS, PREDICTIONS, SCORES, VERDICTS, SitesFolder
+from simulations.experiments.sites.folder import (
+    CURVES,
+    GROUPS,
+    PREDICTIONS,
+    SCORES,
+    VERDICTS,
+    SitesFolder,
+)
+from simulations.experiments.sites.forecast import Forecast
 from simulations.experiments.sites.jobs import Trial
-from simulations.experiments.sites.lines import Lines, in_order
+from simulations.experiments.sites.lines import SHARED_KEYS, Lines, in_order
 from simulations.experiments.sites.measured.results import MeasuredResults
 from simulations.experiments.sites.measured.trial import MeasuredTrial
 from simulations.experiments.sites.outputs import OutputResults
 from simulations.experiments.sites.page import write_report
 from simulations.experiments.sites.planning import plan_sites, read_sites, with_public_ranges
-from simulations.experiments.sites.race import chosen_by_sites
-from simulations.experiments.sites.results import Results
+from simulations.experiments.sites.race import chosen_by_sites, has_race, work_of_race
+from simulations.experiments.sites.results import BASELINES, Results
 from simulations.experiments.sites.samples import SiteData
 from simulations.experiments.sites.trials import BaseTrial, WorkersFor
 from simulations.running.maker import ComputeOptions
 from simulations.running.run import SITES, changed
 from simulations.running.run_tasks import RunTask
-from simulations.running.study import CELLS
+from simulations.running.study import CELLS, Variant
 from simulations.running.workers import Workers
 
 
@@ -52,13 +64,13 @@ class Audience:
 
     Attributes:
         notes: those on the data so far, which go into the report.
-        progress: is told how many jobs are done, and how many there are.
+        progress: is told what is being done, and how the time that remains is found.
         introduce: is told in some lines what the data are, before the training begins.
         reword: puts a sentence that names flags into the caller's terms.
     """
 
     notes: Sequence[str]
-    progress: Callable[[float, float], None]
+    progress: CallProgress
     introduce: Callable[[Sequence[str]], None] = lambda _lines: None
     reword: Callable[[str], str] = str
 
@@ -66,9 +78,10 @@ class Audience:
 class Experiment:
     """Methods and baselines on the sites of `sources`. Making it reads the data, and plans.
 
-    `methods` are `DEFAULT_METHODS` if not given, and `changes` are the user's dotted keys of the
-    plan. Networks train on `device`, or a pretrained model computes its features there.
-    A `BaseTrial` runs each seed, and `Results` score it. Raises UserError.
+    `methods` are names, by default `DEFAULT_METHODS`, or a dict of each line's keys by its name.
+    `changes` are the user's dotted keys of the plan. Networks train on `device`, or a pretrained
+    model computes its features there. A `BaseTrial` runs each seed, and `Results` score it. Raises
+    UserError.
     """
 
     def __init__(
@@ -76,7 +89,7 @@ class Experiment:
         sources: Sources,
         roles: TablePlan,
         *,
-        methods: Sequence[str] | None,
+        methods: Sequence[str] | Mapping[str, Any] | None,
         seeds: Sequence[int],
         changes: Mapping[str, Any],
         device: str = "cpu",
@@ -91,6 +104,10 @@ class Experiment:
         self._device = device
         given = [key for key, value in changes.items() if value is not None]
         changes = {"seed": self.seeds[0], **changes}
+        variants = _variants_of(methods) if isinstance(methods, Mapping) else []
+        has_noise = changes.get("epsilon") or changes.get("privacy.noise")
+        if variants and not has_noise:  # or only test samples could choose among the lines
+            changes = {"training.hold_out": True, **changes}
         if not self._kind.scores_outputs:  # a blend of outputs is needed for models from sums
             changes = {"final.sums": False, **changes}
         self.planned = plan_sites(sources, roles, sources.texts.task, changes, device=device)
@@ -98,20 +115,36 @@ class Experiment:
         has_base = uses_base(plan, sources.texts.model)
         self.lines = Lines(
             common=plan,
-            methods=in_order(methods),
+            methods=in_order([*methods]),
             changes=changes,
             has_module=plan.model == CUSTOM and not has_base,
         )
+        named = {variant.name: self._lines_with(variant) for variant in variants}
+        self.lines = replace(self.lines, named=named)
         if self._kind.scores_outputs:  # its jobs get the data as they were read
             custom_task = self.planned.task if plan.task.kind == CUSTOM else None
             sources = sources.without_data().changed(task=custom_task)
-            if has_base or plan.model in ESTIMATORS:
+            if (has_base and plan.adapter is None) or plan.model in ESTIMATORS:
                 device = "cpu"  # a head is too small to gain from a GPU, and scikit-learn uses none
         self.compute = ComputeOptions(sources=sources, reference=True, device=device)
         plans = [*map(self.lines.plan_of, self.lines.with_models)]
         for plan in plans:
             self.compute.check(plan)
         self.compute.warn_of_idle_keys(plans[:-1] or plans, given=given)
+        for variant in variants:
+            own_keys = [*variant.changes]
+            self.compute.warn_of_idle_keys([self.lines.plan_of(variant.name)], given=own_keys)
+
+    def _lines_with(self, variant: Variant) -> Lines:
+        """Return the lines of one method with its own keys. Raises UserError, which names it."""
+        changes = {**self.lines.changes, **variant.changes}
+        try:
+            common = self.planned.plan_with(changes)
+            lines = replace(self.lines, common=common, methods=[variant.method], changes=changes)
+            lines.plan_of(variant.method)
+        except UserError as error:
+            raise UserError(f"methods[{variant.name!r}]: {error.message}", error.hint) from None
+        return lines
 
     def run(
         self, out: Path, workers_for: WorkersFor, audience: Audience, folder: SitesFolder | None
@@ -127,49 +160,74 @@ class Experiment:
                 chosen.append(workers_for(work))
             return chosen[0]
 
-        def show(seeds_done: int, jobs_done: float, jobs: int) -> None:
+        def record_runs() -> None:
             if folder is not None:
                 folder.record_finished()
-            audience.progress(seeds_done * jobs + jobs_done, len(self.seeds) * jobs)
 
         trial, data = self._trial(self.seeds[0], out)
         if self._has_default_methods:
             self.lines = replace(self.lines, methods=_possible_methods(trial))
             trial = replace(trial, lines=self._lines_of(self.seeds[0]))
         audience.introduce(self._checked_results(trial, data).introduction)
-        if (training := chosen_by_sites(trial, workers)) is not None:
-            common = changed(self.lines.common, training.recipe.keys)
-            self.lines = replace(self.lines, common=common)
-            trial = replace(trial, lines=self._lines_of(self.seeds[0]), training=training)
-        results = self._checked_results(trial, data)
-        reused = [] if folder is None else folder.begin(self._runs_like(trial))
-        self._write_plan(trial, data)
-        trial.exports = folder is not None
-        for place, seed in enumerate(self.seeds):
-            if place:
-                trial, data = self._trial(seed, out)
-            trial.reused = [line for line in trial.runs if trial.folder(line) in reused]
-            trial.run(workers, partial(show, place))
-            results.add(trial, data)
-            if results.predictions:
-                write_output(out / PREDICTIONS, csv_text(results.predictions))
-            write_output(out / SCORES, csv_text(results.records()))
+        with TemporaryDirectory(prefix="panmesh-", ignore_cleanup_errors=True) as counts:
+            forecast = Forecast(Path(counts))
+            trial = self._with_recipes(trial, workers, forecast, audience)
+            results = self._checked_results(trial, data)
+            reused = [] if folder is None else folder.begin(self._runs_like(trial))
+            self._write_plan(trial, data)
+            trial.exports = folder is not None
+            audience.progress.begin("training", forecast.seconds_left)
+            for place, seed in enumerate(self.seeds):
+                if place:
+                    trial, data = self._trial(seed, out)
+                trial.reused = [line for line in trial.methods if trial.folder(line) in reused]
+                forecast.later = (len(self.seeds) - place) * trial.work
+                trial.run(workers, forecast, record_runs)
+                results.add(trial, data)
+                if results.predictions:
+                    write_output(out / PREDICTIONS, csv_text(results.predictions))
+                write_output(out / SCORES, csv_text(results.records()))
+            audience.progress.begin("writing the report")
         findings = Findings(results)
         _write_findings(findings)
         write_report(self.lines.first, findings, audience.notes, audience.reword)
         return findings
 
+    def _with_recipes(
+        self, trial: BaseTrial, workers: WorkersFor, forecast: Forecast, audience: Audience
+    ) -> BaseTrial:
+        """Let the sites choose the recipe of each setting that leaves it open, and return the first
+        trial with these."""
+        settings = {name: replace(trial, lines=own) for name, own in trial.lines.settings.items()}
+        racing = {name: own for name, own in settings.items() if has_race(own)}
+        if not racing:
+            return trial
+        forecast.later = len(self.seeds) * trial.work + sum(map(work_of_race, racing.values()))
+        audience.progress.begin("choosing the learning rate", forecast.seconds_left)
+        recipes = {name: chosen_by_sites(own, workers, forecast) for name, own in racing.items()}
+
+        def with_recipe(lines: Lines) -> Plan:
+            chosen = recipes.get(lines.setting)
+            return lines.common if chosen is None else changed(lines.common, chosen.recipe.keys)
+
+        self.lines = self.lines.with_plans(with_recipe)
+        of_first = recipes.get(self.lines.setting_of(self.lines.methods[0]).setting)
+        return replace(trial, lines=self._lines_of(self.seeds[0]), training=of_first)
+
     def _lines_of(self, seed: int) -> Lines:
-        plan = changed(self.lines.common, {"seed": seed})
-        if self._kind.reads_samples:
-            plan = with_public_ranges(plan, self._sources, self.planned.task, self._device)
-        return replace(self.lines, common=plan)
+        def with_seed(lines: Lines) -> Plan:
+            plan = changed(lines.common, {"seed": seed})
+            if not self._kind.reads_samples:
+                return plan
+            return with_public_ranges(plan, self._sources, self.planned.task, self._device)
+
+        return self.lines.with_plans(with_seed)
 
     def _runs_like(self, first: BaseTrial) -> Iterator[RunTask]:
         """Yield the run of every line with every seed."""
         for seed in self.seeds:
             trial = replace(first, lines=self._lines_of(seed))
-            yield from map(trial.job_of, trial.runs)
+            yield from map(trial.job_of, trial.methods)
 
     def _trial(self, seed: int, out: Path) -> tuple[BaseTrial, SiteData | None]:
         """Return the trial of a seed, and the sites' data if panmesh can read them."""
@@ -252,6 +310,18 @@ class Experiment:
         return flags
 
 
+def _variants_of(methods: Mapping[str, Any]) -> list[Variant]:
+    """Return the lines of a dict of keys by name. Raises UserError."""
+    variants = lines_of(methods, SHARED_KEYS)
+    for variant in variants:
+        is_baseline = variant.name in BASELINES or variant.name.startswith("\0")
+        if is_baseline or (variant.name == ALONE and variant.method != ALONE):
+            raise UserError(
+                f"methods: {variant.name!r} is the name of a baseline", "give the line another one"
+            )
+    return variants
+
+
 def _possible_methods(trial: BaseTrial) -> list[str]:
     """Return the default methods without those that would have nothing to choose partners by."""
     methods = trial.lines.methods
@@ -276,6 +346,9 @@ def _write_findings(findings: Findings) -> None:
     out = findings.results.first.out
     facts = {"version": 1, "seed": plan.seed}
     write_json(out / GROUPS, facts | findings.named_groups)
+    if curves := [*findings.results.learning_records()]:
+        names = [*dict.fromkeys(name for record in curves for name in record)]
+        write_output(out / CURVES, csv_text([names, *(map(own.get, names) for own in curves)]))
     if findings.tables:
         choice = {"metric": findings.results.headline.name, "recommended": findings.best}
         write_json(out / VERDICTS, facts | choice | {"methods": findings.figures})

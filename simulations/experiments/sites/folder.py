@@ -8,8 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from peer.errors import UserError
-from peer.plan import Plan
-from peer.storage.run_directory import COMMON, MODELS, PLAN, find_runs
+from peer.storage.run_directory import COMMON, MODELS, PLAN
 from peer.wording import flag
 from simulations.reports.html import PLOTS, SITES_PAGE
 from simulations.running.reuse import INPUTS, StudyFolder, check_open
@@ -18,7 +17,7 @@ from simulations.running.run_tasks import RunTask
 from simulations.running.study import CELLS
 
 REPORT, SCORES, PREDICTIONS = "report.html", "scores.csv", "predictions.csv"
-VERDICTS, GROUPS = "verdicts.json", "groups.json"
+VERDICTS, GROUPS, CURVES = "verdicts.json", "groups.json", "curves.csv"
 
 
 def check_out(out: Path, *, overwrite: bool) -> None:
@@ -63,7 +62,7 @@ class SitesFolder(StudyFolder):
                 raise
             shutil.rmtree(out / CELLS)  # the user has mended what stopped the experiment
             pending = self.pending(wanted)
-        for name in (REPORT, SITES_PAGE, PREDICTIONS, SCORES, VERDICTS, GROUPS):
+        for name in (REPORT, SITES_PAGE, PREDICTIONS, SCORES, CURVES, VERDICTS, GROUPS):
             (out / name).unlink(missing_ok=True)
         for folder in (out / MODELS, out / COMMON, out / PLOTS, *others, *pending):
             shutil.rmtree(folder, ignore_errors=True)
@@ -73,16 +72,6 @@ class SitesFolder(StudyFolder):
         """Record the inputs of the runs that have ended since the last call."""
         for run in [*filter(is_finished, self._unmade)]:
             self.record(run)
-
-
-def first_run_of_sites(out: Path) -> Path | None:
-    """Return the run of the plan that an experiment has written to `out`; None without any."""
-    if (out / PLAN).is_file() and (out / CELLS).is_dir():
-        digest = Plan.load(out / PLAN).digest
-        for run in find_runs(out / CELLS):
-            if Plan.load(run / PLAN).digest == digest:
-                return run
-    return None
 
 
 def kept_in(out: Path) -> str:
@@ -97,5 +86,7 @@ def kept_in(out: Path) -> str:
 
 def written_line(out: Path) -> str:
     """Return a line that names the files of a finished experiment."""
-    files = [name for name in (PREDICTIONS, SCORES, VERDICTS, GROUPS) if (out / name).exists()]
+    files = [
+        name for name in (PREDICTIONS, SCORES, CURVES, VERDICTS, GROUPS) if (out / name).exists()
+    ]
     return f"wrote {out / REPORT}, {', '.join(files)}, {MODELS}/, and {PLAN} for live peers"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import copy
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -25,6 +25,7 @@ from peer.learning.blend.alone.reuse import Store, reusing
 from peer.learning.ending.training import TRIAL
 from peer.learning.learner import LocalState
 from peer.learning.training.scoring import Scorer
+from peer.learning.training.tailoring import Sizes, needs_prior
 from peer.learning.training.tallied_tasks import task_of_labels
 from peer.learning.training.tasks import Task, task_for
 from peer.plan import Plan
@@ -33,13 +34,26 @@ from peer.plan.methods import ALONE, AUTO
 from simulations.experiments.sites import baselines, pooling
 from simulations.experiments.sites.baselines import BEST as BEST  # noqa: PLC0414
 from simulations.experiments.sites.baselines import Scored
+from simulations.experiments.sites.expected_work import FORWARD_PASS, SiteWork
+from simulations.experiments.sites.forecast import Forecast, Job
+from simulations.experiments.sites.lines import Lines
+from simulations.experiments.sites.local_line import (
+    LocalMaker,
+    leave_network,
+    may_equal_model_alone,
+)
 from simulations.experiments.sites.store import stored_in
-from simulations.experiments.sites.trials import BaseTrial, Progress, WorkersFor
+from simulations.experiments.sites.trials import BaseTrial, WorkersFor
 from simulations.populations.race import choose_alone
 from simulations.running.maker import PopulationMaker
 from simulations.running.workers import MOST_WORKERS, Workers
 
-_POOLING = "pooled models"
+_POOLING = "\0pooled models"
+_VALIDATION = "\0networks for the validation"
+"""No line has the name of such a job."""
+_PASSES_OF_NETWORK = 2
+_PASSES_OF_ENSEMBLE = 5
+"""The usual passes over a site's test samples, for its last row and for its predictions."""
 _PARTS = 6
 """Jobs among which the sites' own models are shared."""
 
@@ -61,24 +75,76 @@ class Trial(BaseTrial):
     probes: list[tuple[float, ...] | None] = field(default_factory=list)
     """By site, the `Verdict.probes`."""
 
-    def run(self, workers_for: WorkersFor, done: Callable[[float, int], None]) -> None:
+    def run(self, workers_for: WorkersFor, forecast: Forecast, ended: Callable[[], None]) -> None:
         """See `BaseTrial`."""
         workers = workers_for(self) if self.suits_workers else Workers((), in_process=True)
+        forecast.workers = workers.count
         results: dict[str, Any] = {}
-
-        def show_share(share: float) -> None:
-            done(len(results) + share, len(jobs))
-
         with TemporaryDirectory(prefix="panmesh-", ignore_cleanup_errors=True) as folder:
-            jobs = _jobs(self, Path(folder), show_share if workers.in_process else None)
-            for name, result in workers.results_of(jobs):
+            for name, result in workers.results_of(forecast.watched(self.jobs(Path(folder)))):
                 results[name] = result
-                done(len(results), len(jobs))
+                forecast.end(name)
+                ended()
         pooled = results.pop(_POOLING, None)
         _fill(self, results.values())
         if pooled is not None:
             self.scores |= pooled.scores
             self.pooled = pooled.best
+
+    def jobs(self, folder: Path) -> dict[str, Job]:
+        """See `BaseTrial`."""
+        lines = [line for line in self.methods if line != ALONE]
+        sharing = [line for line in lines if _blends_baselines(self.plan_of(line))]
+        store_of = partial(_store_in, folder, keeps_all=len(sharing) > 1)
+        jobs = {}
+        for line in lines:
+            store = store_of(self.lines.setting_of(line)) if line in sharing else None
+            run = partial(_method, self, line, store)
+            passes = _PASSES_OF_ENSEMBLE if self.plan_of(line).blends else _PASSES_OF_NETWORK
+            jobs[line] = self.expecting(line, run, passes, trains_alone=line in sharing)
+        is_shared = any(
+            self.lines.setting_of(line).setting == self.lines.setting for line in sharing
+        )
+        leaves_networks = self.has_costly_networks and may_equal_model_alone(self)
+        for_local = folder if leaves_networks else None
+        of_sites = _jobs_of_sites(self, store_of(self.lines) if is_shared else None, for_local)
+        run = partial(_method, self, ALONE, None, for_local)
+        local = self.expecting(ALONE, run, _PASSES_OF_NETWORK, trains_alone=False)
+        if leaves_networks:
+            with_prior = [index for index in local.rounds if self._has_prior(index)]
+            local = local._replace(rounds={index: local.rounds[index] for index in with_prior})
+        # One job that trains most sites would keep the other workers waiting at the end.
+        is_long = self.has_costly_networks and 2 * len(local.rounds) > self.plan.n
+        jobs |= {ALONE: local, **of_sites} if is_long else {**of_sites, ALONE: local}
+        # Tensors of any shape are no fair input for boosting or a linear model.
+        has_features = self.dataset.features or self.dataset.base
+        if self.plan.task.kind != CUSTOM and has_features and self.plan.adapter is None:
+            jobs[_POOLING] = Job(partial(pooling.pooled, self.plan, self.dataset), {}, ())
+        return jobs
+
+    def _has_prior(self, index: int) -> bool:
+        data = self.dataset
+        if data.train_y.dtype.kind != "i" or data.train_y.ndim > 1 or data.is_tallied:
+            return False
+        labels = data.train_y[np.asarray(data.train_group) == index]
+        return needs_prior(self.lines.of_alone, labels, data.classes)
+
+    @cached_property
+    def site_work(self) -> list[SiteWork]:
+        """See `BaseTrial`."""
+        data, n = self.dataset, self.plan.n
+        groups = (data.train_group, data.test_group, data.validation_group)
+        train, test, validation = (
+            np.bincount([] if group is None else group, minlength=n)[:n].tolist()
+            for group in groups
+        )
+        has_step = not self.is_trained_by_panmesh
+        return [
+            SiteWork(
+                Sizes(samples, data.batch_size, has_step), tests, bool(held), is_measured=False
+            )
+            for samples, tests, held in zip(train, test, validation, strict=True)
+        ]
 
     @property
     def has_measure(self) -> bool:
@@ -89,7 +155,7 @@ class Trial(BaseTrial):
     def has_costly_networks(self) -> bool:
         """Whether networks may take any time, as with the user's code, or with images."""
         if self.dataset.base is not None or self.plan.model in ESTIMATORS:
-            return False
+            return self.plan.adapter is not None
         is_own = (
             CUSTOM in (self.plan.model, self.plan.task.kind)
             or self.compute.sources.texts.step is not None
@@ -167,33 +233,36 @@ def _fill(trial: Trial, results: Iterable[_Scores]) -> None:
     trial.chosen = [scored[BEST, i].kind for i in sites]
     trial.probes = [scored[BEST, i].probes for i in sites]
     trial.trainings = [scored[BEST, i].trainings for i in sites]
-    for name in dict.fromkeys([*trial.runs, *(name for name, _ in scored)]):
+    for name in dict.fromkeys([*trial.methods, *(name for name, _ in scored)]):
         parts = [scored[name, i] for i in sites]
         trial.scores[name] = trial.joined([part.scores for part in parts])
         trial.outputs[name] = [part.outputs for part in parts if part.outputs is not None]
 
 
-def _jobs(trial: Trial, folder: Path, progress: Progress | None) -> dict[str, Callable[[], Any]]:
-    """Return the jobs by name, in the order in which workers take them. They pass their models
-    alone to each other through the `folder`."""
-    plan = trial.plan
-    sharing = [line for line in trial.runs if _blends_baselines(trial.plan_of(line))]
-    store = partial(stored_in, folder, keeps_all=len(sharing) > 1) if sharing else None
-    jobs: dict[str, Callable[[], Any]] = {
-        line: partial(_method, trial, line, store if line in sharing else None, progress)
-        for line in trial.runs
-        if line != ALONE
-    }
+def _store_in(folder: Path, lines: Lines, *, keeps_all: bool) -> Store:
+    return partial(stored_in, folder / lines.setting, keeps_all=keeps_all)
+
+
+def _jobs_of_sites(trial: Trial, store: Store | None, for_local: Path | None) -> dict[str, Job]:
+    """Return the jobs that make the sites' own models, for the lines' `store` and as baselines."""
+    plan, sites = trial.lines.of_alone, trial.site_work
+    of_round = trial.samples_of_rounds(plan)
+    rounds = {index: trial.rounds_alone(index, plan) for index in range(plan.n)}
+    jobs = {}
+    if trial.has_costly_networks and store is not None:
+        early = {index: sites[index].rounds_held_out(plan) for index in rounds}
+        jobs[_VALIDATION] = Job(partial(_validation_networks, trial, store), early, of_round)
+        rounds = {index: rounds[index] - early[index] for index in rounds}
     count = min(plan.n, MOST_WORKERS if trial.has_costly_networks else _PARTS)
     # A line begins with the first site, so these jobs come to meet it from the last.
-    parts = [part.tolist() for part in np.array_split(np.arange(plan.n)[::-1], count)]
-    if trial.has_costly_networks and store is not None:
-        jobs["networks for the validation"] = partial(_validation_networks, trial, store)
-    jobs |= {f"own models of {part}": partial(_alone, trial, part, store) for part in parts}
-    jobs[ALONE] = partial(_method, trial, ALONE, None, progress)  # no other job gains from it
-    # Tensors of any shape are no fair input for boosting or a linear model.
-    if plan.task.kind != CUSTOM and (trial.dataset.features or trial.dataset.base):
-        jobs[_POOLING] = partial(pooling.pooled, plan, trial.dataset)
+    for part in map(np.ndarray.tolist, np.array_split(np.arange(plan.n)[::-1], count)):
+        passes = _PASSES_OF_ENSEMBLE if plan.tailored else _PASSES_OF_NETWORK
+        jobs[f"\0own models of {part}"] = Job(
+            partial(_alone, trial, part, store, for_local),
+            {index: rounds[index] for index in part},
+            of_round,
+            passes * FORWARD_PASS * sum(sites[index].tests for index in part),
+        )
     return jobs
 
 
@@ -203,11 +272,14 @@ def _blends_baselines(plan: Plan) -> bool:
 
 
 def _method(
-    trial: Trial, method: str, store: Store | None = None, progress: Progress | None = None
+    trial: Trial, method: str, store: Store | None, left_for_local: Path | None = None
 ) -> _Scores:
     """Run a method as live peers would, bit by bit; return each peer's scores."""
-    with PopulationMaker(trial.compute, dataset=trial.dataset) as maker, reusing(store):
-        trial.run_line(method, maker, progress)
+    maker = PopulationMaker(trial.compute, dataset=trial.dataset)
+    if left_for_local is not None:
+        maker = LocalMaker(trial, left_for_local)
+    with maker, reusing(store):
+        trial.run_line(method, maker)
     models = enumerate(trial.models(method))
     return {(method, i): _scored(trial, method, i, model) for i, model in models}
 
@@ -233,20 +305,25 @@ def _own_models(trial: Trial, index: int, store: Store | None) -> OwnModels:
 
 def _validation_networks(trial: Trial, store: Store) -> _Scores:
     """Train the networks by which the lines weigh their blends, before they need them."""
+    plan = trial.lines.of_alone
     for index in reversed(range(trial.plan.n)):
         own = _own_models(trial, index, store)
         if own.estimators:  # the blend alone needs these networks, too, and so `_alone` makes them
             break
-        own.train(min(trial.plan_of(AUTO).validated_until, trial.plan.last), TRIAL)
+        own.train(min(plan.validated_until, plan.last), TRIAL)
     return {}
 
 
-def _alone(trial: Trial, indices: Sequence[int], store: Store | None) -> _Scores:
+def _alone(
+    trial: Trial, indices: Sequence[int], store: Store | None, for_local: Path | None
+) -> _Scores:
     """Return the baselines of some sites."""
     others = trial.test_inputs(None)
     scores: _Scores = {}
     for index in indices:
         models = _own_models(trial, index, store)
-        by_name = baselines.alone(models, trial.plan, trial.task, trial.dataset, others)
+        by_name = baselines.alone(models, trial.lines.of_alone, trial.task, trial.dataset, others)
+        if for_local is not None:
+            leave_network(for_local, index, models)
         scores |= {(name, index): scored for name, scored in by_name.items()}
     return scores

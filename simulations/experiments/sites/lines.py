@@ -1,25 +1,38 @@
 """The lines of a comparison on sites, and the plan of each.
 
-A line's plan follows from the common plan and from its name alone. So all lines train alike, and
-none depends on which others are named.
+A line's plan follows from the common plan, its method and its own keys. So none depends on which
+others are named.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
-from functools import cached_property
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from peer.plan import MatchingPlan, Plan
+from peer.plan.digests import digest_of
 from peer.plan.keys import OPEN_PLACES
 from peer.plan.methods import ALONE, AUTO, traits_of
 from peer.plan.module_settings import BASELINE, has_ending, module_rounding
 from simulations.running.run import changed
+from simulations.running.study import Variant
 
 BLENDED_BASELINE: Final = f"blended-{BASELINE}"
-BARE: Final = "bare-"
-"""Before a method's name, it names the line of that method without the ending."""
+SHARED_KEYS: Final = {
+    "seed": "seeds",
+    "n": "data",
+    "data": "data",
+    "model": "model",
+    "share": "share",
+    "epsilon": "epsilon",
+    **dict.fromkeys(("until", "partition", "task", "table", "classes", "class_names"), "plan"),
+    **dict.fromkeys(("encoding", "adaptive", "pretrained", "lora", "training.hold_out"), "plan"),
+}
+"""The keys and tables of a plan that all lines share, each with the argument that sets it. They
+decide what the samples are, or how they are scored."""
+_OF_EXCHANGES: Final = {"matching.k", "matching.l", "central", "cfl"}
+"""Keys and tables that no site reads while it trains alone."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -28,28 +41,25 @@ class Lines:
 
     Attributes:
         common: what the plans of all lines share. Its method is `auto`.
+        methods: the names of the lines. Each is that of a method, unless it is among the `named`.
         changes: the user's dotted keys, which `common` has already, and which no line replaces.
         has_module: whether the model is a user's module, for which all methods get auto's ending.
+        named: by name, each line of a user's dict, as the `Lines` of its one method and its keys.
     """
 
     common: Plan
     methods: Sequence[str]
     changes: Mapping[str, Any]
     has_module: bool = False
+    named: Mapping[str, Lines] = field(default_factory=dict)
 
     @property
     def with_models(self) -> list[str]:
         """The lines whose models and verdicts the user gets, in the order of the table."""
         names = [*self.methods]
-        if BASELINE in names and self._has_two_forms(BASELINE):
+        if BASELINE in names and not self.named and self._has_two_forms(BASELINE):
             names.insert(names.index(BASELINE) + 1, BLENDED_BASELINE)
         return names
-
-    @cached_property
-    def bare(self) -> dict[str, str]:
-        """By the name of a method that gets the ending, the line of its bare network."""
-        ended = [name for name in self.methods if has_ending(name) and self._has_two_forms(name)]
-        return {name: BARE + name for name in ended}
 
     def _has_two_forms(self, method: str) -> bool:
         """Tell whether neither the method itself nor the user has decided on its ending."""
@@ -57,15 +67,56 @@ class Lines:
         can_blend = self.common.blends
         return is_open and can_blend and not changed(self.common, {"method": method}).blends
 
+    def method_of(self, line: str) -> str:
+        """Return the method that a line runs."""
+        if line in self.named:
+            return self.named[line].methods[0]
+        return BASELINE if line == BLENDED_BASELINE else line
+
+    @property
+    def variants(self) -> dict[str, Variant]:
+        """The `named` lines, each with its method and with those keys that are its own."""
+        return {
+            name: Variant(name, lines.methods[0], _own_keys(lines.changes, self.changes))
+            for name, lines in self.named.items()
+        }
+
+    def setting_of(self, line: str) -> Lines:
+        """Return the lines that have the keys of this one."""
+        return self.named.get(line, self)
+
+    @property
+    def settings(self) -> dict[str, Lines]:
+        """By `setting`, one of the lines that have it; first the common one."""
+        settings = {self.setting: replace(self, named={})}
+        for lines in self.named.values():
+            settings.setdefault(lines.setting, lines)
+        return settings
+
+    @property
+    def setting(self) -> str:
+        """Hex digits that lines share if a site trains alone in the same way for them."""
+        keys = [key for key, value in self.changes.items() if value is not None]
+        read_alone = [key for key in keys if _OF_EXCHANGES.isdisjoint([key, key.split(".")[0]])]
+        return digest_of({key: repr(self.changes[key]) for key in read_alone})[:12]
+
+    def with_plans(self, change: Callable[[Lines], Plan]) -> Lines:
+        """Return the lines with what a function makes of each `common` plan."""
+        named = {name: lines.with_plans(change) for name, lines in self.named.items()}
+        return replace(self, common=change(self), named=named)
+
     def plan_of(self, line: str) -> Plan:
         """Return the plan by which devices would run a line. Raises UserError."""
-        methods = {bare: method for method, bare in self.bare.items()}
-        methods[BLENDED_BASELINE] = BASELINE
-        plan = changed(self.common, {"method": methods.get(line, line)})
+        method = self.method_of(line)
+        return self.setting_of(line).plan_by(method, is_blended=line == BLENDED_BASELINE)
+
+    def plan_by(self, method: str, *, is_blended: bool = False) -> Plan:
+        """Return the plan of a method with the common keys. Raises UserError."""
+        plan = changed(self.common, {"method": method})
         # The ending brings no models from sums, which would hide what the method itself does.
         can_sum = plan.n <= OPEN_PLACES and not plan.privacy.enabled
         defaults: dict[str, Any] = {"final.sums": plan.blends and can_sum}
-        if line == BLENDED_BASELINE or line in self.bare:
+        if is_blended or (has_ending(method) and self._has_two_forms(method)):
             defaults["final.blend"] = True
         if plan.tailors_rounds:
             defaults["matching.k"] = MatchingPlan().k
@@ -80,13 +131,17 @@ class Lines:
 
     @property
     def first(self) -> Plan:
-        """The plan of the first method, which the experiment writes for devices."""
+        """The plan of the first line, which the experiment writes for devices."""
         return self.plan_of(self.methods[0])
 
     @property
     def of_alone(self) -> Plan:
         """The plan by whose rules each site trains the model alone that all lines are judged by."""
-        return changed(self.plan_of(AUTO), {"final.verdict": True})
+        return changed(self.plan_by(AUTO), {"final.verdict": True})
+
+
+def _own_keys(changes: Mapping[str, Any], shared: Mapping[str, Any]) -> dict[str, Any]:
+    return {key: value for key, value in changes.items() if value != shared.get(key)}
 
 
 def in_order(methods: Sequence[str]) -> list[str]:

@@ -59,9 +59,10 @@ class OutputResults(Results):
         tests = [np.flatnonzero(dataset.test_group == index) for index in range(plan.n)]
         places = data.places_of_tests()
         self.chosen[plan.seed] = trial.chosen
+        self._add_curves(trial)
         for method, scores in trial.scores.items():
             found = [dict(task.metrics(y[own], scores[own])) if len(own) else {} for own in tests]
-            if method in trial.runs:  # only the rows have the loss, and metrics of one's own
+            if method in trial.methods:  # only the rows have the loss, and metrics of one's own
                 for index, score in final_scores(trial.folder(method), self.headline).items():
                     found[index].setdefault(self.headline.name, score)
             elif trial.keeps_outputs:
@@ -72,8 +73,6 @@ class OutputResults(Results):
             if not (self.has_scores or _has_own_loss(dataset)):
                 found = [{} for _ in found]
             self.metrics.setdefault(method, {})[plan.seed] = found
-            if method in trial.bare.values():
-                continue
             if dataset.is_tallied or scores.ndim > 2:  # a mask is nothing for a cell of a table
                 continue
             cells = prediction_cells(task.predict(scores), dataset.class_names, dataset.target)
@@ -181,7 +180,9 @@ def _introduction(planned: Planned, trial: Trial) -> list[str]:
             classes += " (" + flag("positive") + " names another)"
     task = plan.task.kind if planned.task.startswith(HELD) else planned.task
     inputs = f"{len(data.features or ()):,} columns become {data.shape[0]:,} inputs"
-    if data.base is not None:
+    if data.base is not None and plan.adapter is not None:
+        inputs = f"a LoRA of rank {plan.adapter.rank} adapts {data.base.title}"
+    elif data.base is not None:
         inputs = f"{data.base.title} makes {data.shape[0]:,} features of the {data.base.reads}"
     elif _has_bare_inputs(data):
         inputs = f"an input has the shape {data.shape}"

@@ -12,6 +12,7 @@ from peer.plan.methods import ALONE
 from peer.plan.tables.data import Encoding
 from peer.storage.run_directory import PLAN
 from peer.text.markup import escape
+from peer.views.curves import curves_figure
 from simulations.experiments.sites.baselines import BEST
 from simulations.experiments.sites.findings import Findings
 from simulations.experiments.sites.folder import REPORT
@@ -58,16 +59,15 @@ def write_report(
     the terms of its reader."""
     results = findings.results
     groups = findings.groups
-    verdicts = findings.tables.get(findings.plan.method)
+    verdicts = findings.tables.get(findings.first)
     trial = results.first
     out, plan = trial.out, trial.plan
-    # The curves of the rounds are left to `simulate report`: they are of the bare networks.
-    models = {"alone": BEST, "federated": plan.method, "pooled": trial.pooled}
-    models = models if verdicts else {"alone": ALONE, "federated": plan.method}
+    models = {"alone": BEST, "federated": findings.first, "pooled": trial.pooled}
+    models = models if verdicts else {"alone": ALONE, "federated": findings.first}
     models = {name: method for name, method in models.items() if method in results.metrics}
     scores = {name: results.scores(method) for name, method in models.items()}
     seeds = f" with seed {plan.seed}; the tables below have means over all seeds"
-    above = f'"Federated" is the method {plan.method}{seeds * (len(results.chosen) > 1)}.'
+    above = f'"Federated" is the method {findings.first}{seeds * (len(results.chosen) > 1)}.'
     facts = results.facts | {"rounds": plan.rounds, "seeds": len(results.chosen)}
     sizes = [size for size in results.sizes[0] if size is not None]
     has_sizes = results.has_scores and len(sizes) >= plan.n
@@ -97,6 +97,8 @@ def write_report(
         groups=section,
         has_bag_groups=formed is not None,
         groups_answer=formed.answer if formed else answer,
+        curves=curves_figure(findings.curves, results.headline, plan.name_of),
+        on_rounds=[*map(reword, findings.on_rounds)],
         by_size=scores_by_size(plan, results.headline, sizes, scores) if has_sizes else "",
         by_size_caption=size_caption(results.headline, sizes, scores) if has_sizes else "",
         data_notes=[note for note in notes if not any(note in doubt for doubt in doubted)],

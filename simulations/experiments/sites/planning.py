@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from statistics import median
 from typing import Any, NamedTuple
 
@@ -33,11 +34,13 @@ _EARLY = (
 
 
 class Planned(NamedTuple):
-    """The plan that all methods share, its task as --task names it, and why it is that task."""
+    """The plan that all methods share, its task as --task names it, and why it is that task.
+    `plan_with` returns the plan for other changes, which must not decide how the data are read."""
 
     plan: Plan
     task: str
     reason: str
+    plan_with: Callable[[Mapping[str, Any]], Plan]
 
 
 def read_sites(given: Sources | str, plan: Plan, task: str, device: str = "cpu") -> SiteData:
@@ -91,28 +94,38 @@ def plan_sites(
     sources = as_sources(sources)
     kind = kind_of(sources)
     if not kind.reads_samples:
-        return Planned(_plan_without_samples(sources, changes), task="", reason="")
+        plan_with = partial(_plan_without_samples, sources)
+        return Planned(plan_with(changes), task="", reason="", plan_with=plan_with)
     if task is None and sources.model is not None and changes.get("class_names"):
         task = "classification"
     task, reason = (task, "as given") if task else infer_task(sources, roles, device)
     plan = _new_plan(table=roles, task={"kind": task_kind(task)}, adaptive=True)
     plan = changed(plan, {key: value for key, value in changes.items() if key.startswith(_EARLY)})
-    if plan.adapter is not None:
-        raise UserError(
-            "simulate sites compares heads on a frozen base, and has no baselines for LoRA",
-            'use simulate compare, and a plan with partition.kind = "sites"',
-        )
     data = read_sites(sources, plan, task, device)
     sizes = _training_sizes(data)
     keys = _keys_of_sites([*sizes]) | {"final.groups": True} | data.plan_keys(plan)
     if not kind.scores_outputs:  # the metric that suits the labels is not the user's number
         keys.pop("task.metric", None)
-    if data.has_raw_samples:
+    epoch = round(median(sizes.values()) / BATCH)
+    plan_with = partial(_with_training, plan, keys, epoch, has_raw_samples=data.has_raw_samples)
+    return Planned(plan_with(changes), task, reason, plan_with)
+
+
+def _with_training(
+    plan: Plan,
+    keys: Mapping[str, Any],
+    epoch: int,
+    changes: Mapping[str, Any],
+    *,
+    has_raw_samples: bool,
+) -> Plan:
+    """Return a plan with the `keys` of the data, the training for sites whose median `epoch` has so
+    many steps, and the user's `changes`."""
+    if has_raw_samples:
         plan = _with_module_training(plan, changes)
     if "training.epochs" not in changes and "steps" not in plan.training.tailor:
-        epoch = round(median(sizes.values()) / BATCH)
-        keys["training.steps"] = min(max(epoch, STEPS[0]), STEPS[-1])
-    return Planned(changed(changed(plan, keys), changes), task, reason)
+        keys = {**keys, "training.steps": min(max(epoch, STEPS[0]), STEPS[-1])}
+    return changed(changed(plan, keys), changes)
 
 
 def _new_plan(**keys: Any) -> Plan:

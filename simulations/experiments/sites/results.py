@@ -12,11 +12,13 @@ import numpy as np
 from peer.base.names import printable
 from peer.learning.training.tasks import Metrics
 from peer.metrics.bag_groups import forms_groups
+from peer.metrics.curves import Curves, curves_of
 from peer.metrics.headline import headline_named, headline_of
 from peer.metrics.verdict_text import ONE_CLASS_MARK
 from peer.observing.overview import METHODS, OTHER_METHOD, SUMMED
 from peer.plan.methods import ALONE, AUTO
-from peer.plan.module_settings import BASELINE
+from peer.storage.runs.rows import read_metrics
+from simulations.experiments.named_lines import describe
 from simulations.experiments.sites.baselines import BEST, OWN_ESTIMATORS
 from simulations.experiments.sites.lines import BLENDED_BASELINE
 from simulations.experiments.sites.pooling import BOOSTING, LINEAR
@@ -46,11 +48,14 @@ _WITHOUT_MEASURE = {
 }
 _BLENDED_BASELINE = "is fedavg whose network is then adapted to each site, as under auto"
 _POOLED = {BOOSTING: "gradient boosting", LINEAR: "a linear model"}
+BASELINES = frozenset({*_BASELINES, *_POOLED, BLENDED_BASELINE})
+"""The names that an experiment gives to lines of its own."""
 
 
 class Results(ABC):
     """What the seeds come to. `metrics[method][seed][site]` are a site's metrics by name.
 
+    `curves[method][seed]` has the figures of each round of a method's sites.
     `sizes` [2, sites] are the numbers of training and of test rows, None where only the user's code
     knows them. `positive` is that one of two classes.
     """
@@ -66,10 +71,16 @@ class Results(ABC):
         self.metrics: dict[str, dict[int, list[Metrics]]] = {}
         self.chosen: dict[int, list[str]] = {}
         self.predictions: list[tuple[object, ...]] = []
+        self.curves: dict[str, dict[int, Curves]] = {}
 
     @abstractmethod
     def add(self, trial: BaseTrial, data: SiteData | None, /) -> None:
         """Take in a finished trial like the first, with its `data` if panmesh has read them."""
+
+    def _add_curves(self, trial: BaseTrial) -> None:
+        for line in trial.methods:
+            curves = curves_of(read_metrics(trial.folder(line)))
+            self.curves.setdefault(line, {})[trial.plan.seed] = curves
 
     @abstractmethod
     def verdicts(self, method: str) -> VerdictTable | None:
@@ -112,7 +123,7 @@ class Results(ABC):
 
     def looks_for_groups(self, method: str) -> bool:
         """Tell whether a method's bags say which sites belong together."""
-        is_blind = method == AUTO and not self.has_scores
+        is_blind = self.first.lines.method_of(method) == AUTO and not self.has_scores
         return forms_groups(self.first.plan_of(method)) and not is_blind
 
     def groups_by_networks(self) -> list[list[str]] | None:
@@ -145,7 +156,7 @@ class Results(ABC):
     @property
     def shown(self) -> list[str]:
         """The methods and baselines that have a line of their own in a table."""
-        return [name for name in self.metrics if name not in self.first.bare.values()]
+        return [*self.metrics]
 
     def by_method(self, *, marks_best: bool = True) -> Sheet:
         """Return a line for each method: means over sites, with their deviation over seeds."""
@@ -161,11 +172,6 @@ class Results(ABC):
         if over_samples is not None:
             columns.insert(1, over_samples)
             caption += ' "All samples" counts every test row alike, and so large sites more.'
-        if self.first.bare:
-            columns.insert(1, self._bare_column())
-            caption += (
-                ' "Bare" is the method without fine-tuning and the ensemble: final.blend = false.'
-            )
         caption += " The last column counts every lead, also one that may be chance."
         if marks_best and self.first.pooled in self.metrics:
             caption += " Bold is the best of those that do not pool the rows."
@@ -178,15 +184,6 @@ class Results(ABC):
             metric = headline_named(name).for_class(self.positive)
         values = [self._mean_of(method, name) for method in self.shown]
         return Column(metric.heading, values, metric.number, "most" if metric.maximise else "least")
-
-    def _bare_column(self) -> Column:
-        """Return the headline metric that each method has without the ending."""
-        bare = self.first.bare | {BLENDED_BASELINE: BASELINE}
-        values = [
-            self._mean_of(bare[method], self.headline.name) if method in bare else Value(None)
-            for method in self.shown
-        ]
-        return Column("bare", values, self.headline.number)
 
     def _over_samples_column(self) -> Column | None:
         """Return the headline metric over all test rows; None if the means over sites tell it."""
@@ -263,7 +260,23 @@ class Results(ABC):
         for name in _POOLED:
             title = ' "pooled":' if name == self.first.pooled else ""
             known[name] = f"is{title} {self.pooled_meaning(name)}"
+        for name, variant in self.first.lines.variants.items():
+            if variant.changes or variant.method != name:
+                known[name] = f"is {describe(variant)}"
         return [(name, known.get(name, OTHER_METHOD)) for name in self.shown]
+
+    def learning_records(self) -> Iterator[dict[str, Any]]:
+        """Yield the figures of every method, seed, site and round that has any."""
+        for method, seeds in self.curves.items():
+            for seed, curves in seeds.items():
+                rounds: dict[tuple[int, int], dict[str, float]] = {}
+                for name, by_site in curves.items():
+                    for index, by_round in by_site.items():
+                        for t, value in by_round.items():
+                            rounds.setdefault((index, t), {})[name] = value
+                for (index, t), figures in sorted(rounds.items()):
+                    site = self.first.plan.name_of(index)
+                    yield {"method": method, "seed": seed, "site": site, "round": t, **figures}
 
     def records(self) -> Iterator[Sequence[object]]:
         """Yield a header, and all metrics of every method, seed and site."""

@@ -32,7 +32,7 @@ def print_findings(
     """
     results = findings.results
     console.out("", findings.opening.replace("\N{NO-BREAK SPACE}", " "), sep="\n")
-    if findings.tables:
+    if findings.first in findings.tables:
         _print_verdicts(findings, console, is_brief=is_brief)
     elif results.has_scores and findings.plan.n <= _PRINTED_SITES:
         _print(results.by_site(results.methods), console)
@@ -40,16 +40,19 @@ def print_findings(
         _print(results.by_method(marks_best=console.is_terminal), console)
     for name, text in results.explanations():
         is_named = results.has_scores or name in findings.tables
-        is_chosen = name in findings.tables and name in results.first.lines.methods
+        lines = results.first.lines
+        is_chosen = name in findings.tables and name in lines.methods and name not in lines.named
         if is_named and not (is_brief and is_chosen):
             console.print(Text(f"{name} {text}.", "dim"))
     if findings.groups is not None:
-        lines = group_text.lines(findings.plan, findings.groups, _PRINTED_MEMBERS)
-        console.out("", *lines, sep="\n")
+        of_groups = group_text.lines(findings.plan, findings.groups, _PRINTED_MEMBERS)
+        console.out("", *of_groups, sep="\n")
     if findings.bag_groups is not None:
         console.out("", *findings.bag_groups.lines(findings.plan, _PRINTED_SITES), sep="\n")
     if findings.networks_answer:
         console.out("", findings.networks_answer, sep="\n")
+    if findings.on_rounds:
+        console.out("", *map(reword, findings.on_rounds), sep="\n")
     if findings.advice:
         console.out("", *map(reword, findings.advice), sep="\n")
     for doubt in doubts(notes):
@@ -59,8 +62,8 @@ def print_findings(
 def _print_verdicts(findings: Findings, console: Console, *, is_brief: bool) -> None:
     plan = findings.plan
     results = findings.results
-    table = findings.tables[plan.method]
-    title = f"{plan.method} against each site alone, seed {plan.seed}"
+    table = findings.tables[findings.first]
+    title = f"{findings.first} against each site alone, seed {plan.seed}"
     console.out(*([] if is_brief else ["", title]), *table.overall, sep="\n")
     if plan.n <= _PRINTED_SITES and not is_brief:
         titles = {"peer": "site", "score": results.headline.title}

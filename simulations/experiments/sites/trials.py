@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
-from typing import ClassVar
+from typing import Any, ClassVar
 
 from peer.base.recipe import Chosen
 from peer.data.dataset.card import ModelCard
@@ -24,6 +24,9 @@ from peer.plan.methods import ALONE
 from peer.storage.model_files import read_model_file
 from peer.storage.run_directory import COMMON, MODELS
 from peer.system.files import is_name_of_device
+from simulations.experiments.named_lines import stem_of
+from simulations.experiments.sites.expected_work import FORWARD_PASS, SiteWork
+from simulations.experiments.sites.forecast import Forecast, Job
 from simulations.experiments.sites.lines import Lines
 from simulations.running.maker import ComputeOptions, PopulationMaker
 from simulations.running.plans import simulated
@@ -32,10 +35,8 @@ from simulations.running.run_tasks import RunTask
 from simulations.running.study import CELLS
 from simulations.running.workers import Workers
 
-_EVALUATIONS = 10
-
-Progress = Callable[[float], None]
-"""Is told the share of a run that is done."""
+Progress = Callable[[int], None]
+"""Is told each round that a run has finished."""
 WorkersFor = Callable[["BaseTrial | float"], Workers]
 """Chooses the workers by a trial, or by the seconds that its jobs would take on one core."""
 
@@ -50,7 +51,7 @@ class BaseTrial(ABC):
         reused: the lines whose finished runs are in `out` already.
         exports: whether every site's model is written by name.
         pooled: the name of the best model of all sites' rows; empty if there is none.
-        training: the recipe that the sites have chosen, which the lines have already.
+        training: the recipe that the sites have chosen for the first line, which has it already.
     """
 
     learners_judge: ClassVar[bool] = False
@@ -73,34 +74,61 @@ class BaseTrial(ABC):
         """The lines whose models the user gets; the last is `local`."""
         return self.lines.with_models if self.has_measure else [*self.lines.methods]
 
-    @cached_property
-    def bare(self) -> dict[str, str]:
-        """See `Lines.bare`. Without a measure, an ending changes nothing."""
-        return self.lines.bare if self.has_measure else {}
-
-    @property
-    def runs(self) -> list[str]:
-        """All lines that are run."""
-        return [*self.methods, *self.bare.values()]
-
     def plan_of(self, line: str) -> Plan:
         """Return a line's plan for one machine. `local` is always the plain loop."""
-        keys = {"final.verdict": self.learners_judge and line != ALONE}
+        is_alone = self.lines.method_of(line) == ALONE
+        keys = {"final.verdict": self.learners_judge and not is_alone}
         plan = simulated(changed(self.lines.plan_of(line), keys))
-        return plan_alone(plan) if line == ALONE and plan.blends else plan
+        return plan_alone(plan) if is_alone and plan.blends else plan
 
     def job_of(self, line: str) -> RunTask:
-        """Return the run of a line as a job."""
+        """Return the run of a line as a job. Only its final models meet the test samples."""
         plan = self.plan_of(line)
-        # Between the rounds of `local`, the user's measure must not touch what the loaders share.
-        tests = 1 if self.learners_judge and line == ALONE else _EVALUATIONS
-        folder = self.out / CELLS / f"{line}-{plan.digest[:12]}"
-        return RunTask(plan, folder, self.compute, max(1, plan.rounds // tests), models=True)
+        folder = self.out / CELLS / f"{stem_of(line)}-{plan.digest[:12]}"
+        return RunTask(plan, folder, self.compute, plan.rounds, models=True)
 
     @abstractmethod
-    def run(self, workers_for: WorkersFor, done: Callable[[float, int], None]) -> None:
-        """Run the methods and the baselines. `done` is told how many jobs are finished, and how
-        many there are. Raises UserError."""
+    def jobs(self, folder: Path) -> dict[str, Job]:
+        """Return its jobs by name, in the order in which they begin. They pass their models alone
+        to each other through the `folder`."""
+
+    @abstractmethod
+    def run(self, workers_for: WorkersFor, forecast: Forecast, ended: Callable[[], None]) -> None:
+        """Run the methods and the baselines, and call `ended` after each job. Raises UserError."""
+
+    @property
+    @abstractmethod
+    def site_work(self) -> list[SiteWork]:
+        """What decides the work of each site."""
+
+    @property
+    def work(self) -> float:
+        """The samples that its jobs are expected to train on."""
+        return sum(job.work for job in self.jobs(self.out).values())
+
+    def samples_of_rounds(self, plan: Plan) -> list[float]:
+        """Return the samples that each site trains on in a round of a plan."""
+        return [site.of_round(plan) for site in self.site_work]
+
+    def rounds_alone(self, index: int, plan: Plan) -> float:
+        """Return the rounds of all trainings of a site's model alone, whose plan this is."""
+        return plan.rounds + plan.training.fine_tune + self.site_work[index].rounds_held_out(plan)
+
+    def expecting(
+        self, line: str, run: Callable[[], Any], passes: int, *, trains_alone: bool
+    ) -> Job:
+        """Return the job that does a line's `run`, with so many `passes` over the test samples. If
+        the line `trains_alone`, it does so itself where it has a setting of its own."""
+        plan, setting = self.plan_of(line), self.lines.setting_of(line)
+        has_own_alone = trains_alone and setting.setting != self.lines.setting
+        of_alone = setting.of_alone if has_own_alone and not plan.traits.is_alone else None
+        rounds = {
+            index: site.rounds_of_line(plan)
+            + (self.rounds_alone(index, of_alone) if of_alone else 0)
+            for index, site in enumerate(() if line in self.reused else self.site_work)
+        }
+        tests = sum(site.tests for site in self.site_work)
+        return Job(run, rounds, self.samples_of_rounds(plan), passes * FORWARD_PASS * tests)
 
     @property
     @abstractmethod
@@ -134,16 +162,11 @@ class BaseTrial(ABC):
         """Return the card of a method's models, after a dry run. Raises UserError."""
         return self.prepare(self.plan_of(method), 0)[1]
 
-    def run_line(self, line: str, maker: PopulationMaker, progress: Progress | None) -> None:
+    def run_line(self, line: str, maker: PopulationMaker, progress: Progress | None = None) -> None:
         """Make the run of a line, unless it is reused."""
-        job = self.job_of(line)
-
-        def show(rows: int) -> None:
-            if progress is not None:
-                progress(rows / (job.rows + job.plan.n))  # a last round's worth is for scoring
-
         if line not in self.reused:
-            job.run(maker, show)
+            job = self.job_of(line)
+            job.run(maker, lambda rows: progress(rows // job.plan.n) if progress else None)
 
     def models(self, method: str) -> Iterator[LearnedModel]:
         """Yield the final model of each site, once the method has run."""
@@ -175,13 +198,14 @@ class BaseTrial(ABC):
 
     def export(self, method: str, index: int, model: LearnedModel) -> None:
         """Write a site's model under the site's name."""
-        folder = self.out / MODELS / method
+        stem = stem_of(method)
+        folder = self.out / MODELS / stem
         folder.mkdir(parents=True, exist_ok=True)
         name = f"{_file_names(self.plan)[index]}.safetensors"
         model.export(folder / name, "safetensors", with_state=self.plan.final.with_state)
         if (common := self._common_file(method, index)).exists():
-            (self.out / COMMON / method).mkdir(parents=True, exist_ok=True)
-            shutil.copy(common, self.out / COMMON / method / name)
+            (self.out / COMMON / stem).mkdir(parents=True, exist_ok=True)
+            shutil.copy(common, self.out / COMMON / stem / name)
 
     @property
     def can_travel(self) -> bool:

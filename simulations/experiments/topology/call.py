@@ -33,9 +33,10 @@ from peer.plan.catalog import CUSTOM, FLOWER, MODELS, OWN
 from peer.plan.methods import ALONE, METHODS
 from peer.runtime.python.calls import python_call
 from peer.runtime.python.objects import DATA_OPTIONS, by_site, checked_device, sources_of
+from simulations.experiments.named_lines import lines_of, stem_of
 from simulations.experiments.topology import arguments
 from simulations.experiments.topology.graphs import Topology, named_graphs
-from simulations.experiments.topology.lines import lines_of, plan_of_line, stem_of
+from simulations.experiments.topology.lines import SHARED_KEYS, plan_of_line
 from simulations.experiments.topology.result import TopologyResult
 from simulations.experiments.topology.runs import GraphTask, Run, make_trials
 from simulations.experiments.topology.trial import Trial, by_setting
@@ -145,7 +146,7 @@ def simulate_topology(
                 or rounds
             )
         graph_count = len(graphs) if isinstance(graphs, Mapping) else 1
-        lines = [None] if methods is None else lines_of(methods)
+        lines = [None] if methods is None else lines_of(methods, SHARED_KEYS)
         seedings = _seedings(seeds)
         check_count(graph_count * len(lines) * len(seedings))
         usual_seed = arguments.number_of(plan, "seed")

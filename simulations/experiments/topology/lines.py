@@ -1,20 +1,15 @@
-"""The lines that a study compares: the argument `methods`, with the keys of each line."""
+"""The plan of each line of a study, and the keys that its lines must share."""
 
 from __future__ import annotations
 
-import hashlib
-import re
-from collections.abc import Mapping
-from typing import Any
+from typing import Any, Final
 
-from peer.base.flower_app import dotted
 from peer.errors import UserError
 from peer.plan import Plan
-from peer.plan.mistakes import NAME
-from simulations.experiments.topology.arguments import NamedGraph, Table, listed, plan_of
-from simulations.running.study import Variant, check_methods
+from simulations.experiments.topology.arguments import NamedGraph, Table, plan_of
+from simulations.running.study import Variant
 
-_ARGUMENT_OF = {
+SHARED_KEYS: Final = {
     "seed": "seeds",
     "n": "graphs",
     "data": "data",
@@ -23,42 +18,6 @@ _ARGUMENT_OF = {
     **dict.fromkeys(("table", "classes", "class_names"), "plan"),
 }
 """The keys and tables of a plan that all lines share, each with the argument that sets it."""
-_EXAMPLE = '{"method": "dpsgd", "training.lr": 0.1}'
-
-
-def lines_of(methods: Any) -> list[Variant]:
-    """Return the lines of a name, of several, or of a dict of keys by name. Raises UserError."""
-    if isinstance(methods, Mapping) and methods:
-        return [_line(name, keys) for name, keys in methods.items()]
-    names = [] if isinstance(methods, Mapping) else listed(methods)
-    try:
-        check_methods(names)
-    except UserError as error:
-        raise UserError(error.message, error.hint, option="methods") from None
-    return [Variant(name=name, method=name) for name in dict.fromkeys(names)]
-
-
-def _line(name: Any, keys: Any) -> Variant:
-    if not isinstance(name, str) or not name.strip():
-        raise UserError(f"methods: {name!r} is no name of a line", "give a text")
-    source = f"methods[{name!r}]"
-    if not isinstance(keys, Mapping | None):
-        kind = type(keys).__name__
-        raise UserError(f"{source} cannot be of type {kind}", f"give keys, such as {_EXAMPLE}")
-    stated = dotted(keys or {}, deep=False)
-    changes = {key: value for key, value in stated.items() if value is not None}
-    is_named_otherwise = "method" in changes
-    method = changes.pop("method", name)
-    try:
-        check_methods([method])
-    except UserError as error:
-        naming = "" if is_named_otherwise else f"name the line's method, as in {_EXAMPLE}; "
-        raise UserError(f"{source}: {error.message}", f"{naming}{error.hint}") from None
-    for key in changes:
-        if argument := _ARGUMENT_OF.get(key.partition(".")[0]):
-            problem = f"{source}: {key} must be the same for all lines"
-            raise UserError(problem, f"set it by the argument {argument}")
-    return Variant(name=name, method=method, changes=changes)
 
 
 def plan_of_line(given: Any, graph: NamedGraph, changes: Table, line: Variant | None) -> Plan:
@@ -78,19 +37,3 @@ def plan_of_line(given: Any, graph: NamedGraph, changes: Table, line: Variant | 
             if without_keys.message == error.message:
                 raise error from None
         raise UserError(f"methods[{line.name!r}]: {error.message}", error.hint) from None
-
-
-def stem_of(name: str) -> str:
-    """Return a line's part of a folder's name. No other line changes it, so a study can grow."""
-    if re.fullmatch(NAME, name):
-        return name
-    words = re.findall(r"\w+", name.lower()[:30])
-    # Without the hash, "PANM" and "PANM+" would share a folder.
-    mark = hashlib.sha256(name.encode(errors="replace")).hexdigest()[:6]
-    return "-".join([*words, mark])
-
-
-def describe(line: Variant) -> str:
-    """Say what a line runs: "dpsgd with training.lr = 0.1"."""
-    keys = ", ".join(f"{key} = {value}" for key, value in line.changes.items())
-    return f"{line.method} with {keys}" if keys else line.method

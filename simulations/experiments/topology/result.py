@@ -14,7 +14,7 @@ from peer.metrics.formatting import human_bytes
 from peer.metrics.headline import Headline, headline_in
 from peer.text.characters import harmless, harmless_line
 from peer.text.markup import escape
-from simulations.experiments.topology.lines import describe
+from simulations.experiments.named_lines import describe
 from simulations.experiments.topology.trial import Trial, by_setting
 from simulations.reports import topology_text
 

@@ -97,7 +97,7 @@ def make_trials(runs: Sequence[Run], workers: int | None, *, overwrite: bool) ->
             stack.enter_context(kept)
             pending = kept.pending({folder: task.wanted for folder, task in tasks.items()})
             tasks = {folder: tasks[folder] for folder in pending}
-        update = stack.enter_context(call_progress("simulate_topology"))
+        update = stack.enter_context(call_progress("simulate_topology")).count
         total = sum(task.rows for task in tasks.values())
         done = 0
 

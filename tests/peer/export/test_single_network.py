@@ -23,8 +23,8 @@ from peer.learning.blend.weighing.single import NetworkChoice
 from peer.learning.selection.stage import SelectionStage
 from peer.learning.training.prior import PRIOR
 from peer.plan import Plan
-from simulations.experiments.sites.folder import first_run_of_sites
 from simulations.running import workers
+from simulations.running.folders import runs_within
 from tests.own_code.made_up import network
 from tests.peer.export.asking import peer
 
@@ -324,4 +324,4 @@ def test_a_simulation_gives_the_groups_own_network(code, tmp_path):
         peer(f"{export} {copied} --common")
     peer(f"{export} {tmp_path}/models/auto/s0.safetensors --common --network")
     torch.testing.assert_close(load_file(file), first.state_dict())
-    assert Plan.load(first_run_of_sites(tmp_path) / "plan.toml").method == "auto"
+    assert Plan.load(runs_within(tmp_path)[0] / "plan.toml").method == "auto"

@@ -10,8 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from panmesh import TopologyResult, UserError, simulate_topology
+from simulations.experiments.named_lines import stem_of
 from simulations.experiments.topology import call
-from simulations.experiments.topology.lines import stem_of
 
 PLAN = {"rounds": 2, "partition": {"train_per_peer": 20, "test_per_peer": 20}}
 RING = nx.cycle_graph(4)

@@ -30,6 +30,7 @@ from peer.errors import StepError, UserError
 from peer.learning.learner import ATTRIBUTES, STEP, LocalState
 from peer.learning.training.own_step.attributes import Attributes
 from peer.learning.training.own_step.kept_state import give_back, kept_by, saved, state_dicts
+from peer.learning.training.own_step.returned import numbers_in
 from peer.plan import Plan
 
 _WATCHED_CALLS = 2
@@ -66,6 +67,7 @@ class OwnStep:
             never changed, and the module gets it before the next call.
         attributes: those of the module.
         failure: why the last call has trained nothing; empty if it has trained.
+        returned: the numbers that the last call has returned, by name.
     """
 
     def __init__(self, module: nn.Module, step: Step, rounds: int) -> None:
@@ -82,6 +84,7 @@ class OwnStep:
         self._keeps_state = True  # until a call has shown otherwise
         self._stepped: weakref.WeakSet[Optimizer] = weakref.WeakSet()
         self.failure = ""
+        self.returned: dict[str, float | None] = {}
 
     def run(self, loader: Callable[[], Any], t: int, load_weights: Callable[[], None]) -> bool:
         """Train the module in round t on what `loader` returns, after `load_weights`.
@@ -97,7 +100,7 @@ class OwnStep:
             try:
                 self._train(loader, batches, t, load_weights)
             except (Exception, SystemExit) as error:  # many a loop exits at a loss of NaN
-                self._state_of_module = None
+                self._state_of_module, self.returned = None, {}
                 self.failure = self._passing_failure(error, t)
                 if not self.failure:
                     raise
@@ -119,7 +122,7 @@ class OwnStep:
             self._save([generator.get_state() for generator in generators])
 
     def _call(self, batches: Any, t: int) -> None:
-        self._step(self._module, batches, t)
+        self.returned = numbers_in(self._step(self._module, batches, t))
 
     def forget_module(self) -> None:
         """Note that somebody else has used the module, so that it must get the `state` again."""

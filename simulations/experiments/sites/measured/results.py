@@ -34,7 +34,7 @@ class MeasuredResults(Results):
         trained = [samples_given(site.train, without=site.validation) for site in loaders]
         tested = [samples_given(site.test) for site in loaders]
         super().__init__(first, [trained, tested])
-        self._validating = sum(site.validation is not None for site in loaders)
+        self._validating = sum(site.has_validation_loader for site in first.site_work)
         tests = [getattr(site.test, "dataset", site.test) for site in loaders]
         self._shares_test = all(test is tests[0] for test in tests)
         self._candidates: dict[tuple[str, int, int], str] = {}
@@ -42,9 +42,9 @@ class MeasuredResults(Results):
     def add(self, trial: BaseTrial, _data: object, /) -> None:
         """See `Results`."""
         assert isinstance(trial, MeasuredTrial)
-        rows = {method: final_rows(read_metrics(trial.folder(method))) for method in trial.runs}
+        rows = {method: final_rows(read_metrics(trial.folder(method))) for method in trial.methods}
         if trial.baselines:
-            rows[BEST] = [baseline.row for baseline in trial.baselines]
+            rows[BEST] = trial.baselines
         for method, found in rows.items():
             in_order = sorted(found, key=lambda row: row.index)
             self.metrics.setdefault(method, {})[trial.plan.seed] = [*map(_numbers, in_order)]
@@ -53,6 +53,7 @@ class MeasuredResults(Results):
                     self._candidates[method, trial.plan.seed, row.index] = next(
                         iter(row.verdict.parts)
                     )
+        self._add_curves(trial)
         self.chosen[trial.plan.seed] = ["network"] * trial.plan.n
 
     def chosen_at(self, method: str, seed: int, index: int) -> str:
@@ -61,7 +62,7 @@ class MeasuredResults(Results):
 
     def verdicts(self, method: str) -> VerdictTable | None:
         """See `Results`."""
-        if method == ALONE:
+        if self.first.lines.method_of(method) == ALONE:
             return None
         folder = self.first.folder(method)
         rows = read_metrics(folder)

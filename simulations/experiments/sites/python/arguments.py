@@ -39,7 +39,7 @@ def _dotted(plan: Any) -> Any:
 class Arguments(BaseModel):
     """The arguments that describe neither the data nor the model."""
 
-    methods: list[str] | None
+    methods: list[str] | dict[Any, Any] | None
     seeds: Annotated[
         list[Annotated[int, Field(ge=0)]], Field(min_length=1), BeforeValidator(_listed)
     ]
@@ -65,6 +65,8 @@ class Arguments(BaseModel):
         # The forms of the command work, too.
         if isinstance(given["methods"], str):
             given["methods"] = given["methods"].replace(",", " ").split()
+        elif isinstance(given["methods"], Mapping):
+            given["methods"] = dict(given["methods"])
         if isinstance(given["seeds"], str):
             with blaming("seeds"):
                 given["seeds"] = parse_seeds(given["seeds"])
@@ -75,7 +77,7 @@ class Arguments(BaseModel):
             raise UserError(
                 cause_of(first), option=str(first["loc"][0]), value=first["input"]
             ) from None
-        if arguments.methods is not None:
+        if isinstance(arguments.methods, list):
             with blaming("methods"):
                 check_methods(arguments.methods)
         for key, source in (("method", "methods"), ("seed", "seeds"), ("n", "data")):

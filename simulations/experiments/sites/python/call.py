@@ -37,6 +37,7 @@ from peer.runtime.python.calls import python_call
 from peer.runtime.python.objects import DATA_OPTIONS, by_site, checked_device, sources_of
 from peer.runtime.python.progress import call_progress
 from peer.wording import for_python
+from simulations.experiments.sites import PREPARING
 from simulations.experiments.sites.experiment import Audience, Experiment, run_summaries
 from simulations.experiments.sites.folder import SitesFolder, check_out
 from simulations.experiments.sites.jobs import Trial
@@ -68,7 +69,7 @@ def simulate_sites(
     site: str | None = None,
     *,
     model: Callable[..., Any] | str | None = None,
-    methods: Iterable[str] | str | None = None,
+    methods: Iterable[str] | str | Mapping[str, Mapping[str, Any] | None] | None = None,
     seeds: Iterable[int] | int = 0,
     rounds: int | None = None,
     task: Task | type[Task] | str | None = None,
@@ -97,7 +98,9 @@ def simulate_sites(
             or a name, such as "cnn" or "hf:NAME".
         methods: by default auto, panm-loss, panm-grad, cfl and fedavg. All train alike. With your
             module, all but fedavg end with fine-tuning and an ensemble, unless `plan` has
-            "final.blend": False.
+            "final.blend": False. A dict gives each name its own keys of the plan, such as
+            {"auto": {}, "short": {"method": "auto", "rounds": 10}}. The sites then hold out
+            validation samples, which choose the line to recommend.
         seeds: one seed, or a list of them.
         task: a `Task`, its class, or a name such as "regression"; by default the labels decide.
         train: your own training step, which is called as train(module, loader, t) once a round.
@@ -123,6 +126,7 @@ def simulate_sites(
     """
     _check_names(options)
     with python_call(_NAMES) as notes, plain_torch(), temporary_home(), ExitStack() as stack:
+        progress = stack.enter_context(call_progress(PREPARING))
         given = arguments.Arguments.checked(
             methods=methods,
             seeds=seeds,
@@ -169,7 +173,6 @@ def simulate_sites(
             compute = ComputeOptions(sources=sources, device=device)
             folder = SitesFolder(root, compute, overwrite=given.overwrite, from_python=True)
         stack.enter_context(one_thread(sources))
-        show = stack.enter_context(call_progress("training"))
         with arguments.blaming_plan_only_for(given.plan):
             experiment = Experiment(
                 sources,
@@ -180,7 +183,7 @@ def simulate_sites(
                 device=device,
             )
         reword = partial(for_python, arguments=_NAMES)
-        audience = Audience(notes, progress=show, reword=reword)
+        audience = Audience(notes, progress=progress, reword=reword)
         with ExitStack() as running:
 
             def workers_for(work: BaseTrial | float) -> Workers:
@@ -229,7 +232,7 @@ def _roles_of(data: Any, options: Mapping[str, Any]) -> TablePlan:
 def _gains_by_workers(experiment: Experiment, work: BaseTrial | float) -> bool:
     """Tell whether the `work`, a first trial or the seconds of one, is long, and needs no method or
     metric that only this process has."""
-    methods = experiment.lines.methods
+    methods = [*map(experiment.lines.method_of, experiment.lines.methods)]
     if METRICS or not METHODS.keys() >= set(methods):
         return False
     if not isinstance(work, BaseTrial):
@@ -239,9 +242,9 @@ def _gains_by_workers(experiment: Experiment, work: BaseTrial | float) -> bool:
         return False
     rounds = len(experiment.seeds) * plan.n * plan.rounds
     if trial.has_costly_networks:
-        runs = len(trial.runs) + 1  # the models alone
+        runs = len(trial.methods) + 1  # the models alone
         return _round_takes(trial, _SECONDS_WITHOUT_WORKERS / (runs * rounds))
-    runs = len(trial.runs) + _RUNS_OF_A_BLEND * (AUTO in methods)
+    runs = len(trial.methods) + _RUNS_OF_A_BLEND * (AUTO in methods)
     steps = plan.training.steps
     return steps is None or runs * rounds * steps > _STEPS_WITHOUT_WORKERS
 

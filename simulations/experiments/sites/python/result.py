@@ -61,13 +61,16 @@ class Report(str):
 class SitesResult:
     """What `simulate_sites` has found. It prints a summary, and a notebook shows its report.
 
-    `scores` and `predictions` cover all methods and seeds, and `pandas.DataFrame` takes them. All
-    else is of the first seed, and of the first method that exchanges anything.
+    `scores`, `curves` and `predictions` cover all methods and seeds, and `pandas.DataFrame` takes
+    them. All else is of the first seed, and of the first method that exchanges anything.
 
     Attributes:
         models: each site's `LearnedModel`, by name.
         models_by_method: the same for every method.
         scores: a dict of metrics for each method, seed and site.
+        curves: a dict for each method, seed, site and round, with figures such as train/loss and
+            validation/accuracy.
+        recommended: the method to take to devices, if any. No test sample chooses it.
         predictions: a dict for each method, seed and test row; none with `evaluate`.
         verdicts: each site's verdict against training alone, by name.
         verdict: that of the whole federation; None where it has none.
@@ -95,6 +98,8 @@ class SitesResult:
     groups: list[list[str]]
     report: Report
     plan: Plan
+    curves: list[dict[str, Any]]
+    recommended: str | None
     _text: str
     _why_no_groups: str = UNTESTED
     _shared: dict[str, LocalState | None] = field(default_factory=dict)
@@ -139,7 +144,7 @@ def result_of(findings: Findings, audience: Audience) -> SitesResult:
     results = findings.results
     trial = results.first
     names = [plan.name_of(index) for index in range(plan.n)]
-    figures = findings.figures.get(plan.method, {})
+    figures = findings.figures.get(findings.first, {})
     models: dict[str, dict[str, LearnedModel]] = {
         method: _BySite(zip(names, trial.models(method), strict=True)) for method in results.methods
     }
@@ -150,7 +155,7 @@ def result_of(findings: Findings, audience: Audience) -> SitesResult:
     print_findings(findings, audience.notes, console, audience.reword, is_brief=True)
     console.out(f"\nThe result's report, scores and verdicts have more on {shown(names)}.")
     return SitesResult(
-        models=models[plan.method],
+        models=models[findings.first],
         models_by_method=models,
         scores=as_dicts(results.records()),
         predictions=results.predicted(),
@@ -159,7 +164,9 @@ def result_of(findings: Findings, audience: Audience) -> SitesResult:
         groups=findings.named_groups["groups"],
         report=Report((trial.out / REPORT).read_text("utf-8")),
         plan=Plan.load(trial.out / PLAN),
+        curves=[*results.learning_records()],
+        recommended=findings.best,
         _text=text.getvalue().strip(),
         _why_no_groups=results.why_no_groups,
-        _shared=_BySite({name: trial.shared(plan.method, i) for i, name in enumerate(names)}),
+        _shared=_BySite({name: trial.shared(findings.first, i) for i, name in enumerate(names)}),
     )

@@ -281,14 +281,14 @@ def test_rounds_that_not_all_finish_are_tracked_at_the_end(monkeypatch: pytest.M
 
 def test_a_table_has_a_row_a_peer_and_round(tmp_path: Path) -> None:
     run = record(tmp_path / "run")
-    assert write_table(run, tmp_path / "m.csv", "csv") == 24
+    assert write_table([run], tmp_path / "m.csv", "csv") == 24
     with (tmp_path / "m.csv").open() as file:
         rows = list(csv.DictReader(file))
     assert (rows[4]["t"], rows[4]["index"]) == ("2", "1")
     assert float(rows[4]["accuracy"]) == 0.03
     pandas = pytest.importorskip("pandas")
     pytest.importorskip("pyarrow")
-    assert write_table(run, tmp_path / "m.parquet", "parquet") == 24
+    assert write_table([run], tmp_path / "m.parquet", "parquet") == 24
     assert pandas.read_parquet(tmp_path / "m.parquet")["loss"][23] == 0.125
 
 
