@@ -36,12 +36,14 @@ _VIEW = threading.Event()
 """Set while a live view draws the bars: two displays would erase each other."""
 
 
-_ON_TRAINING: ContextVar[Callable[[int], None] | None] = ContextVar("on training", default=None)
+OnTraining = Callable[[int, float], None]
+"""Is told the index of a site, and the seconds that one of its networks has trained in a round."""
+_ON_TRAINING: ContextVar[OnTraining | None] = ContextVar("on training", default=None)
 
 
 @contextmanager
-def watching_trainings(count: Callable[[int], None]) -> Iterator[None]:
-    """Tell `count` the index of the site whenever a network has had a round in the block."""
+def watching_trainings(count: OnTraining) -> Iterator[None]:
+    """Tell `count` of each `counted_training` in the block."""
     token = _ON_TRAINING.set(count)
     try:
         yield
@@ -49,10 +51,13 @@ def watching_trainings(count: Callable[[int], None]) -> Iterator[None]:
         _ON_TRAINING.reset(token)
 
 
-def note_training(index: int) -> None:
-    """Say that a network of site `index` has had a round; see `watching_trainings`."""
+@contextmanager
+def counted_training(index: int) -> Iterator[None]:
+    """Mark a block as the round of a network of site `index`; see `watching_trainings`."""
+    began = time.perf_counter()
+    yield
     if (count := _ON_TRAINING.get()) is not None:
-        count(index)
+        count(index, time.perf_counter() - began)
 
 
 @cache

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import math
 from typing import Annotated, Final
 
 from pydantic import BaseModel, ConfigDict, Field
 
-from peer.metrics.verdict import OMITTED_IF_NONE
+from peer.metrics.verdict import MAX_SCORE, OMITTED_IF_NONE
 from peer.plan.tables.common import LEAST_SHARED
 
 TRAIN: Final = "train/"
@@ -43,14 +42,14 @@ class Learning(BaseModel):
 
     @property
     def figures(self) -> dict[str, float]:
-        """The finite figures, by names such as train/loss and validation/accuracy."""
+        """The figures that can be added up, by names such as train/loss and validation/accuracy."""
         of_training = {"loss": self.training_loss, **(self.returned or {})}
         named = {TRAIN + name: value for name, value in of_training.items()}
         named |= {VALIDATION + name: value for name, value in (self.validation or {}).items()}
         return {
             name: value
             for name, value in named.items()
-            if value is not None and math.isfinite(value)
+            if value is not None and abs(value) <= MAX_SCORE
         }
 
     def for_others(self) -> Learning | None:

@@ -21,7 +21,6 @@ _MOST_POINTS: Final = 300
 _TICKS: Final = 5
 _WIDE_RANGE: Final = 30
 """Losses that differ by more than this factor get a logarithmic axis."""
-_LARGEST: Final = 1e300
 _STYLE: Final = (
     "<style>.curves{display:grid;grid-template-columns:repeat(auto-fill,minmax(min(19rem,100%),1fr));"
     "gap:.5rem 1rem}.curves p{margin:.3rem 0;text-align:center;font-weight:600}"
@@ -78,7 +77,7 @@ class _Axes(NamedTuple):
         return round(_LEFT + (_WIDTH - _LEFT - _RIGHT) * share, 1)
 
     def y(self, value: float) -> float:
-        level = math.log10(value) if self.is_log else max(-_LARGEST, min(value, _LARGEST))
+        level = math.log10(value) if self.is_log else value
         share = (level - self.low) / (self.high - self.low)
         return round(_HEIGHT - _BOTTOM - (_HEIGHT - _BOTTOM - _TOP) * share, 1)
 
@@ -92,7 +91,7 @@ class _Axes(NamedTuple):
 
 
 def _axes_of(curves: Sequence[Curve], last: int, *, may_be_log: bool) -> _Axes:
-    values = [max(-_LARGEST, min(own, _LARGEST)) for curve in curves for own in curve.values()]
+    values = [own for curve in curves for own in curve.values()]
     low, high = min(values), max(values)
     is_log = may_be_log and 0 < _WIDE_RANGE * low < high
     if is_log:

@@ -48,7 +48,11 @@ def sections() -> dict[str, list[Record | str]]:
         "Verdicts": [device_records.site_verdict(), device_records.verdict_counts()],
         "Groups": [device_records.grouping(), device_records.learn_together()],
         "`summary.json`": [run_records.summary()],
-        "`metrics.jsonl`": [run_records.metrics_row(), run_records.topology_row()],
+        "`metrics.jsonl`": [
+            run_records.metrics_row(),
+            run_records.learning_of_row(),
+            run_records.topology_row(),
+        ],
         "`model.json`": [device_records.model_card(), device_records.schema()],
         "`results.json`": [device_records.node_results(), device_records.peer_result()],
         "`peer rollback --json`": [device_records.kept_model()],

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from generator.device_records import AS_IN_SUMMARY
 from generator.fields import Record, record_of
+from peer.metrics.learning import Learning
 from peer.metrics.rows import MetricRow, TopologyRow
 from simulations.running.study import Line
 
@@ -63,6 +64,12 @@ def metrics_row() -> Record:
     )
 
 
+def learning_of_row() -> Record:
+    """Return the record of a row's `learning`."""
+    opening = "Its `learning` has these keys. The engine and the virtual network record none."
+    return record_of(Learning, opening)
+
+
 def topology_row() -> Record:
     """Return the record of a line of topology.jsonl."""
     opening = "`topology.jsonl` has such lines, too:"
@@ -98,7 +105,7 @@ def sites_verdicts() -> Record:
     """Return the record of verdicts.json."""
     meanings = {
         "seed metric": "the first seed, and the main metric",
-        "recommended": "the method to take to devices; null if none has won",
+        "recommended": "[the method to take to devices](../guides/sites.md#compare-settings), or null",
         "methods": "by method, its [`verdicts`](#verdicts) and the verdicts of its `sites`. Each "
         "of these also has the name of its `site`, and the `pooled_error` of a model that has "
         "learned from all sites' rows",

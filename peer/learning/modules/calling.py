@@ -22,9 +22,15 @@ from peer.plan.tables.data import Scale
 
 class InParts(nn.Module):
     """A module that treats samples apart, and takes at most `at_once` of them in a forward pass.
-    The gradient of a larger batch is summed over its parts."""
+    The gradient of a larger batch is summed over its parts. If it `has_sizes`, `at_once` holds for
+    the largest samples, and it takes more of smaller ones."""
 
     at_once: int
+    has_sizes = False
+
+    def parts_of(self, x: Tensor, /) -> Sequence[Tensor]:
+        """Return the places of some samples [m, ...] that each forward pass takes, in any order."""
+        return torch.arange(len(x)).split(self.at_once)
 
 
 @dataclass(frozen=True)

@@ -11,7 +11,7 @@ import math
 import re
 import tempfile
 import warnings
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, Final, Self, cast
 
@@ -31,6 +31,8 @@ from peer.learning.modules.calling import InParts
 TOKENS_AT_ONCE: Final = 512
 IMAGES_AT_ONCE: Final = 8
 """[choice] Of one forward pass. The logits of 512 tokens are 100 MB with GPT-2's vocabulary."""
+_LIKE_LENGTH: Final = 0.7
+"""[choice] Texts share a pass if they have this share of the tokens of its longest one."""
 NEW_TOKENS: Final = 32
 """[choice] Tokens by which a prediction continues a text, at most."""
 ADAPTER_FILES: Final = ("adapter_config.json", "adapter_model.safetensors")
@@ -73,8 +75,21 @@ class Adapted(InParts):
                 tensor.data.zero_()
             _register(self, name, tensor)
         self._peft.to(self._peft.device)  # an earlier adapter may have moved the shared weights
-        if self._text and not self._ignores_padding():
+        self.has_sizes = self._text and self._ignores_padding()
+        if self._text and not self.has_sizes:
             self.at_once = 1
+
+    def parts_of(self, x: Tensor, /) -> Sequence[Tensor]:
+        """See `InParts`. A pass is padded to its longest text, so it gets texts of like length."""
+        lengths, left = (x > 0).sum(dim=1).cpu().sort(descending=True, stable=True)
+        parts = []
+        while len(left):
+            longest = int(lengths[0])
+            is_alike = lengths >= _LIKE_LENGTH * longest
+            count = min(int(is_alike.sum()), max(1, TOKENS_AT_ONCE // max(1, longest)))
+            parts.append(left[:count])
+            lengths, left = lengths[count:], left[count:]
+        return parts
 
     def _ignores_padding(self) -> bool:
         """Tell whether a text gives the same outputs alone and beside a longer one. Some bases

@@ -10,7 +10,7 @@ import torch
 from torch import nn
 
 from peer.base.files.shelf import set_aside
-from peer.base.progress import note_training
+from peer.base.progress import counted_training
 from peer.base.rng import Purpose, integer_seed
 from peer.compute.device import CPU
 from peer.compute.frozen_base import placed
@@ -110,9 +110,13 @@ class OpaqueLearner:
                 part.training = bool(mode)
 
         seed = integer_seed(self._seed, Purpose.DROPOUT, index=self._index, t=t)
-        with seeded(seed), self._weights.watching_frozen(), counting(self._stream) as passes:
+        with (
+            counted_training(self._index),
+            seeded(seed),
+            self._weights.watching_frozen(),
+            counting(self._stream) as passes,
+        ):
             has_trained = self._step.run(lambda: self._loader, t, load_weights)
-        note_training(self._index)
         if t <= self._last_round:  # later rounds only tune
             self.last_training = LastTraining(t, returned=self._step.returned)
         if any(passes):

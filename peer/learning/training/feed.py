@@ -16,7 +16,7 @@ from torch.utils.data import Subset, TensorDataset
 from peer.base.logs import warn_once
 from peer.data.dataset.partition import PeerData
 from peer.data.sources.own_module.passes import has_own_iter
-from peer.learning.modules.calling import Given, unpacked
+from peer.learning.modules.calling import Given, InParts, unpacked
 from peer.learning.training.loader_inputs import LoaderInputs, TrainingBatches
 from peer.learning.training.schedule import Indices, batches, epoch_orders, trained_rows
 from peer.learning.training.step_loaders import Changed, Counted, PlannedLoader, Repeated, skipping
@@ -31,7 +31,8 @@ class Feed:
     """The training samples `train` of peer `index`, which has the `data`. These may end with the
     samples of a validation loader, which `train` lacks.
 
-    A batch has at least `fewest` samples, and a forward pass takes at most `at_once`.
+    A batch has at least `fewest` samples, and a module that is `in_parts` says how many a forward
+    pass takes.
     """
 
     def __init__(
@@ -41,7 +42,7 @@ class Feed:
         index: int,
         *,
         fewest: int,
-        at_once: int | None,
+        in_parts: InParts | None,
     ) -> None:
         self._x, self._y = train
         self._with_validation = train
@@ -50,7 +51,7 @@ class Feed:
         self._fields = data.fields
         self._has_batch_loss = data.calling is not None and data.calling.label_kind == "loss"
         self._fewest = fewest
-        self._at_once = at_once
+        self._in_parts = in_parts
         self._changed: Changed | None = None
         self.loader: TrainingBatches | None = None
         if isinstance(self._x, LoaderInputs):
@@ -88,7 +89,7 @@ class Feed:
         Under privacy, nothing of a sample may depend on another, not even its padding.
         """
         if self.loader is None:
-            return self._at_once
+            return None if self._in_parts is None else self._in_parts.at_once
         scan = self.loader.scan
         may_mix = scan.loader.collate_fn is not None or "attention_mask" in scan.columns
         may_mix = may_mix or self._has_batch_loss
@@ -98,6 +99,9 @@ class Feed:
         """Return the inputs and labels of a batch, in parts that one forward pass takes. `draw`
         numbers the batch among all of a peer."""
         size = self.at_once(is_private=is_private) or max(1, len(rows))
+        if self._in_parts is not None and self._in_parts.has_sizes:
+            x, y = self._tensors(rows, draw)
+            return [(x[places], y[places]) for places in self._in_parts.parts_of(x)]
         parts = [rows[start : start + size] for start in range(0, len(rows), size)]
         if self.loader is not None:
             return [self.loader.read(part, draw if is_private else None) for part in parts]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -12,7 +12,7 @@ from torch import nn
 
 from peer.base.user_code import user_code_errors
 from peer.learning.learner import Scores, Vector
-from peer.learning.modules.calling import Caller, Given
+from peer.learning.modules.calling import Caller, Given, InParts
 from peer.learning.modules.flat import FlatWeights
 from peer.learning.modules.statistics import learning_norms, measuring
 from peer.learning.training.loader_inputs import LoaderInputs
@@ -20,6 +20,9 @@ from peer.learning.training.optimisation import Loss
 from peer.learning.training.scoring import Scorer
 from peer.learning.training.streamed import Inputs
 from peer.learning.training.tasks import loss_units
+
+_SIZED_TOGETHER = 64
+"""[choice] Samples that a module with sizes divides among its forward passes."""
 
 
 class Inference(NamedTuple):
@@ -52,14 +55,30 @@ class Inference(NamedTuple):
         if self.module.training or self.has_modes:
             self.module.eval()
         before = self.flat.local_state() if self.alters_state else None
-        parts: Iterable[Given] = (x[at : at + self.chunk] for at in range(0, len(x), self.chunk))
-        for part in x.parts(self.chunk) if isinstance(x, LoaderInputs) else parts:
+        for part in self._parts(x):
             with torch.inference_mode(), user_code_errors("the model failed in evaluation"):
-                logits = self.caller(self.module, part.clone() if self.alters_inputs else part)
+                logits = self._answers(part.clone() if self.alters_inputs else part)
                 logits = shifted(logits, self.prior)
             yield logits
         if before is not None:
             self.flat.restore(before)
+
+    def _parts(self, x: Inputs) -> Iterator[Given]:
+        module = self.module
+        if isinstance(x, LoaderInputs):
+            yield from x.parts(self.chunk)
+        else:
+            has_sizes = isinstance(module, InParts) and module.has_sizes
+            size = _SIZED_TOGETHER if has_sizes else self.chunk
+            yield from (x[at : at + size] for at in range(0, len(x), size))
+
+    def _answers(self, x: Given) -> Any:
+        module = self.module
+        if not (isinstance(module, InParts) and module.has_sizes and isinstance(x, torch.Tensor)):
+            return self.caller(module, x)
+        parts = module.parts_of(x)
+        outputs = torch.cat([self.caller(module, x[places]) for places in parts])
+        return outputs[torch.cat([*parts]).argsort()]
 
     def side_by_side(
         self, modules: Sequence[nn.Module], x: Inputs, between: Callable[[], None]

@@ -55,8 +55,8 @@ def own_step_for(
     """
     of_user = step_of(step, setting_for(plan, step))
 
-    def training(own: nn.Module, batches: Any, t: int) -> None:
-        of_user(in_training(own, resting), batches, t)
+    def training(own: nn.Module, batches: Any, t: int) -> Any:
+        return of_user(in_training(own, resting), batches, t)
 
     return OwnStep(module, training, plan.rounds)
 

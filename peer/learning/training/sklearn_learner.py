@@ -12,7 +12,7 @@ from typing import Any, Self
 import numpy as np
 import numpy.typing as npt
 
-from peer.base.progress import note_training
+from peer.base.progress import counted_training
 from peer.base.rng import Purpose, generator
 from peer.base.user_code import user_code_errors
 from peer.data.dataset.partition import LabelledSamples, PeerData
@@ -118,10 +118,9 @@ class EstimatorLearner:
 
         NaN where training diverges, which scikit-learn takes for a mistake: it raises ValueError.
         """
-        note_training(self._index)
         estimator = self._estimator(model, t)
         try:
-            with np.errstate(all="ignore"):
+            with counted_training(self._index), np.errstate(all="ignore"):
                 for order in epoch_orders(self._plan, self._index, t, self.samples, self._ties):
                     self._train(estimator, order)
                 return self.manifest.flatten(self._arrays(estimator))

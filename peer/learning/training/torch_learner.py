@@ -24,7 +24,7 @@ from peer.base.contrast import Contrast
 from peer.base.files.shelf import set_aside
 from peer.base.logs import warn_once
 from peer.base.profile import Profile, profile_of
-from peer.base.progress import note_training
+from peer.base.progress import counted_training
 from peer.base.recipe import DAMPED
 from peer.base.rng import GLOBAL_RNG, Purpose, generator, integer_seed
 from peer.base.user_code import user_code_errors
@@ -158,7 +158,8 @@ class TorchLearner:
         self.recipe = recipe or SiteRecipe()
         self._damping = damping_of(plan, data)
         self._founding_damping = damping_of(plan.founding, data) if plan.adjusted_keys else None
-        self._at_once = module.at_once if isinstance(module, InParts) else None
+        in_parts = module if isinstance(module, InParts) else None
+        self._at_once = None if in_parts is None else in_parts.at_once
         self._chunk = self._at_once or max(1, min(_CHUNK, _CHUNK_VALUES // math.prod(data.shape)))
         task = task_of_labels(task or task_for(plan), data.calling)
         calling = data.calling or Calling()
@@ -188,9 +189,7 @@ class TorchLearner:
         self._sizes = Sizes(self.samples, data.batch_size, has_step)
         self._given_plan, self._plan = plan, self._tailored(plan)
         warn_of_idle_adjustments(plan, self._sizes)
-        self._feed = Feed(
-            self._train, self._data, index, fewest=self._fewest, at_once=self._at_once
-        )
+        self._feed = Feed(self._train, self._data, index, fewest=self._fewest, in_parts=in_parts)
         self._step = own_step_for(plan, self._module, step, self._resting) if has_step else None
         self._beside = BesideVector(self._module, self._step)
         # The round of the last `fit`, and the local state that it began with.
@@ -315,7 +314,8 @@ class TorchLearner:
 
         [choice] Momentum starts at zero every round: what was averaged in has no velocity.
         """
-        return self._fit(model, t, None)
+        with counted_training(self.index):
+            return self._fit(model, t, None)
 
     def plan_in_use(self, plan: Plan) -> Plan:
         """Return a plan with the training that it means for this module and these data."""
@@ -407,7 +407,6 @@ class TorchLearner:
         return self._flat.vector()
 
     def _note(self, training: LastTraining) -> None:
-        note_training(self.index)
         if training.t <= self._plan.last:  # later rounds only tune
             self.last_training = training
 
@@ -535,9 +534,9 @@ class TorchLearner:
             return [1.0] * len(models)
         x, y = self._feed.scored(samples)
         inference = self._inference()
-        if self._plan.groups_by_gain:
-            sums = inference.judged(models, x, y, self._loss.summed)
-            losses = [sum(parts) / inference.units(y) for parts in sums]
+        if self._plan.groups_by_gain:  # its search also contrasts the same models
+            sums = (self._losses_of_samples(model, samples).sum() for model in models)
+            losses = [float(total) / inference.units(y) for total in sums]
         else:
             losses = [inference.mean_loss(model, x, y) for model in models]
         return [loss if math.isfinite(loss) else math.inf for loss in losses]

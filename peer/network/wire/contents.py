@@ -158,9 +158,13 @@ def _progress(plan: Plan, *, is_opaque: bool) -> str:
         alone = ", also of a model that it trains alone, and its verdict" * plan.has_verdict
         return f"{rounds}, every metric that the app reports of training and evaluation{alone}"
     if is_opaque and not plan.hides_scores:
-        return f"{rounds}, every number that its evaluation gives on its test data, and its verdict"
+        return (
+            f"{rounds}, every number that its evaluation gives on its test data, "
+            "the main one and the loss on its validation data, and its verdict"
+        )
     if not plan.hides_scores:
-        return f"{rounds}, its scores on its test rows, and its verdict"
+        scores = "its training loss, its scores on its validation and test rows"
+        return f"{rounds}, {scores}, and its verdict"
     return (
         f"{rounds}, and {'the epsilon spent' if plan.has_noise else 'the verdict over all sites'}"
     )

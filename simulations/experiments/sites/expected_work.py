@@ -41,7 +41,7 @@ class SiteWork(NamedTuple):
     def _tuning(self, plan: Plan) -> float:
         if self.is_measured:
             return (1 + TUNING_ROUNDS) * (plan.blends and self.has_validation_loader)
-        if not plan.tailors_blend:
+        if not plan.tailors_blend or (self.sizes.has_step and not self.has_validation_loader):
             return 0
         steps = math.ceil(self.of_round(plan) / tailored(plan, self.sizes).training.batch)
         return 2 * heavy_rounds(plan, steps)  # to be weighed, and at the end

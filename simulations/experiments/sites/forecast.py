@@ -21,6 +21,8 @@ from peer.system.files import move
 _WRITE_EVERY: Final = 0.2
 _LEAST_SECONDS: Final = 2.0
 """[choice] Jobs must have trained for so long before their speed counts."""
+_BESIDE_TRAINING: Final = 1.25
+"""[choice] Until a job has shown its own speed, it is to take so many times its pure training."""
 
 
 class Job(NamedTuple):
@@ -44,11 +46,13 @@ class Job(NamedTuple):
 
 
 class _Count(NamedTuple):
-    """The work that a job has `done`, of which so much was `timed`, in so many `seconds`."""
+    """The work that a job has `done`, of which so much was `timed`. That took so many `seconds`,
+    and so many of them `in_training`."""
 
     done: float = 0.0
     timed: float = 0.0
     seconds: float = 0.0
+    in_training: float = 0.0
 
 
 @dataclass
@@ -95,26 +99,39 @@ class Forecast:
         with self._changing:
             jobs, earlier, later = [*self._jobs.values()], [*self._earlier], self.later
         counts = [*map(self._count_of, jobs)]
-        seconds = sum(count.seconds for count in (*earlier, *counts))
+        in_training = sum(count.in_training for count in (*earlier, *counts))
         timed = sum(count.timed for count in (*earlier, *counts))
-        if seconds < _LEAST_SECONDS or not timed:
+        if in_training < _LEAST_SECONDS or not timed:
             return None
-        left_in_all = sum(begun.job.work for begun in jobs) - sum(count.done for count in counts)
-        left_by_job = [
-            max(begun.job.work - count.done, begun.job.other)
-            for begun, count in zip(jobs, counts, strict=True)
-            if not begun.has_ended
-        ]
-        # No job is shared among workers, so the longest one may decide.
-        present = max(left_in_all / self.workers, *left_by_job, 0.0) if left_by_job else 0.0
-        return (present + later / self.workers) * seconds / timed
+        usual = _BESIDE_TRAINING * in_training / timed
+        present = _seconds_of(jobs, counts, usual, self.workers)
+        return present + later * usual / self.workers
 
     @staticmethod
     def _count_of(begun: _Begun) -> _Count:
-        with suppress(OSError, ValueError):  # it has not begun, or is just writing
-            done, timed, seconds = map(float, begun.file.read_text("ascii").split())
-            begun.count = _Count(done, timed, seconds)
+        with suppress(OSError):  # it has not begun
+            begun.count = _Count(*map(float, begun.file.read_text("ascii").split()))
         return begun.count
+
+
+def _seconds_of(
+    jobs: Sequence[_Begun], counts: Sequence[_Count], usual: float, workers: int
+) -> float:
+    """Return the time that some jobs still need. A sample takes the `usual` seconds, unless its job
+    has shown another speed."""
+    work, seconds = [], []
+    for begun, count in zip(jobs, counts, strict=True):
+        if not begun.has_ended:
+            has_speed = count.seconds >= _LEAST_SECONDS and count.timed
+            work.append(max(begun.job.work - count.done, begun.job.other))
+            seconds.append(work[-1] * (count.seconds / count.timed if has_speed else usual))
+    if not any(work):
+        return 0.0
+    # What one job does beyond its share, another one is spared.
+    left = sum(begun.job.work for begun in jobs) - sum(count.done for count in counts)
+    shared = sum(seconds) * max(left, 0.0) / sum(work) / workers
+    # No job is divided among workers, so the longest one may decide.
+    return max(shared, *seconds) if workers > 1 else shared
 
 
 class _Counter:
@@ -123,30 +140,37 @@ class _Counter:
     def __init__(self, of_round: Sequence[float], file: Path) -> None:
         self._of_round = of_round
         self._file = file
-        self._done = self._untimed = 0.0
+        self._count = _Count()
         self._began: float | None = None
         self._due = 0.0
 
-    def count_round(self, site: int) -> None:
-        self.add(self._of_round[site])
-
-    def add(self, work: float, *, at_once: bool = False) -> None:
-        now = time.perf_counter()
-        self._done += work
+    def count_round(self, site: int, seconds: float) -> None:
+        now, work, count = time.perf_counter(), self._of_round[site], self._count
         if self._began is None:
-            self._began, self._untimed = now, self._done
-        if at_once or now >= self._due:
+            self._began, self._count = now, _Count(done=work)
+        else:
+            in_training = count.in_training + seconds
+            self._count = _Count(
+                count.done + work, count.timed + work, now - self._began, in_training
+            )
+        if now >= self._due:
             self._due = now + _WRITE_EVERY
-            count = _Count(self._done, self._done - self._untimed, now - self._began)
-            with suppress(OSError):  # a full disk must not end the job
-                draft = self._file.with_suffix(".draft")
-                draft.write_text(" ".join(map(str, count)), "ascii")
-                move(draft, self._file)
+            self._write()
+
+    def end(self, other: float) -> None:
+        self._count = self._count._replace(done=self._count.done + other)
+        self._write()
+
+    def _write(self) -> None:
+        with suppress(OSError):  # a full disk must not end the job
+            draft = self._file.with_suffix(".draft")
+            draft.write_text(" ".join(map(str, self._count)), "ascii")
+            move(draft, self._file)
 
 
 def _counted(job: Job, file: Path) -> Any:
     counter = _Counter(job.of_round, file)
     with watching_trainings(counter.count_round):
         result = job.run()
-    counter.add(job.other, at_once=True)
+    counter.end(job.other)
     return result

@@ -105,10 +105,10 @@ class Trial(BaseTrial):
         is_shared = any(
             self.lines.setting_of(line).setting == self.lines.setting for line in sharing
         )
-        leaves_networks = self.has_costly_networks and may_equal_model_alone(self)
+        leaves_networks = bool(lines) and self.has_costly_networks and may_equal_model_alone(self)
         for_local = folder if leaves_networks else None
         of_sites = _jobs_of_sites(self, store_of(self.lines) if is_shared else None, for_local)
-        run = partial(_method, self, ALONE, None, for_local)
+        run = partial(_method, self, ALONE, None, folder if lines else None)
         local = self.expecting(ALONE, run, _PASSES_OF_NETWORK, trains_alone=False)
         if leaves_networks:
             with_prior = [index for index in local.rounds if self._has_prior(index)]

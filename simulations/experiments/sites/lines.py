@@ -88,7 +88,7 @@ class Lines:
     @property
     def settings(self) -> dict[str, Lines]:
         """By `setting`, one of the lines that have it; first the common one."""
-        settings = {self.setting: replace(self, named={})}
+        settings = {self.setting: replace(self, methods=[AUTO], named={})}
         for lines in self.named.values():
             settings.setdefault(lines.setting, lines)
         return settings

@@ -91,5 +91,5 @@ class _PartlyTrained(ReferencePopulation):
         return network.vector
 
     def _learning_of(self, _peer: LocalWork, /) -> Learning | None:
-        """No site has figures, so that the rows do not depend on which worker was faster."""
+        """No report draws `local`, and its rows must not depend on which worker was faster."""
         return None

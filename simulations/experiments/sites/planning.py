@@ -124,7 +124,9 @@ def _with_training(
     if has_raw_samples:
         plan = _with_module_training(plan, changes)
     if "training.epochs" not in changes and "steps" not in plan.training.tailor:
-        keys = {**keys, "training.steps": min(max(epoch, STEPS[0]), STEPS[-1])}
+        # Under LoRA the whole base runs in each step, and a few epochs learn small sites by heart.
+        fewest = STEPS[0] if plan.adapter is None else 1
+        keys = {**keys, "training.steps": min(max(epoch, fewest), STEPS[-1])}
     return changed(changed(plan, keys), changes)
 
 

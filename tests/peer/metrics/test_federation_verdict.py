@@ -19,7 +19,7 @@ from peer.metrics.verdict_text import lines
 from peer.storage.run_directory import SUMMARY, read_json
 from peer.storage.runs.writer import RunWriter
 from peer.views import terminal
-from simulations.experiments.sites.findings import recommended
+from simulations.experiments.sites.choice import has_won
 from tests.support.site_runs import site_plan
 from tests.support.verdict_runs import VERDICTS
 
@@ -137,15 +137,12 @@ def test_summary_and_status_have_it_and_know_who_learned_with_nobody(tmp_path):
     assert "Warning for peer 1 (b): the model is no better than the mean" in text.stdout
 
 
-def test_only_what_won_is_recommended():
+def test_only_a_gain_at_most_sites_has_won():
     def counts(*errors):
         return count_verdicts(map(judged, errors))["verdicts"]
 
-    lost, won, best = counts(2, 2, 1), counts(0.7, 0.7), counts(0.5, 0.5)
-    assert recommended({"auto": lost, "fedavg": counts(1, 1), "cfl": counts(0, 1.2, 1.2)}) is None
-    assert recommended({"auto": won, "fedavg": best, "cfl": lost}) == "fedavg"
-    assert recommended({"auto": won, "fedavg": counts(0.65, 0.65)}) == "auto", "within its interval"
-    assert recommended({"cfl": won, "fedavg": counts(0.65, 0.65)}) == "fedavg"
+    assert not any(map(has_won, [counts(2, 2, 1), counts(1, 1), counts(0, 1.2, 1.2)]))
+    assert has_won(counts(0.7, 0.7))
 
 
 async def test_the_newest_round_and_verdict_are_logged_before_a_pause(caplog, monkeypatch):

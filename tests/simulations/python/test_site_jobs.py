@@ -3,7 +3,7 @@
 import subprocess
 import sys
 from collections import Counter
-from functools import partial
+from functools import partial, partialmethod
 
 import networkx as nx
 import numpy as np
@@ -13,6 +13,7 @@ from typer.testing import CliRunner
 
 from panmesh import load_model, run, simulate_sites, simulate_topology
 from peer.cli.main import app
+from peer.learning.ending.model_alone import ModelAlone
 from peer.learning.training.torch_learner import TorchLearner
 from peer.storage.runs.rows import read_metrics
 from simulations.engine.children import environment
@@ -24,11 +25,13 @@ from tests.simulations.python.test_sources import PLAN, Smoothed, X, two_sites
 pytestmark = pytest.mark.filterwarnings("ignore::peer.errors.PanmeshWarning")
 
 
-@pytest.mark.ci("auto-keys0", "fedavg-keys3")
+@pytest.mark.ci("auto-keys0", "auto-keys1", "cfl-keys2", "fedavg-keys5")
 @pytest.mark.parametrize(
     ("method", "keys"),
     [
         ("auto", {}),
+        ("auto", {"training.prior": False}),
+        ("cfl", {"training.prior": False, "training.lr": 0.01}),
         ("auto", {"training.prior": False, "training.fine_tune": 1}),
         ("panm-grad", {"matching.ema": 0.5}),
         ("fedavg", {"training.personal": ["head"]}),
@@ -56,8 +59,13 @@ def test_all_lines_share_one_model_alone(monkeypatch):
         return fit(self, model, t)
 
     monkeypatch.setattr(TorchLearner, "fit", counted)
-    simulate_sites(sites(), model=Net, methods="auto,cfl,fedavg", rounds=3)
-    lines = ["auto", "cfl", "bare-cfl", "fedavg", "blended-fedavg", "local", "best-alone"]
+    # With a prior or a rate of its own, a model alone is another network than that of `local`.
+    monkeypatch.setattr(
+        ModelAlone, "_at_best_rate", partialmethod(ModelAlone._first_rounds, rate=1)
+    )
+    plan = {"training.prior": False}
+    simulate_sites(sites(), model=Net, methods="auto,cfl,fedavg", rounds=3, plan=plan)
+    lines = ["auto", "cfl", "fedavg", "blended-fedavg", "best-alone"]
     assert rounds[3] == len(lines) * len(sites())
 
 

@@ -106,15 +106,14 @@ def test_no_score_or_verdict_depends_on_the_other_methods_or_their_order(code, s
 
 @pytest.mark.release
 @pytest.mark.parametrize("code", ["module", "both"])
-def test_the_further_lines_are_what_the_key_of_the_blend_gives(code, tmp_path):
+def test_the_further_line_is_what_the_key_of_the_blend_gives(code, tmp_path):
     def scores(lines, name):
         return [row["accuracy"] for row in lines[name][1:]]
 
     usual = of_all_methods(code)
+    assert usual.keys() == {*METHODS, "blended-fedavg", "local", "best-alone"}
     bare = compare([*ENDED, "fedavg"], tmp_path / "bare", code, {"final.blend": False})
     assert bare.keys() == {*ENDED, "fedavg", "local", "best-alone"}
-    for method in ENDED:
-        assert scores(bare, method) == scores(usual, f"bare-{method}")
     assert scores(bare, "fedavg") == scores(usual, "fedavg")
     blended = compare(["fedavg"], tmp_path / "blended", code, {"final.blend": True})
     assert scores(blended, "fedavg") == scores(usual, "blended-fedavg")
@@ -124,13 +123,14 @@ def test_the_further_lines_are_what_the_key_of_the_blend_gives(code, tmp_path):
 def test_the_ending_saves_a_method_from_the_statistics_of_other_sites():
     sites = {name: site(at) for at, name in enumerate("abc")}
     result = simulate_sites(sites, model=network, methods=["cfl", "fedavg"], rounds=4)
-    mean = {}
-    for name in ("cfl", "bare-cfl", "fedavg", "blended-fedavg", "best-alone"):
+    bare = simulate_sites(
+        sites, model=network, methods="cfl", rounds=4, plan={"final.blend": False}
+    )
+    mean = {"bare-cfl": sum(row["accuracy"] for row in bare.scores if row["method"] == "cfl") / 3}
+    for name in ("cfl", "fedavg", "blended-fedavg", "best-alone"):
         mean[name] = sum(row["accuracy"] for row in result.scores if row["method"] == name) / 3
     assert min(mean["cfl"], mean["blended-fedavg"]) > mean["best-alone"] - 0.03
     assert max(mean["bare-cfl"], mean["fedavg"]) < mean["best-alone"] - 0.1
-    (line,) = (line for line in repr(result).splitlines() if line.startswith("cfl  "))
-    assert line.split()[1:3] == [f"{100 * mean[name]:.1f}" for name in ("cfl", "bare-cfl")]
     assert [*result.models_by_method] == ["cfl", "fedavg", "blended-fedavg", "local"]
     states = [model.network().state_dict() for model in result.models_by_method["fedavg"].values()]
     assert all(torch.equal(state["4.weight"], states[0]["4.weight"]) for state in states)
@@ -140,7 +140,7 @@ def test_the_ending_saves_a_method_from_the_statistics_of_other_sites():
 def test_all_runs_train_alike_and_as_a_new_fleet_does(tmp_path):
     simulate_sites(**arguments("module"), methods=METHODS, rounds=1, out=tmp_path)
     runs = [Plan.load(file) for file in tmp_path.glob("cells/*/plan.toml")]
-    assert len(runs) == len(METHODS) + len(ENDED) + 2
+    assert len(runs) == len(METHODS) + 2
     groups = read_collection(tmp_path).groups
     assert {group.name for group in groups} == of_all_methods("module").keys() - {"best-alone"}
     assert not any(group.labels for group in groups)
@@ -153,7 +153,7 @@ def test_all_runs_train_alike_and_as_a_new_fleet_does(tmp_path):
 
 
 def test_a_table_and_a_custom_task_keep_the_bare_methods():
-    assert not any(name.startswith(("bare", "blended")) for name in of_all_methods("table"))
+    assert not any(name.startswith("blended") for name in of_all_methods("table"))
     for wishes in ({}, {"model": "custom", "task": "tasks:Mine"}):
         assert not Plan.from_toml(plan_text(Wishes("a", method="cfl", **wishes))).blends
 
@@ -243,7 +243,7 @@ def test_a_finished_experiment_makes_only_the_runs_of_further_methods(code, made
     compare(["fedavg"], tmp_path, code)
     made.clear()
     lines = compare(["cfl", "fedavg"], tmp_path, code)
-    assert sorted(made) == ["bare-cfl", "cfl"]
+    assert made == ["cfl"]
     assert lines == {name: expected[name] for name in lines}
     assert len([*tmp_path.glob("models/fedavg/*")]) == 3
 

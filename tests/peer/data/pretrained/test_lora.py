@@ -5,18 +5,21 @@ import math
 from pathlib import Path
 
 import numpy as np
+import pandas as pd
 import pytest
 import torch
 from PIL import Image
+from typer.testing import CliRunner
 
-from panmesh import export_model, load_model
+from panmesh import export_model, load_model, simulate_sites
 from peer.base.sources import Sources
 from peer.data.pretrained import library
 from peer.errors import UserError
 from peer.learning.build import prepare
 from peer.learning.from_samples import load_data
-from peer.learning.learner import digest, tensors_of
+from peer.learning.learner import digest, innermost, tensors_of
 from peer.learning.modules import lora
+from simulations.cli.main import app as simulate
 from simulations.running.maker import ComputeOptions, PopulationMaker
 from simulations.running.run import run_population
 from tests.support.bases import (
@@ -172,3 +175,38 @@ def test_what_cannot_be_adapted_or_exported_is_refused(base, table, tmp_path):
         model.export(tmp_path, "peft")
     with pytest.raises(UserError, match="not exported as a program"):
         model.export(tmp_path / "m.onnx", "onnx")
+
+
+def test_texts_of_like_length_share_a_pass_within_the_limit_of_tokens(base, table):
+    sources = Sources(f"{table}#text=body", base("gpt2"))
+    learner, _ = prepare(base_plan(**LANGUAGE), 0, sources=sources)
+    module = innermost(learner).module(learner.initial())
+    lengths = torch.tensor([3, 200, 4, 12, 180, 3, 11, 190])
+    x = (torch.arange(200) < lengths[:, None]).float()
+    parts = [lengths[places].tolist() for places in module.parts_of(x)]
+    assert parts == [[200, 190], [180], [12, 11], [4, 3, 3]]
+
+
+@pytest.mark.ci
+@pytest.mark.filterwarnings("ignore::peer.errors.PanmeshWarning")
+@pytest.mark.parametrize("interface", ["python", "command"])
+def test_sites_can_be_simulated_with_lora(base, interface, tmp_path):
+    frames = {
+        name: pd.DataFrame(texts(seed, 40), columns=["topic", "body"])
+        for seed, name in enumerate("abc")
+    }
+    if interface == "python":
+        given = {"model": base("bert"), "text": ["body"], "plan": {"lora.rank": 2}}
+        simulate_sites(frames, "topic", methods="auto,fedavg", rounds=3, out="out", **given)
+    else:
+        for name, frame in frames.items():
+            frame.to_csv(f"{name}.csv", index=False)
+        flags = f"--label topic --text body --model {base('bert')} --set lora.rank=2 --rounds 3"
+        line = f"sites a.csv b.csv c.csv {flags} --methods auto,fedavg --out out"
+        done = CliRunner().invoke(simulate, line.split())
+        assert done.exit_code == 0, done.output
+    scores = pd.read_csv("out/scores.csv")
+    assert [*scores.method.unique()] == ["auto", "fedavg", "local", "best-alone"]
+    assert pd.read_csv("out/curves.csv").query("method == 'auto'").notna().all(axis=None)
+    model = load_model("out/models/auto/a.safetensors", model=base("bert"))
+    assert loaded_by_peft(model, tmp_path / "adapter").peft_config["default"].r == 2
