@@ -44,9 +44,19 @@ class WithValidationSamples(Protocol):
         """See `peer.learning.training.validation_samples`."""
 
 
-def learning_of(plan: Plan, learner: Learner, model: Vector, t: int) -> Learning | None:
+@runtime_checkable
+class WatchedElsewhere(Protocol):
+    """A learner that stands for one in another process."""
+
+    def learning(self, plan: Plan, model: Vector, t: int) -> Learning | None:
+        """Return the `learning_of` that one."""
+
+
+def learning_of(learner: Learner, plan: Plan, model: Vector, t: int) -> Learning | None:
     """Return the figures of round t, after which a learner exports the `model` [e]; None if it
     knows none. Raises UserError if the user's module fails."""
+    if isinstance(learner, WatchedElsewhere):
+        return learner.learning(plan, model, t)
     trainer = innermost(learner)
     trained = trainer.last_training if isinstance(trainer, Trainer) else LastTraining()
     if trained.t != t:  # it has had no part in this round

@@ -19,6 +19,9 @@ from peer.learning.learner import (
     local_state,
     restore,
 )
+from peer.learning.watching import learning_of
+from peer.metrics.learning import Learning
+from peer.plan import Plan
 from simulations.engine.pool import Engine, Item
 
 
@@ -72,6 +75,10 @@ class EngineLearner:
         """Return the scores of `model` on the peer's own test set."""
         scores: Scores = self._engine.at_learner(self._i, methodcaller("evaluate", model))
         return scores
+
+    def learning(self, plan: Plan, model: Vector, t: int) -> Learning | None:
+        """See `Engine.learning`."""
+        return None if self._engine.stacked else self.at_learner(learning_of, plan, model, t)
 
     def predict(self, model: Vector, inputs: npt.NDArray[Any]) -> npt.NDArray[Any]:
         """Populations never ask."""

@@ -28,6 +28,7 @@ from peer.learning.training.budget import spent_by
 from peer.learning.training.schedule import samples_per_round, with_eps
 from peer.learning.training.tailoring import with_loaders_batch
 from peer.learning.trial import check_samples
+from peer.metrics.learning import Learning
 from peer.metrics.rows import METRICS
 from peer.plan import Plan
 from peer.rounds.finisher import Step
@@ -74,6 +75,12 @@ class Commands(ABC):
         """Replace each peer's `exported` model by what its final step makes of it; the `steps` are
         by the plan's index."""
         self._everyone("finish", steps)
+
+    def learning(self, plan: Plan, t: int) -> dict[int, Learning | None]:
+        """Return the figures of round t of a population's `plan`, by its index. Stacked models have
+        none, since no learner has trained them."""
+        by_worker = [] if self.stacked else self._everyone("learning", plan, t)
+        return {i: learning for of_worker in by_worker for i, learning in of_worker.items()}
 
     def at_learner(self, i: int, function: Callable[..., Item], *arguments: Any) -> Item:
         """Return `function(learner, *arguments)` of the device's own learner of peer i."""

@@ -42,7 +42,9 @@ from peer.learning.training.sklearn_learner import EstimatorLearner
 from peer.learning.training.tasks import task_for
 from peer.learning.training.torch_learner import TorchLearner
 from peer.learning.trial import check_same_model
+from peer.learning.watching import learning_of
 from peer.matching.panm.sketch import CountSketch
+from peer.metrics.learning import Learning
 from peer.plan import Plan
 from peer.plan.catalog import model_of
 from peer.rounds import rules
@@ -358,6 +360,14 @@ class Worker(Distances, Mixer):
             rows = self._test_rows[members[0]]
             found |= self._stacked_scores(exported, chosen, self._tables["test"], rows)
         return found
+
+    def learning(self, plan: Plan, t: int) -> dict[int, Learning | None]:
+        """Return the figures of round t of a population's `plan`, by the plan's index."""
+        exported = self._matrix("personal") if self._plan.has_personal_model else self._models
+        return {
+            self._job.first + i: learning_of(self._learner(i), plan, exported[i].cpu().numpy(), t)
+            for i in self._own(None)
+        }
 
     def evaluate_commonly(self, cluster: int, peers: Sequence[int]) -> dict[int, Scores] | str:
         """Return what `evaluate` does, on the common test set as a cluster has it.

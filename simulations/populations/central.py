@@ -307,7 +307,7 @@ class CentralPopulation(Population):
             "index": i,
             "cluster": self.plan.true_cluster(i),
             **columns_of(scores),
-            "learning": learning_of(self.plan, self.clients.learners[i], self.exported[i], self.t),
+            "learning": learning_of(self.clients.learners[i], self.plan, self.exported[i], self.t),
             "bag": sorted(bag),
             "bag_size": members.total() - 1,
             "neighbours": neighbours,

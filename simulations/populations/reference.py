@@ -162,7 +162,7 @@ class ReferencePopulation(Lockstep):
         return rows
 
     def _learning_of(self, peer: LocalWork, /) -> Learning | None:
-        return learning_of(self.plan, peer.learner, peer.state.exported, self.t)
+        return learning_of(peer.learner, self.plan, peer.state.exported, self.t)
 
     def _advance(self, programs: Sequence[Program], answers: Sequence[object]) -> list[Any]:
         return [*map(LocalWork.advance, self.present, programs, answers)]

@@ -125,8 +125,10 @@ class StackedPopulation(Lockstep):
         self._lapped = time.perf_counter()
         if self._reference is None:
             rows = super().step(evaluate=evaluate)
+            learning = self.engine.learning(self.plan, self.t)
             for i, row in enumerate(rows):
                 row["notes"] |= notes_of_recipe(self.plan, self.t, self.engine.at_learner, i)
+                row["learning"] = learning.get(i)
             return rows
         assert isinstance(self.engine, Engine)
         self.t += 1

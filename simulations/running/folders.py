@@ -25,7 +25,7 @@ def runs_within(folder: Path) -> list[Path]:
     if not runs:
         raise UserError(
             f"{folder} is not a run directory, and holds none",
-            "give the --out directory of a simulation, or the --state directory of a peer",
+            "give the folder that a simulation has written, or the state directory of a peer",
         )
     first = read_plan(folder).digest if (folder / PLAN).is_file() else None
     plans = {run: read_plan(run) for run in runs}

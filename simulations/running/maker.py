@@ -317,7 +317,7 @@ class PopulationMaker:
         # A method's own prior gives way to a user's step; one that the plan asks for is refused.
         prior = plan.training.prior if special else plan.prior
         reads_rounds = plan.blends or plan.has_verdict or plan.training.cosine
-        reads_rounds |= leaves_rate_open(plan)
+        reads_rounds |= leaves_rate_open(plan) or plan.training.fine_tune > 0
         common = plan.model_copy(
             update={
                 # One method stands for all that train in the usual way.

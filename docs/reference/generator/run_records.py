@@ -66,7 +66,7 @@ def metrics_row() -> Record:
 
 def learning_of_row() -> Record:
     """Return the record of a row's `learning`."""
-    opening = "Its `learning` has these keys. The engine and the virtual network record none."
+    opening = "Its `learning` has these keys. Stacked models and the virtual network record none."
     return record_of(Learning, opening)
 
 
@@ -105,7 +105,8 @@ def sites_verdicts() -> Record:
     """Return the record of verdicts.json."""
     meanings = {
         "seed metric": "the first seed, and the main metric",
-        "recommended": "[the method to take to devices](../guides/sites.md#compare-settings), or null",
+        "recommended": "the method [to take to devices](../guides/sites.md#compare-settings),"
+        " or null",
         "methods": "by method, its [`verdicts`](#verdicts) and the verdicts of its `sites`. Each "
         "of these also has the name of its `site`, and the `pooled_error` of a model that has "
         "learned from all sites' rows",

@@ -407,7 +407,8 @@ class TorchLearner:
         return self._flat.vector()
 
     def _note(self, training: LastTraining) -> None:
-        if training.t <= self._plan.last:  # later rounds only tune
+        is_tuning = self._plan.training.fine_tune and training.t > self._plan.last
+        if not is_tuning:
             self.last_training = training
 
     def validation_samples(self, t: int) -> LabelledSamples | None:

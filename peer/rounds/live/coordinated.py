@@ -420,7 +420,7 @@ class Coordinated(LiveRounds):
         self._clock.lap("match")
         enter_round(self.learner, t)
         self._scores = await self._in_worker(self.learner.evaluate, self._model)
-        learning = await self._in_worker(learning_of, self.plan, self.learner, self._model, t)
+        learning = await self._in_worker(learning_of, self.learner, self.plan, self._model, t)
         self._clock.lap("evaluate")
         assignment, method = self._assignment, self.plan.method
         self._recorder.record(

@@ -518,7 +518,7 @@ class GossipRounds(LiveRounds):
         enter_round(self.learner, end.t)
         self._scores = await self._in_worker(self.learner.evaluate, self._exported)
         learning = await self._in_worker(
-            learning_of, self.plan, self.learner, self._exported, end.t
+            learning_of, self.learner, self.plan, self._exported, end.t
         )
         clock.lap("evaluate")
         # The row first: a round whose row was not written is run again after a crash.

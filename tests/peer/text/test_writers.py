@@ -52,7 +52,7 @@ EXCEPTIONS = {
     "peer/matching/indices.py": {"__repr__"},  # numbers
     "peer/network/security/identity.py": {"__repr__"},  # ids
 }
-UNESCAPED = {"gain.style", "gain.own", "groups", "verdicts.drawing", "by_size"}
+UNESCAPED = {"gain.style", "gain.own", "groups", "verdicts.drawing", "by_size", "curves"}
 """The values of templates that are markup, from files that use the guard."""
 
 

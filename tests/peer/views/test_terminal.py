@@ -117,8 +117,8 @@ def test_a_peer_on_a_terminal_is_one_line() -> None:
     ("rounds", "seconds", "told"),
     [
         (3, 0.1, [1, 2, 3]),
-        (25, 0.1, [*range(2, 25, 2), 25]),
-        (1000, 1.0, range(10, 1001, 10)),
+        (25, 0.1, [1, *range(2, 25, 2), 25]),
+        (1000, 1.0, [1, *range(11, 100, 10), *range(100, 1001, 10)]),
         (100, 12.0, range(1, 101)),
     ],
 )
@@ -142,7 +142,7 @@ def test_one_replica_speaks_for_all_until_the_last_round(caplog: pytest.LogCaptu
         for t in range(1, 41):
             for index in range(8):
                 rounds_log.update(plan, ROW.model_copy(update={"t": t, "index": index}))
-    assert ["peer 0 " in line for line in caplog.messages] == [True] * 10 + [False] * 7
+    assert ["peer 0 " in line for line in caplog.messages] == [True] * 11 + [False] * 7
 
 
 def test_a_federation_without_a_terminal_prints_its_start_and_end() -> None:

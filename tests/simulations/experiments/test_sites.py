@@ -223,7 +223,7 @@ def test_a_rare_class_makes_the_headline_and_a_row_may_lack_its_site(tmp_path):
     frame.loc[100, "ward"] = None
     frame.to_csv(tmp_path / "t.csv", index=False)
     spec = f"table:{tmp_path}/t.csv"
-    plan, task, _ = plan_sites(spec, TablePlan(label="state", group="ward"), None, {})
+    plan, task, *_ = plan_sites(spec, TablePlan(label="state", group="ward"), None, {})
     data = read_sites(spec, plan, task).dataset()
     assert (plan.task.metric, len(data.train_y) + len(data.test_y)) == ("balanced_accuracy", 100)
 
@@ -335,7 +335,7 @@ def test_yes_and_no_are_two_classes_in_any_spelling(tmp_path, positive):
         labels = np.where(frame.state == "ill", yes, no)
         frame.assign(state=labels).to_csv(tmp_path / f"{site}.csv", index=False)
     spec, roles = f"csv:{tmp_path}/*.csv", TablePlan(label="state", positive=positive)
-    plan, task, _ = plan_sites(spec, roles, None, {})
+    plan, task, *_ = plan_sites(spec, roles, None, {})
     data = read_sites(spec, plan, task)
     expected = np.concatenate([frame.state[site.train] == "ill" for site in data.sites])
     assert len(plan.class_names) == 2
@@ -346,7 +346,7 @@ def test_a_site_keeps_its_leading_zeros(tmp_path):
     file = tmp_path / "all.csv"
     clinic(0, 80).assign(site=["007", "7", "10", "3"] * 20).to_csv(file, index=False)
     roles = TablePlan(label="state", group="site")
-    plan, task, _ = plan_sites(str(file), roles, None, {})
+    plan, task, *_ = plan_sites(str(file), roles, None, {})
     assert plan.partition.names == ("3", "007", "10")
     earlier = plan.partition.model_copy(update={"names": ("3", "7", "10")})
     sites = read_sites(str(file), plan.model_copy(update={"partition": earlier}), task).sites

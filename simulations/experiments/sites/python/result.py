@@ -98,11 +98,11 @@ class SitesResult:
     groups: list[list[str]]
     report: Report
     plan: Plan
-    curves: list[dict[str, Any]]
-    recommended: str | None
     _text: str
     _why_no_groups: str = UNTESTED
     _shared: dict[str, LocalState | None] = field(default_factory=dict)
+    curves: list[dict[str, Any]] = field(default_factory=list)
+    recommended: str | None = None
 
     def common_model(self, site: str) -> LearnedModel:
         """Return the model of a site's group, without any site's fine-tuning or class prior.
