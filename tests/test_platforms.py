@@ -63,9 +63,9 @@ if "--multiprocessing-fork" in sys.orig_argv:
 UNGUARDED = """
 import panmesh
 from net import Net, loaders
-from simulations.experiments.sites.python import call
+from simulations.experiments.sites.python import running
 
-call._gains_by_workers = lambda *_: True  # so few rounds would not
+running._gains_by_workers = lambda *_: True  # so few rounds would not
 print("the script begins", flush=True)
 sites = {"north": loaders(0), "south": loaders(1), "east": loaders(2), "west": loaders(3)}
 print(panmesh.simulate_sites(sites, model=Net, methods=["auto", "fedavg"], rounds=2))

@@ -126,7 +126,7 @@ def rounds_sentence(line: Line, headline: Headline) -> str:
     mean = mean_curve(of_score)
     if plan.rolls or plan.rounds < _FEWEST_ROUNDS or not line.curves:
         return ""
-    remedy = "" if plan.has_noise else " For all rounds, give " + holding_out() + "."
+    remedy = "" if plan.has_noise else " To validate every round, give " + holding_out() + "."
     if not mean:
         return f"With {line.name}, no validation samples show how the rounds went." + remedy
     best, last = best_round(mean, headline), max(mean)
@@ -138,14 +138,16 @@ def rounds_sentence(line: Line, headline: Headline) -> str:
     if not trend:
         metric = headline_named("loss")
         trend = _trend(line.of_networks(VALIDATION + metric.name), metric)
-    subject = "It" if metric.name == headline.name else "The loss"
+    subject = "It"
+    if metric.name != headline.name:
+        subject = "Its changes may be chance, but the validation loss"
     if trend < 0:
         return f"{course}. {subject} got worse, so try fewer rounds or a lower rate."
     if plan.blends and last == plan.validated_until < plan.rounds - 1:
         return f"{course}. Later rounds also train on these samples." + remedy
     if trend > 0:
         return f"{course}. {subject} was still improving, so try more rounds."
-    return f"{course}. The last third of the rounds has changed nothing clearly."
+    return f"{course}. These samples show no clear change in the last third of the rounds."
 
 
 def _trend(by_site: Mapping[int, Curve], metric: Headline) -> int:

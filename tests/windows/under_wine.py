@@ -36,10 +36,10 @@ ON_PROCESSES = """
 import networkx as nx
 import panmesh
 from net import Net, loaders
-from simulations.experiments.sites.python import call
+from simulations.experiments.sites.python import running
 
 print("the script begins")
-call._gains_by_workers = lambda *_: True  # so few rounds would not
+running._gains_by_workers = lambda *_: True  # so few rounds would not
 sites = {"north": loaders(0), "south": loaders(1), "east": loaders(2)}
 print(panmesh.simulate_sites(sites, model=Net, methods=["auto", "fedavg"], rounds=2))
 

@@ -50,7 +50,6 @@ class CallProgress:
     def __init__(self, what: str) -> None:
         self._began = time.monotonic()
         self._stage: tuple[str, SecondsLeft | None] = what, None
-        self._share = 0.0
 
     def begin(self, what: str, seconds_left: SecondsLeft | None = None) -> None:
         """Go on with another part of the work. `seconds_left` is of all parts that remain."""
@@ -68,8 +67,8 @@ class CallProgress:
         passed = time.monotonic() - self._began
         if seconds_left is None or (left := seconds_left()) is None:
             return _Report(what, None, f"{_clock(passed)} so far")
-        self._share = min(max(self._share, passed / (passed + left)), 0.99)
-        return _Report(what, self._share, f"{100 * self._share:.0f} %, about {_clock(left)} left")
+        share = min(passed / (passed + left), 0.99)
+        return _Report(what, share, f"{100 * share:.0f} %, about {_clock(left)} left")
 
 
 def _clock(seconds: float) -> str:

@@ -38,11 +38,11 @@ def write_table(runs: Sequence[Path], out: Path, form: str) -> int:
     """
     rows = []
     for run in runs:
-        labels: dict[str, object] = {}
-        if len(runs) > 1:
-            plan = read_plan(run)
-            labels = {"run": run.name, "method": plan.method, "seed": plan.seed}
-        rows += [labels | _flat(row) for row in read_metrics(run)]
+        plan = read_plan(run)
+        of_run = {"run": run.name, "method": plan.method, "seed": plan.seed} if runs[1:] else {}
+        for row in read_metrics(run):
+            site = {"site": plan.name_of(row.index)} if plan.has_names else {}
+            rows.append(of_run | _flat(row) | site)
     names = list(dict.fromkeys(name for row in rows for name in row))
     if form == "csv":
         write_output(out, csv_text([names, *(map(row.get, names) for row in rows)]))

@@ -120,7 +120,9 @@ class Experiment:
             has_module=plan.model == CUSTOM and not has_base,
         )
         named = {variant.name: self._lines_with(variant) for variant in variants}
-        self.lines = replace(self.lines, named=named)
+        if (first := named.get(self.lines.methods[0])) is not None:
+            # Its verdicts are the ones that are shown, so the baselines must train as it does.
+            self.lines = replace(first, methods=self.lines.methods, named=named, variant=None)
         if self._kind.scores_outputs:  # its jobs get the data as they were read
             custom_task = self.planned.task if plan.task.kind == CUSTOM else None
             sources = sources.without_data().changed(task=custom_task)
@@ -140,7 +142,13 @@ class Experiment:
         changes = {**self.lines.changes, **variant.changes}
         try:
             common = self.planned.plan_with(changes)
-            lines = replace(self.lines, common=common, methods=[variant.method], changes=changes)
+            lines = replace(
+                self.lines,
+                common=common,
+                methods=[variant.method],
+                changes=changes,
+                variant=variant,
+            )
             lines.plan_of(variant.method)
         except UserError as error:
             raise UserError(f"methods[{variant.name!r}]: {error.message}", error.hint) from None

@@ -141,8 +141,10 @@ class Findings:
         advice = self._recommendation()
         # The remedy for another method's loss is a blend, which auto has.
         for method, table in () if self.best == AUTO else self.tables.items():
-            if method == BASELINE != self.first and BLENDED_BASELINE in self.tables:
-                continue  # the table has that remedy
+            has_remedy = method == BASELINE != self.first and BLENDED_BASELINE in self.tables
+            is_passed_over = method in self.results.first.lines.named and method != self.best
+            if has_remedy or is_passed_over:
+                continue
             plan = self.results.first.plan_of(method)
             advice += remedy_lines(plan, table.verdicts, is_trial=True)
         return advice
@@ -162,7 +164,9 @@ class Findings:
         elif best != self.first:
             advice[0] += " Name it first in " + flag("methods") + " for its verdicts and its plan."
         means = {name: self.results.first_mean(name) for name in (ALONE, best)}
-        if not has_won(self.figures[best]["verdicts"]):
+        if not self._has_fair_baseline(best):
+            advice.append(f"Here, the sites alone have trained with the settings of {self.first}.")
+        elif not has_won(self.figures[best]["verdicts"]):
             advice.append("But on the test samples, it has shown no gain over the sites alone.")
         elif best != ALONE and self.results.headline.worst(means.values()) == means[best]:
             advice.append(f"But {best} does not beat local, so its gain may be overrated.")
@@ -173,6 +177,10 @@ class Findings:
                 + " shows what they add."
             )
         return advice + self._without_choice()
+
+    def _has_fair_baseline(self, line: str) -> bool:
+        lines = self.results.first.lines
+        return lines.setting_of(line).setting == lines.setting
 
     def _why(self, best: str) -> str:
         reasons = []
@@ -187,7 +195,7 @@ class Findings:
                 f"its mean {headline.title} on validation samples is "
                 f"{headline.format(scores[best])}, against {', '.join(others)}"
             )
-        if has_won(self.figures[best]["verdicts"]):
+        if self._has_fair_baseline(best) and has_won(self.figures[best]["verdicts"]):
             figures = self.figures[best]["verdicts"]["federation"]
             if figures.get("measured_by") == "evaluate":
                 measure = f"mean {self.results.headline.title}"

@@ -1,7 +1,7 @@
 """The lines of a comparison on sites, and the plan of each.
 
-A line's plan follows from the common plan, its method and its own keys. So none depends on which
-others are named.
+A line's plan follows from the data, the shared keys, its method and its own keys. So none depends
+on which others are named.
 """
 
 from __future__ import annotations
@@ -45,6 +45,8 @@ class Lines:
         changes: the user's dotted keys, which `common` has already, and which no line replaces.
         has_module: whether the model is a user's module, for which all methods get auto's ending.
         named: by name, each line of a user's dict, as the `Lines` of its one method and its keys.
+            `common` and `changes` are then those of the first one, and so are the baselines.
+        variant: what the user has written for it, if it is such a line.
     """
 
     common: Plan
@@ -52,6 +54,7 @@ class Lines:
     changes: Mapping[str, Any]
     has_module: bool = False
     named: Mapping[str, Lines] = field(default_factory=dict)
+    variant: Variant | None = None
 
     @property
     def with_models(self) -> list[str]:
@@ -72,14 +75,6 @@ class Lines:
         if line in self.named:
             return self.named[line].methods[0]
         return BASELINE if line == BLENDED_BASELINE else line
-
-    @property
-    def variants(self) -> dict[str, Variant]:
-        """The `named` lines, each with its method and with those keys that are its own."""
-        return {
-            name: Variant(name, lines.methods[0], _own_keys(lines.changes, self.changes))
-            for name, lines in self.named.items()
-        }
 
     def setting_of(self, line: str) -> Lines:
         """Return the lines that have the keys of this one."""
@@ -138,10 +133,6 @@ class Lines:
     def of_alone(self) -> Plan:
         """The plan by whose rules each site trains the model alone that all lines are judged by."""
         return changed(self.plan_by(AUTO), {"final.verdict": True})
-
-
-def _own_keys(changes: Mapping[str, Any], shared: Mapping[str, Any]) -> dict[str, Any]:
-    return {key: value for key, value in changes.items() if value != shared.get(key)}
 
 
 def in_order(methods: Sequence[str]) -> list[str]:

@@ -151,6 +151,8 @@ class OutputResults(Results):
     @property
     def facts(self) -> dict[str, int]:
         """See `Results`."""
+        if self.first.plan.adapter is not None:  # its inputs are texts of any length, or images
+            return super().facts
         return super().facts | {"inputs": math.prod(self.first.dataset.shape)}
 
     def _has_one_class(self, index: int) -> bool:

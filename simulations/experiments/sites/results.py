@@ -260,8 +260,8 @@ class Results(ABC):
         for name in _POOLED:
             title = ' "pooled":' if name == self.first.pooled else ""
             known[name] = f"is{title} {self.pooled_meaning(name)}"
-        for name, variant in self.first.lines.variants.items():
-            if variant.changes or variant.method != name:
+        for name, lines in self.first.lines.named.items():
+            if (variant := lines.variant) and (variant.changes or variant.method != name):
                 known[name] = f"is {describe(variant)}"
         return [(name, known.get(name, OTHER_METHOD)) for name in self.shown]
 

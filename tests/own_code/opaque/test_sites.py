@@ -14,7 +14,7 @@ from peer.base.sources import UNMEASURED
 from peer.errors import UserError
 from peer.metrics import METRICS
 from simulations.cli.main import app
-from simulations.experiments.sites.python import call
+from simulations.experiments.sites.python import running
 from simulations.running import workers
 from tests.own_code.opaque.programs import hits, loader, network, site, step
 
@@ -218,8 +218,8 @@ def test_real_peers_with_the_plan_reach_the_same_scores(method):
 def test_workers_give_the_same_scores(monkeypatch):
     here = simulate(three_sites(validates=True), methods=["auto", "cfl"])
     monkeypatch.setattr(workers, "cores", lambda: 2)
-    monkeypatch.setattr(call, "METRICS", {})
-    monkeypatch.setattr(call, "_SECONDS_WITHOUT_WORKERS", 0)
+    monkeypatch.setattr(running, "METRICS", {})
+    monkeypatch.setattr(running, "_SECONDS_WITHOUT_WORKERS", 0)
     with warnings.catch_warnings():
         warnings.filterwarnings("error", "one core")
         there = simulate(three_sites(validates=True), methods=["auto", "cfl"])

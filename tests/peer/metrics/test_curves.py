@@ -58,8 +58,8 @@ def test_a_level_score_leaves_the_answer_to_the_loss():
         curves = {n: {i: {t: f(t) for t in rounds} for i in range(4)} for n, f in of_sites.items()}
         return Line("a", curves, PLAN)
 
-    assert "The loss got worse" in rounds_sentence(line(lambda t: t), ACCURACY)
-    assert "changed nothing clearly" in rounds_sentence(line(lambda _: 1), ACCURACY)
+    assert "the validation loss got worse" in rounds_sentence(line(lambda t: t), ACCURACY)
+    assert "no clear change" in rounds_sentence(line(lambda _: 1), ACCURACY)
 
 
 @pytest.mark.parametrize("loss", [lambda t: 10.0 ** (t / 2), lambda t: -t, lambda t: 1e15])

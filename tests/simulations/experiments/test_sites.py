@@ -78,7 +78,7 @@ def test_alone_federated_and_pooled_come_before_the_methods(study):
     parts = [f"{headline.format(scores[m])} {name}" for name, m in models.items()]
     places = [*map(page.index, [*parts, "<circle", 'id="sites"', "<b>panm-loss</b> averages"])]
     assert places == sorted(places)
-    assert 'id="learning"' not in page
+    assert page.index('id="verdict"') < page.index('id="learning"')
     assert "it beat gradient boosting on held-out training rows" in page
     assert text.index("federated  pooled") < text.index("panm-loss averages")
 

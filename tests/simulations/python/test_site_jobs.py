@@ -18,7 +18,7 @@ from peer.learning.training.torch_learner import TorchLearner
 from peer.storage.runs.rows import read_metrics
 from simulations.engine.children import environment
 from simulations.experiments.sites import jobs
-from simulations.experiments.sites.python import call
+from simulations.experiments.sites.python import running
 from tests.simulations.python.samples import Net, sites
 from tests.simulations.python.test_sources import PLAN, Smoothed, X, two_sites
 
@@ -78,9 +78,9 @@ def test_only_long_work_goes_to_workers(seconds, expected, monkeypatch):
         asked.append(in_process)
         return jobs.Workers(modules, in_process=True)
 
-    monkeypatch.setattr(call, "Workers", workers)
-    monkeypatch.setattr(call, "METRICS", {})
-    monkeypatch.setattr(call, "_SECONDS_WITHOUT_WORKERS", seconds)
+    monkeypatch.setattr(running, "Workers", workers)
+    monkeypatch.setattr(running, "METRICS", {})
+    monkeypatch.setattr(running, "_SECONDS_WITHOUT_WORKERS", seconds)
     simulate_sites(two_sites(), model=Net, methods="fedavg", rounds=1)
     assert asked == [expected]
 
@@ -121,7 +121,7 @@ SCRIPT = """
 import os, threading, warnings
 import panmesh
 from simulations.running import workers
-from simulations.experiments.sites.python import call
+from simulations.experiments.sites.python import running
 from tests.simulations.python.samples import Net, sites
 from tests.simulations.python.test_sources import Smoothed, step
 
@@ -136,7 +136,7 @@ class Mine(Net):
         return super().forward(x)
 
 def found(seconds, **given):
-    call._SECONDS_WITHOUT_WORKERS = seconds
+    running._SECONDS_WITHOUT_WORKERS = seconds
     with warnings.catch_warnings(record=True) as notes:
         warnings.simplefilter("always")
         result = panmesh.simulate_sites(sites(), model=Mine, methods="auto", rounds=2, **given)
@@ -165,7 +165,7 @@ def test_a_programs_own_code_gives_the_same_scores_and_its_notes_in_workers(tmp_
 @pytest.mark.quick
 def test_a_trial_and_its_workers_start_without_the_libraries_of_tables():
     code = (
-        "import sys, simulations.experiments.sites.python.call;"
+        "import sys, simulations.experiments.sites.python.running;"
         "print({'sklearn', 'pandas', 'scipy.stats', 'matplotlib'} & set(sys.modules))"
     )
     assert subprocess.check_output([sys.executable, "-c", code], text=True) == "set()\n"

@@ -55,6 +55,8 @@ def test_a_line_is_what_its_keys_give_as_the_plan(code, tmp_path):
     usual = simulate_sites(sites(), methods="auto", plan=held, rounds=2, **given)
     assert scores(together, "Mine!") == scores(mine, "auto")
     assert scores(together, "auto") == scores(usual, "auto")
+    assert together.verdicts == mine.verdicts
+    assert scores(together, "local") == scores(mine, "local")
     assert together.plan == mine.plan and [*together.models_by_method] == [*methods, "local"]
     assert len([*tmp_path.glob("models/mine-*/*.safetensors")]) == 3
 

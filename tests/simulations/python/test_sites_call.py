@@ -273,10 +273,10 @@ from tests.simulations.python.samples import houses
 print("begun")
 alone = panmesh.simulate_sites(houses(), "price", "city", methods="auto", rounds=2)
 from simulations.running import workers
-from simulations.experiments.sites.python import call
+from simulations.experiments.sites.python import running
 
 workers.cores = lambda: 2
-call._STEPS_WITHOUT_WORKERS = 0
+running._STEPS_WITHOUT_WORKERS = 0
 shared = panmesh.simulate_sites(houses(), "price", "city", methods="auto", rounds=2)
 print(shared.scores == alone.scores)
 """
