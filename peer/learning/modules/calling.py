@@ -30,7 +30,7 @@ class InParts(nn.Module):
 
     def parts_of(self, x: Tensor, /) -> Sequence[Tensor]:
         """Return the places of some samples [m, ...] that each forward pass takes, in any order."""
-        return torch.arange(len(x)).split(self.at_once)
+        return torch.split(torch.arange(len(x)), self.at_once)
 
 
 @dataclass(frozen=True)

@@ -9,6 +9,7 @@ from rich.table import Table
 from rich.text import Text
 
 from peer.metrics import group_text, verdict_text
+from peer.metrics.learning import VALIDATION
 from peer.views.status_text import verdict_parts
 from simulations.experiments.sites.findings import Findings
 from simulations.experiments.sites.page import doubts
@@ -51,7 +52,10 @@ def print_findings(
         console.out("", *findings.bag_groups.lines(findings.plan, _PRINTED_SITES), sep="\n")
     if findings.networks_answer:
         console.out("", findings.networks_answer, sep="\n")
-    if findings.on_rounds:
+    has_validation = any(
+        name.startswith(VALIDATION) for line in findings.curves for name in line.curves
+    )
+    if findings.on_rounds and (has_validation or not is_brief):
         console.out("", *map(reword, findings.on_rounds), sep="\n")
     if findings.advice:
         console.out("", *map(reword, findings.advice), sep="\n")
