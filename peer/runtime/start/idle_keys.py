@@ -106,6 +106,7 @@ def idle_keys(plan: Plan, code: OwnCode = "none") -> dict[str, str]:
             "on training code of your own that chooses its batches itself",
             dotted_keys(training="steps epochs batch tailor"),
         ),
+        (plan.model == FLOWER, "on a Flower app, which loads its data", ["training.hold_out"]),
         (plan.model == "sklearn-sgd", "on sklearn-sgd", ["training.momentum"]),
         (
             has_one_step and training.momentum > 0,

@@ -20,7 +20,7 @@ from peer.system.files import move
 
 _WRITE_EVERY: Final = 0.2
 _LEAST_SECONDS: Final = 2.0
-"""[choice] Jobs must have trained for so long before their speed counts."""
+"""[choice] Jobs must have run for so long before their speed counts."""
 _BESIDE_TRAINING: Final = 1.25
 """[choice] Until a job has shown its own speed, it is to take so many times its pure training."""
 
@@ -32,12 +32,14 @@ class Job(NamedTuple):
         rounds: the rounds that it trains, summed over each of its sites' networks, by site.
         of_round: the samples of one round at each site.
         other: its work beside these rounds, in samples that take as long to train on.
+        kind: jobs of one kind do the same at other sites, and so tell of each other's speed.
     """
 
     run: Callable[[], Any]
     rounds: Mapping[int, float]
     of_round: Sequence[float]
     other: float = 0.0
+    kind: str = ""
 
     @property
     def work(self) -> float:
@@ -101,7 +103,7 @@ class Forecast:
         counts = [*map(self._count_of, jobs)]
         in_training = sum(count.in_training for count in (*earlier, *counts))
         timed = sum(count.timed for count in (*earlier, *counts))
-        if in_training < _LEAST_SECONDS or not timed:
+        if sum(count.seconds for count in (*earlier, *counts)) < _LEAST_SECONDS or not timed:
             return None
         usual = _BESIDE_TRAINING * in_training / timed
         present = _seconds_of(jobs, counts, usual, self.workers)
@@ -118,13 +120,19 @@ def _seconds_of(
     jobs: Sequence[_Begun], counts: Sequence[_Count], usual: float, workers: int
 ) -> float:
     """Return the time that some jobs still need. A sample takes the `usual` seconds, unless its job
-    has shown another speed."""
+    or one of that kind has shown another speed."""
+    of_kind = {
+        begun.job.kind: count.seconds / count.done
+        for begun, count in zip(jobs, counts, strict=True)
+        if begun.job.kind and begun.has_ended and count.timed
+    }
     work, seconds = [], []
     for begun, count in zip(jobs, counts, strict=True):
         if not begun.has_ended:
             has_speed = count.seconds >= _LEAST_SECONDS and count.timed
             work.append(max(begun.job.work - count.done, begun.job.other))
-            seconds.append(work[-1] * (count.seconds / count.timed if has_speed else usual))
+            own = count.seconds / count.timed if has_speed else usual
+            seconds.append(work[-1] * of_kind.get(begun.job.kind, own))
     if not any(work):
         return 0.0
     # What one job does beyond its share, another one is spared.
@@ -158,7 +166,10 @@ class _Counter:
             self._write()
 
     def end(self, other: float) -> None:
-        self._count = self._count._replace(done=self._count.done + other)
+        count = self._count._replace(done=self._count.done + other)
+        if self._began is not None:  # what follows its last round, such as a forest, counts, too
+            count = count._replace(seconds=time.perf_counter() - self._began)
+        self._count = count
         self._write()
 
     def _write(self) -> None:

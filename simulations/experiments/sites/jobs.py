@@ -262,6 +262,7 @@ def _jobs_of_sites(trial: Trial, store: Store | None, for_local: Path | None) ->
             {index: rounds[index] for index in part},
             of_round,
             passes * FORWARD_PASS * sum(sites[index].tests for index in part),
+            kind="own models",
         )
     return jobs
 
