@@ -10,6 +10,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Collection
 from types import FunctionType, ModuleType
+from uuid import UUID
 
 from peer.base.user_code import is_users_module
 from simulations.running.fingerprints import fingerprint
@@ -62,4 +63,13 @@ def _is_data(name: str, value: object) -> bool:
 
 
 def _is_setting(name: str, value: object) -> bool:
-    return not name.startswith("_") and type(value) in (type(None), bool, int, float, str)
+    is_plain = type(value) in (type(None), bool, int, float, str)
+    return is_plain and not name.startswith("_") and not _is_drawn_uuid(value)
+
+
+def _is_drawn_uuid(value: object) -> bool:
+    """Some libraries draw one whenever they are imported, as transformers does for its session."""
+    try:
+        return isinstance(value, str) and UUID(value).version == 4
+    except ValueError:
+        return False

@@ -36,7 +36,7 @@ METHODS = {
 }
 """The method of each of panmesh's lines."""
 PLAN: dict[str, Any] = {"final.blend": True}
-"""On these data it gives the results of the defaults, and spares the bare runs."""
+"""On these data it gives the results of the defaults."""
 STEP_LINES = ["auto-step", "fedavg-step"]
 """A user's own step under `auto`, and under a plain FedAvg."""
 LINES = [*METHODS, *BASELINES, *STEP_LINES]

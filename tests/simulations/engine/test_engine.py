@@ -291,6 +291,13 @@ def check_against_population(laboratory: StackedPopulation, plan: Plan, method: 
         for row, other in zip(rows, expected, strict=True):
             assert row["accuracy"] == pytest.approx(other.pop("accuracy"), abs=0.01)
             assert row["loss"] == pytest.approx(other.pop("loss"), abs=1e-3)
+            learning = other.pop("learning")
+            if laboratory.engine.stacked:
+                assert row["learning"] is None
+            else:
+                assert row["learning"].training_loss == pytest.approx(
+                    learning.training_loss, abs=1e-3
+                )
             row["notes"], other["notes"] = said(row["notes"]), said(other["notes"])
             assert other == {key: row[key] for key in other}
     np.testing.assert_allclose(laboratory.models, reference.models, rtol=0, atol=1e-3)
