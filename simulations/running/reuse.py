@@ -47,12 +47,14 @@ class Wanted:
         needs_models: whether a finished run that has left no models is made again.
         needs_record: whether a run without a record is refused, as its folder's name says little.
             Otherwise it is made again.
+        may_differ: those of `further` that decide nothing which the study reads.
     """
 
     plan: Plan
     further: Inputs = field(default_factory=dict)
     needs_models: bool = False
     needs_record: bool = False
+    may_differ: Collection[str] = ()
 
 
 class StudyFolder:
@@ -159,7 +161,8 @@ class StudyFolder:
             raise _refusal(folder, f"and {unknown}, as it cannot be pickled or read")
         # A part that only one of the two has is a difference, too.
         absent: dict[str, str | None] = dict.fromkeys([*inputs, *stored])
-        if changed := _changed({**absent, **stored}, {**absent, **inputs}):
+        either = dict.fromkeys(run.may_differ)
+        if changed := _changed({**absent, **stored, **either}, {**absent, **inputs, **either}):
             raise _refusal(folder, f"which differs in {changed}")
         return not run.needs_models or (folder / MODELS).is_dir()
 

@@ -18,6 +18,9 @@ from simulations.running.maker import ComputeOptions, PopulationMaker
 from simulations.running.reuse import Wanted
 from simulations.running.run import run_population
 
+EVALUATE_EVERY = "evaluate_every"
+"""The name under which a run's inputs record the rounds between two tests."""
+
 Show = Callable[[int, str], None]
 """Takes the number of rows that the unfinished runs have written, and what is running."""
 
@@ -52,7 +55,7 @@ class RunTask:
     @property
     def wanted(self) -> Wanted:
         """What a finished run must be made of to stand for it."""
-        return Wanted(self.plan, {"evaluate_every": str(self.evaluated_every)})
+        return Wanted(self.plan, {EVALUATE_EVERY: str(self.evaluated_every)})
 
     @property
     def evaluated_every(self) -> int:

@@ -3,6 +3,7 @@
 import copy
 import json
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import numpy as np
 import pytest
@@ -19,6 +20,7 @@ from peer.plan import Plan
 from peer.plan.tables.data import TablePlan
 from peer.runtime.python.objects import sources_of
 from simulations.experiments.sites.experiment import Experiment
+from simulations.experiments.sites.forecast import Forecast
 from simulations.experiments.sites.race import chosen_by_sites
 from simulations.populations.central import CentralPopulation, LearnerClients
 from simulations.populations.reference import ReferencePopulation
@@ -59,8 +61,10 @@ def trial_of(sites, model=Touchy, train=None, **keys):
     return experiment._trial(0, Path("unused"))[0]
 
 
-def chosen(trial):
-    return chosen_by_sites(trial, lambda _: Workers((), in_process=True))
+def chosen(trial, pool=None):
+    with TemporaryDirectory() as folder:
+        pool = pool or Workers((), in_process=True)
+        return chosen_by_sites(trial, lambda _: pool, Forecast(Path(folder)))
 
 
 def population_of(plan, sites, model=normalised):
@@ -187,7 +191,7 @@ def test_workers_make_the_same_choice(monkeypatch):
     monkeypatch.setattr(workers, "MOST_WORKERS", 2)
     trial = trial_of(loaders(line, train=200))
     with Workers((), fits_tables=False) as pool:
-        assert chosen_by_sites(trial, lambda _: pool) == chosen(trial) is not None
+        assert chosen(trial, pool) == chosen(trial) is not None
         assert not pool.in_process
 
 

@@ -170,7 +170,7 @@ def fit_sites(tables, folder, **changes):
             dialects=dialects,
         )
         tell_of_limits(trial.plan, trial.dataset, len(data.sites[0].train), task)
-    jobs._method(trial, "auto")
+    jobs._method(trial, "auto", None)
     models = [load_model(folder / f"models/auto/s{at}.safetensors") for at in range(len(tables))]
     return models, [*dict.fromkeys(notes)], data
 

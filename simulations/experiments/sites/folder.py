@@ -5,6 +5,7 @@ from __future__ import annotations
 import shutil
 from collections.abc import Iterable
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from peer.errors import UserError
@@ -13,7 +14,7 @@ from peer.wording import flag
 from simulations.reports.html import PLOTS, SITES_PAGE
 from simulations.running.reuse import INPUTS, StudyFolder, check_open
 from simulations.running.run import SITES, is_finished
-from simulations.running.run_tasks import RunTask
+from simulations.running.run_tasks import EVALUATE_EVERY, RunTask
 from simulations.running.study import CELLS
 
 REPORT, SCORES, PREDICTIONS = "report.html", "scores.csv", "predictions.csv"
@@ -49,9 +50,9 @@ class SitesFolder(StudyFolder):
         these. Raises UserError where a finished experiment would lose a run."""
         out = self.out
         is_protected = (out / REPORT).exists() and not self._overwrite
-        wanted = {
-            run.folder: replace(run.wanted, needs_models=True, needs_record=True) for run in runs
-        }
+        # Only the test of the last round is read, and every run has that one.
+        needs = partial(replace, needs_models=True, needs_record=True, may_differ=[EVALUATE_EVERY])
+        wanted = {run.folder: needs(run.wanted) for run in runs}
         others = set((out / CELLS).glob("*/")) - wanted.keys()
         if others and is_protected:
             raise _finished(out, " with other methods, seeds or settings")

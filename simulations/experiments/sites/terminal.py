@@ -55,10 +55,9 @@ def print_findings(
     has_validation = any(
         name.startswith(VALIDATION) for line in findings.curves for name in line.curves
     )
-    if findings.on_rounds and (has_validation or not is_brief):
-        console.out("", *map(reword, findings.on_rounds), sep="\n")
-    if findings.advice:
-        console.out("", *map(reword, findings.advice), sep="\n")
+    on_rounds = findings.on_rounds if has_validation or not is_brief else ()
+    if advice := [*on_rounds, *findings.advice]:
+        console.out("", *map(reword, advice), sep="\n")
     for doubt in doubts(notes):
         console.out(f"\n{doubt}")
 

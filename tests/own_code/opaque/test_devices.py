@@ -116,8 +116,10 @@ async def test_a_mistyped_metric_ends_no_member(tmp_path):
         a, b = join(world, "a"), join(world, "b")
         await world.until(lambda: a.has_model and b.has_model)
         world.change(metric="hist", direction="max")
-        await world.until(lambda: a.logged("bootstrap change --metric hits --direction max"))
-        assert score_of(a) > 0.7
+        # The first to measure a model says it, and the other then waits for a partner.
+        hint = "bootstrap change --metric hits --direction max"
+        await world.until(lambda: a.logged(hint) or b.logged(hint))
+        assert min(score_of(a), score_of(b)) > 0.7
 
         world.change(metric="rounds", direction="min")
         await world.until(lambda: a.generation == 3 and a.has_model, 3600)

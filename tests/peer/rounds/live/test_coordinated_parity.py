@@ -66,8 +66,9 @@ async def check(
     told, expected = learned(read_metrics(tmp / "boot")), learned(as_metrics(simulated))
     for of_coordinator, row in zip(told, expected, strict=True):
         check_attempt(of_coordinator["notes"], row["notes"])
-        # Peers tell the coordinator of their accuracy, and not of their loss or test samples.
+        # Peers tell the coordinator of their accuracy, and not of their losses or test samples.
         row.pop("scored_samples", None)
+        row.pop("learning", None)
         assert without_attempt(of_coordinator) == {**without_attempt(row), "loss": None}
     assert read_topology(tmp / "boot") == [TopologyRow.model_validate(row) for row in simulated]
     if plan.traits.sends_updates:
