@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -193,6 +194,8 @@ def test_a_package_that_the_program_has_imported_is_not_hidden(tmp_path: Path) -
 def test_a_command_names_the_clash(tmp_path: Path) -> None:
     write(tmp_path, "simulations/data.py")
     said = failure(tmp_path, SIMULATE, "sites", "simulations.data:f", "--out", "out")
+    # A slow machine shows its progress first.
+    said = re.sub(r"^(reading the data, and trying the model: [\d:]+ so far )+", "", said)
     assert said == "error: " + clash("simulations", tmp_path / "simulations/data.py")
 
 
