@@ -91,7 +91,7 @@ class _Axes(NamedTuple):
 
 
 def _axes_of(curves: Sequence[Curve], last: int, *, may_be_log: bool) -> _Axes:
-    values = [own for curve in curves for own in curve.values()]
+    values = [value for curve in curves for value in curve.values()]
     low, high = min(values), max(values)
     is_log = may_be_log and 0 < _WIDE_RANGE * low < high
     if is_log:
@@ -122,8 +122,9 @@ def _panel(
     means = {line.name: mean_curve(line.of_networks(figure)) for line in lines}
     finals = {line.name: mean_curve(line.of_final_models(figure)) for line in lines}
     drawn = [*sites.values(), *means.values(), *finals.values()]
-    every = (curve for line in lines for own in line.curves.values() for curve in own.values())
-    last = max(t for curve in every for t in curve)
+    of_figures = [of_sites for line in lines for of_sites in line.curves.values()]
+    all_curves = [curve for of_sites in of_figures for curve in of_sites.values()]
+    last = max(t for curve in all_curves for t in curve)
     axes = _axes_of(drawn, last, may_be_log=metric is None or not metric.unitless)
     marks = _frame(axes, metric)
     for index, curve in sites.items():

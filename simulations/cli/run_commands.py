@@ -236,12 +236,12 @@ def view(
     if len(runs) > 2:
         raise UserError(f"{len(runs)} runs, and a page shows two", "name one or two")
     within = [*map(runs_within, runs)]
-    found = within[0][:2] if len(runs) == 1 else [of_folder[0] for of_folder in within]
-    if others := [str(run) for of_folder in within for run in of_folder if run not in found]:
-        print(f"showing {' and '.join(map(str, found))}; to see others, name one or two of them:")
+    on_page = within[0][:2] if len(runs) == 1 else [of_folder[0] for of_folder in within]
+    if others := [str(run) for of_folder in within for run in of_folder if run not in on_page]:
+        print(f"showing {' and '.join(map(str, on_page))}; to see others, name one or two of them:")
         print("\n".join(f"  {run}" for run in others[:_LISTED_RUNS]), flush=True)
     configure_logging("text")
-    end_on_signal(show_page([Directories([run]) for run in found], web, web_token))
+    end_on_signal(show_page([Directories([run]) for run in on_page], web, web_token))
 
 
 def _has_screen() -> bool:

@@ -35,13 +35,13 @@ def chosen_line(results: Results, lines: Sequence[str]) -> Choice:
     scores = {line: _final(results, line, results.headline.name) for line in lines}
     places = sorted({place for of_line in scores.values() for place in of_line})
     # A line that has diverged lacks scores, but so does one whose method holds nothing out.
-    scores = {line: own for line, own in scores.items() if places and len(own) == len(places)}
+    complete = [line for line in lines if places and len(scores[line]) == len(places)]
     has_common_samples = any(site.has_validation_loader for site in results.first.site_work)
     has_common_samples |= results.first.plan.training.hold_out
-    if len(lines) < 2 or not (scores and has_common_samples):
+    if len(lines) < 2 or not (complete and has_common_samples):
         return Choice(usual, {})
     sign = results.headline.sign
-    errors = {line: -sign * np.array([own[at] for at in places]) for line, own in scores.items()}
+    errors = {line: -sign * np.array([scores[line][at] for at in places]) for line in complete}
 
     def rank(line: str) -> tuple[float, float]:
         losses = _final(results, line, "loss").values()  # accuracies of few samples often tie
@@ -51,7 +51,7 @@ def chosen_line(results: Results, lines: Sequence[str]) -> Choice:
     prefers_auto = AUTO in errors and not results.first.lines.named
     if prefers_auto and not is_clearly_worse(errors[AUTO], errors[best]):
         best = AUTO
-    return Choice(best, {line: fmean(own.values()) for line, own in scores.items()})
+    return Choice(best, {line: fmean(scores[line].values()) for line in complete})
 
 
 def _final(results: Results, line: str, name: str) -> dict[_Place, float]:
